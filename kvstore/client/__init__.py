@@ -12,12 +12,13 @@ The path of a request from a call to the wire (down) and of its response back to
       │ rpc/connection_pool.py    chooses the node, see rpc/routing.py                          │
       │ rpc/connection.py         sends the batches for a node once per event-loop turn         │ finds the batch by id
       │ rpc/write_requests.py     encodes the batch as a Call (reads: rpc/read_requests.py)     │ resolves the futures
-      ▼ rpc/grpc_transport.py     writes a SessionRequest                                       │ reads a SessionReply
+      ▼ rpc/framed_transport.py   writes a SessionRequest                                       │ reads a SessionReply
     node
 
 Other files in `rpc` decide about failures: `rpc/retry_policy.py` whether to retry, `rpc/request_timeouts.py` how long
 to wait for a response. Requests about the cluster are in `rpc/admin_requests.py`. `rpc/connection_pool.py` also obtains
-the first ring. An embedded node replaces `rpc/grpc_transport.py` by a transport within the process.
+the first ring. A session begins over gRPC (`rpc/grpc_transport.py`) and stays there if the node offers no framed TCP
+endpoint. An embedded node has a transport within the process.
 
 *Cost.* A `put` costs a hash, a small struct, a future and a few list entries. All other costs arise once per batch (the
 operations of one event-loop turn for one partition) or once per message (the batches for one node). A batch is normally

@@ -66,6 +66,16 @@ class ListenConfig(Section):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class FramedConfig(Section):
+    """`[framed]`: the TCP endpoint to which the Python client moves its sessions, at the host of `listen.client`."""
+
+    TABLE: ClassVar[str] = "framed"
+    enabled: bool = True
+    port: Annotated[int, Meta(ge=0, le=65_535)] = 0
+    """0: the kernel chooses a port at each start. Firewalls and port mappings need a fixed one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MemberConfig(Section):
     """One line of `cluster.nodes`: the addresses at which clients and other nodes reach a node."""
 
@@ -303,6 +313,7 @@ class NodeConfig:
     node: SelfConfig
     cluster: ClusterConfig
     listen: ListenConfig | None = None
+    framed: FramedConfig = field(default_factory=FramedConfig)
     raft: RaftConfig = field(default_factory=RaftConfig)
     storage: StorageConfig = field(default_factory=StorageConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
@@ -376,9 +387,9 @@ def _config_from(tables: Mapping[str, Any]) -> NodeConfig:
         own = {"zone": member.zone, **own}
         listen = {field: getattr(member, field) for field in ("client", "peer", "http")} | listen
     parts = {
-        part: build(kinds[part], table_at(tables, part), part)
-        for part in ("raft", "storage", "limits", "leaderless", "multileader", "conflicts", "merge", "log", "testing")
-        if part in tables
+        part: build(kind, table_at(tables, part), part)
+        for part, kind in kinds.items()
+        if part in tables and part not in ("node", "cluster", "listen")
     }
     return NodeConfig(
         node=build(SelfConfig, own, "node"),

@@ -19,7 +19,6 @@ from grpc_reflection.v1alpha import reflection
 
 from kvstore.core.errors import ConfigError, KvError
 from kvstore.core.ids import ClusterId, Millis, NodeId
-from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.grpc_api.admin import AdminApi
@@ -32,9 +31,12 @@ from kvstore.server.logs import reopen_logs, set_up_logs
 from kvstore.server.merge_functions import admit
 from kvstore.server.offline_sync.service import SyncService
 from kvstore.server.runtime import NodeRuntime
+from kvstore.server.sessions.framed_endpoint import FramedEndpoint
+from kvstore.server.sessions.session import Session, SessionStream
 from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
+from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 if TYPE_CHECKING:
     from kvstore.server.fault_injection.injector import FaultInjector
@@ -42,9 +44,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kvstore.server")
 
-MESSAGE_BYTES_MAX = REQUEST_BYTES_MAX + (1 << 20)
-RESPONSE_BYTES_MAX = RECORD_BYTES_MAX + REQUEST_BYTES_MAX
-"""Limit of a response. Responses are batched, so a large one may share its message with others."""
 SWITCH_INTERVAL_S = 0.0005
 """Thread switch interval of the interpreter, in seconds. LMDB releases the interpreter lock often; with the default
 of 5 ms the writer thread would wait that long each time to get it back.
@@ -178,12 +177,13 @@ def _handle_signals(stop: asyncio.Event) -> None:
 
 
 class Listeners:
-    """A node's three listeners: gRPC for clients, TCP for peers, HTTP for health checks and metrics."""
+    """A node's listeners: gRPC and framed TCP for clients, TCP for peers, HTTP for health checks and metrics."""
 
     def __init__(self, runtime: NodeRuntime, listen: ListenConfig) -> None:
         self._runtime, self._listen = runtime, listen
         self._http: HttpServer | None = None
         self._calls = RunningCalls()
+        self.framed = FramedEndpoint()
         self.fault_injector = _create_fault_injector(runtime)
         self._grpc = grpc.aio.server(
             interceptors=[
@@ -210,7 +210,7 @@ class Listeners:
             self.fault_injector.open(self._grpc)
         runtime, listen = self._runtime, self._listen
         runtime.metrics.export_node(runtime.node, runtime.now)
-        kv_pb2_grpc.add_KvServicer_to_server(KvService(runtime), self._grpc)
+        kv_pb2_grpc.add_KvServicer_to_server(KvService(runtime, self._open_session), self._grpc)
         admin_pb2_grpc.add_AdminServicer_to_server(AdminService(AdminApi(runtime)), self._grpc)
         sync_pb2_grpc.add_SyncServicer_to_server(SyncService(runtime), self._grpc)
         health_pb2_grpc.add_HealthServicer_to_server(HealthService(runtime, _SERVICES), self._grpc)
@@ -218,17 +218,32 @@ class Listeners:
         try:
             await runtime.peer_connections.listen()
         except OSError as error:
-            raise _port_error("peer", listen.peer, error) from error
+            raise _port_error("listen.peer", listen.peer, error) from error
         try:
             self._grpc.add_insecure_port(listen.client)
         except RuntimeError as error:
-            raise _port_error("client", listen.client, error) from error
+            raise _port_error("listen.client", listen.client, error) from error
+        await self._open_framed()
         await self._grpc.start()
         self._http = await _create_http_server(runtime, listen.http)
         try:
             await self._http.open()
         except OSError as error:
-            raise _port_error("http", listen.http, error) from error
+            raise _port_error("listen.http", listen.http, error) from error
+
+    async def _open_framed(self) -> None:
+        framed, (host, grpc_port) = self._runtime.config.framed, split_address(self._listen.client)
+        if not framed.enabled:
+            return
+        try:
+            await self.framed.open(host, framed.port, grpc_port)
+        except OSError as error:
+            raise _port_error("framed.port", f"port {framed.port} of {host}", error) from error
+
+    def _open_session(self, stream: SessionStream) -> Session:
+        if self.fault_injector is not None:
+            return self.fault_injector.client_interceptor.open_session(self._runtime, stream, self.framed)
+        return Session(self._runtime, stream, self.framed)
 
     async def drain(self, seconds: float = DRAIN_S_MAX) -> None:
         """Refuse new calls and wait for running ones, at most `seconds`. Session streams stay open until `close`."""
@@ -238,6 +253,7 @@ class Listeners:
     async def close(self) -> None:
         await self.drain(0)
         await self._runtime.wait_for_replies(RESPONSE_GRACE_S)
+        self.framed.close()
         close_connections(split_address(self._listen.client)[1])
         await self._grpc.stop(RESPONSE_GRACE_S)
         if self._http is not None:
@@ -264,4 +280,4 @@ def _create_fault_injector(runtime: NodeRuntime) -> "FaultInjector | None":
 
 
 def _port_error(name: str, address: str, error: Exception) -> ConfigError:
-    return ConfigError(f"listen.{name}: cannot listen on {address} (is the port in use?): {error}")
+    return ConfigError(f"{name}: cannot listen on {address} (is the port in use?): {error}")

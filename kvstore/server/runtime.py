@@ -105,6 +105,8 @@ class NodeRuntime:
         self._thread = get_ident()
         self._events: list[Event] = []
         self._scheduled = False
+        self.after_step: list[Callable[[], None]] = []
+        """Called once, after the effects of the running or next step. Sessions write their replies then."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Millis | None = None
         self._handles: dict[int, Reply] = {}
@@ -151,6 +153,8 @@ class NodeRuntime:
             with self._node_lock:
                 effects = self.node.step(self.now(), events)
             execute_effects(effects, self.environment)
+            while self.after_step:
+                self.after_step.pop()()
         except VersionSkew as error:
             self.refusal = error
             self.fail(str(error))

@@ -1,4 +1,4 @@
-"""The node's side of a simulated client connection: the counterpart of `kvstore/server/grpc_api/session_stream.py`."""
+"""The node's side of a simulated client connection: the counterpart of `kvstore/server/sessions/session.py`."""
 
 import asyncio
 from collections.abc import Callable
@@ -8,7 +8,7 @@ from kvstore.core.errors import InvalidRequest, KvError, NotConnected, OutcomeUn
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
 from kvstore.node.requests import Answer, Failure, Request
-from kvstore.server.grpc_api.session_stream import check_hello
+from kvstore.server.sessions.session import check_hello
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, Micros

@@ -532,24 +532,28 @@ class OutcomeReply(_message.Message):
     def __init__(self, outcome: _Optional[_Union[OutcomeReply.Outcome, str]] = ..., version: _Optional[str] = ...) -> None: ...
 
 class SessionRequest(_message.Message):
-    __slots__ = ("hello", "calls")
+    __slots__ = ("hello", "calls", "moves")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     CALLS_FIELD_NUMBER: _ClassVar[int]
+    MOVES_FIELD_NUMBER: _ClassVar[int]
     hello: SessionHello
     calls: _containers.RepeatedCompositeFieldContainer[Call]
-    def __init__(self, hello: _Optional[_Union[SessionHello, _Mapping]] = ..., calls: _Optional[_Iterable[_Union[Call, _Mapping]]] = ...) -> None: ...
+    moves: bool
+    def __init__(self, hello: _Optional[_Union[SessionHello, _Mapping]] = ..., calls: _Optional[_Iterable[_Union[Call, _Mapping]]] = ..., moves: _Optional[bool] = ...) -> None: ...
 
 class SessionHello(_message.Message):
-    __slots__ = ("client", "cluster", "timeline", "software")
+    __slots__ = ("client", "cluster", "timeline", "software", "wants_framed")
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     SOFTWARE_FIELD_NUMBER: _ClassVar[int]
+    WANTS_FRAMED_FIELD_NUMBER: _ClassVar[int]
     client: int
     cluster: str
     timeline: int
     software: str
-    def __init__(self, client: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., software: _Optional[str] = ...) -> None: ...
+    wants_framed: bool
+    def __init__(self, client: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., software: _Optional[str] = ..., wants_framed: _Optional[bool] = ...) -> None: ...
 
 class SessionReply(_message.Message):
     __slots__ = ("welcome", "ring", "replies", "refused")
@@ -564,14 +568,28 @@ class SessionReply(_message.Message):
     def __init__(self, welcome: _Optional[_Union[SessionWelcome, _Mapping]] = ..., ring: _Optional[_Union[_ring_pb2.Ring, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ..., refused: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
 
 class SessionWelcome(_message.Message):
-    __slots__ = ("node", "cluster", "timeline")
+    __slots__ = ("node", "cluster", "timeline", "framed")
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
+    FRAMED_FIELD_NUMBER: _ClassVar[int]
     node: str
     cluster: str
     timeline: int
-    def __init__(self, node: _Optional[str] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ...) -> None: ...
+    framed: FramedOffer
+    def __init__(self, node: _Optional[str] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., framed: _Optional[_Union[FramedOffer, _Mapping]] = ...) -> None: ...
+
+class FramedOffer(_message.Message):
+    __slots__ = ("port", "greeting", "ticket", "grpc_port")
+    PORT_FIELD_NUMBER: _ClassVar[int]
+    GREETING_FIELD_NUMBER: _ClassVar[int]
+    TICKET_FIELD_NUMBER: _ClassVar[int]
+    GRPC_PORT_FIELD_NUMBER: _ClassVar[int]
+    port: int
+    greeting: bytes
+    ticket: bytes
+    grpc_port: int
+    def __init__(self, port: _Optional[int] = ..., greeting: _Optional[bytes] = ..., ticket: _Optional[bytes] = ..., grpc_port: _Optional[int] = ...) -> None: ...
 
 class Call(_message.Message):
     __slots__ = ("id", "group", "deadline_ms", "write", "read", "page", "outcome", "history", "feed")

@@ -5,5 +5,6 @@ peer_messages.py          messages between nodes: Raft, forwarded requests, hear
 leaderless_messages.py    messages between leaderless replicas
 multileader_messages.py   messages between leaders, also with offline leaders
 client_messages.py        requests of clients and their responses
+session_frames.py         frames of a session between client and node, and the sizes of its messages
 rings.py                  the ring, as clients receive it
 """

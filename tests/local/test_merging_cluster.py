@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.client.aio.client import create_grpc_transport
+from kvstore.client.aio.client import create_transport
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import LocalCluster
@@ -30,7 +30,7 @@ def beside(cluster: LocalCluster, node: str) -> Client:
     address = cluster.node(node).client
 
     def link(asked: str) -> Transport:
-        return create_grpc_transport(asked if asked == address else NOBODY)
+        return create_transport(asked if asked == address else NOBODY)
 
     return Client(f"kv://{address}", timeout=PATIENCE_S, link=link, keyspace="baskets", write=1, read=1)
 

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -37,6 +38,12 @@ def store(cluster: LocalCluster) -> Iterator[Client]:
 
 def rows(word: str, count: int = 200) -> dict[str, bytes]:
     return {f"{word}:{i}": f"{word} {i}".encode() for i in range(count)}
+
+
+def framed_sessions(cluster: LocalCluster) -> int:
+    """Count the nodes to whose framed endpoint a session has moved since their start."""
+    pages = [urlopen(f"http://{node.http}/metrics").read() for node in cluster.record.nodes]
+    return sum(b"\nkvstore_framed_sessions_total 0" not in page for page in pages)
 
 
 def test_every_fault_in_turn(cluster: LocalCluster, store: Client) -> None:
@@ -71,6 +78,7 @@ def test_every_fault_in_turn(cluster: LocalCluster, store: Client) -> None:
         cluster.start(node, wait=False)
     cluster.wait_ready()
     go_on("all at once")
+    assert wait_until(lambda: framed_sessions(cluster) > 0, PATIENCE_S), "the client did not use the framed endpoint"
     assert wait_until(lambda: status(cluster).is_healthy, PATIENCE_S), status(cluster).as_json()
 
 

@@ -70,6 +70,7 @@ def test_a_whole_file() -> None:
 
 
 SECTIONS = [
+    ("framed", "enabled", False),
     ("raft", "inflight_appends_max", 7),
     ("storage", "flush_interval_ms", 77),
     ("limits", "queue_requests_max", 777),

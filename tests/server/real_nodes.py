@@ -1,8 +1,7 @@
-"""Real nodes on this event loop: real sockets on ports the kernel chose, real disks in a temporary folder."""
+"""Real nodes on this event loop: real sockets on free ports, real disks in a temporary folder."""
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from pathlib import Path
@@ -15,6 +14,7 @@ import pytest
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
+from kvstore.local.node_files import free_ports
 from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig, StorageConfig
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.main import Listeners, open_runtime
@@ -22,24 +22,13 @@ from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import admin_pb2_grpc, kv_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
+from kvstore.wire.session_frames import TOKEN_BYTES, encode_session_frame
 
 PATIENCE_S = 60.0
 """Longer than anything takes on a slow machine; reached only by a test that fails."""
 DEADLINE_MS = 30_000
 JOURNAL_BYTES = 64 << 10
 """So small that a test sees many rounds of it, and leaves little behind."""
-
-
-def unused_ports(count: int) -> list[int]:
-    """Ports that nobody listens on; the kernel will not hand them out again soon."""
-    probes = [socket.socket() for _ in range(count)]
-    try:
-        for probe in probes:
-            probe.bind(("127.0.0.1", 0))
-        return [probe.getsockname()[1] for probe in probes]
-    finally:
-        for probe in probes:
-            probe.close()
 
 
 def members_on(ports: list[int]) -> tuple[MemberConfig, ...]:
@@ -74,7 +63,7 @@ class Stage:
 
     def __init__(self, folder: Path, count: int, **parts: Any) -> None:
         self.folder, self.parts = folder, parts
-        self.members = members_on(unused_ports(3 * count))
+        self.members = members_on(free_ports(3 * count))
         self.runtimes: dict[str, NodeRuntime] = {}
         self.doors: dict[str, Listeners] = {}
         self._channels: list[grpc.aio.Channel] = []
@@ -177,10 +166,13 @@ class Conversation:
     async def say(self, hello: pb.SessionHello | None = None, calls: list[pb.Call] | None = None) -> None:
         await self._stream.write(pb.SessionRequest(hello=hello, calls=calls or []))
 
+    async def _read(self) -> Any:
+        return await self._stream.read()
+
     async def hear(self) -> bool:
         """The next message; False when the stream is over."""
         async with asyncio.timeout(PATIENCE_S):
-            message = await self._stream.read()
+            message = await self._read()
         if message is grpc.aio.EOF:
             return False
         if message.HasField("welcome"):
@@ -208,6 +200,53 @@ class Conversation:
 
     def cancel(self) -> None:
         self._stream.cancel()
+
+
+class FramedConversation(Conversation):
+    """A session that moves to the framed endpoint after its hello."""
+
+    reader: asyncio.StreamReader
+    writer: asyncio.StreamWriter
+
+    async def say(self, hello: pb.SessionHello | None = None, calls: list[pb.Call] | None = None) -> None:
+        if hello is not None:
+            await self.open(hello)
+            await self.connect()
+            await self.move()
+        if calls:
+            self.writer.write(encode_session_frame(pb.SessionRequest(calls=calls)))
+            await self.writer.drain()
+            await asyncio.sleep(0)  # the node reads each message by itself, as with gRPC
+
+    async def open(self, hello: pb.SessionHello) -> None:
+        """Send the hello and read the welcome, over gRPC."""
+        hello.wants_framed = True
+        await super().say(hello)
+        await self.hear()
+
+    async def connect(self) -> None:
+        """Connect to the endpoint and send the ticket."""
+        offer = self.welcome.framed
+        self.reader, self.writer = await asyncio.open_connection("127.0.0.1", offer.port)
+        assert await self.reader.readexactly(TOKEN_BYTES) == offer.greeting
+        self.writer.write(offer.ticket)
+
+    async def move(self, calls: list[pb.Call] | None = None) -> None:
+        """Send the last message over gRPC."""
+        await self._stream.write(pb.SessionRequest(calls=calls, moves=True))
+        self._read = self._read_frame
+
+    async def _read_frame(self) -> Any:
+        try:
+            return pb.SessionReply.FromString(
+                await self.reader.readexactly(int.from_bytes(await self.reader.readexactly(4)))
+            )
+        except (asyncio.IncompleteReadError, ConnectionResetError):
+            self.writer.close()
+            return grpc.aio.EOF
+
+    def cancel(self) -> None:
+        self.writer.close()
 
 
 def put(number: int, group: GroupId, key: bytes, value: bytes, sequence: int, **more: Any) -> pb.Call:

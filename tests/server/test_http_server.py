@@ -55,6 +55,7 @@ WANTED = {
     "kvstore_request_bytes_open_max",
     "kvstore_peer_up", "kvstore_peer_frames_dropped", "kvstore_peer_frames_malformed", "kvstore_peer_bytes_sent",
     "kvstore_ready", "kvstore_clock_ahead_ms", "kvstore_ring_changes", "kvstore_sessions",
+    "kvstore_framed_sessions",
     "kvstore_older_disk_recovering",
     "kvstore_leaderless_hints", "kvstore_leaderless_read_repairs", "kvstore_leaderless_exchanges",
     "kvstore_leaderless_exchanges_equal", "kvstore_leaderless_pulled", "kvstore_leaderless_pushed",

@@ -13,11 +13,12 @@ import pytest
 
 from kvstore.core.errors import ConfigError, ForeignData, Unavailable
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.local.node_files import free_ports
 from kvstore.node.config import ClusterConfig, MemberConfig, NodeConfig, StorageConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.main import Listeners, open_runtime, run
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import PATIENCE_S, Stage, config_of, members_on, staged, until, unused_ports
+from tests.server.real_nodes import PATIENCE_S, Stage, config_of, members_on, staged, until
 
 ROOT = Path(__file__).parents[2]
 
@@ -61,7 +62,7 @@ async def test_a_cluster_is_not_changed_by_editing_the_list_of_nodes(tmp_path: P
         host = stage.one.node.groups.get(METADATA_GROUP)
         await until(lambda: host is not None and host.state is not None and host.state.flushed.index > 1, "no flush")
         await stage.stop("n1")
-        members = {member.id: member for member in (*stage.members, *members_on(unused_ports(12))[3:])}
+        members = {member.id: member for member in (*stage.members, *members_on(free_ports(12))[3:])}
         config = stage.config("n1")
         edited = replace(config, cluster=ClusterConfig(id="stage", nodes=tuple(members[name] for name in listed)))
         with pytest.raises(
@@ -76,7 +77,7 @@ def test_a_node_that_cannot_start_ends_with_1_and_says_why(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "setswitchinterval", lambda seconds: None)
-    members = members_on(unused_ports(3))
+    members = members_on(free_ports(3))
     with socket.socket() as taken:
         taken.bind(split_address(members[0].http))
         taken.listen()

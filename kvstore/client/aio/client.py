@@ -32,11 +32,11 @@ from kvstore.v1 import admin_pb2, ring_pb2
 T = TypeVar("T")
 
 
-def create_grpc_transport(address: str) -> Transport:
+def create_transport(address: str) -> Transport:
     """Return the default transport. gRPC is imported with the first connection, not before."""
-    from kvstore.client.rpc.grpc_transport import GrpcTransport
+    from kvstore.client.rpc.framed_transport import FramedTransport
 
-    return GrpcTransport(address)
+    return FramedTransport(address)
 
 
 class AsyncClient(AsyncSpace[bytes]):
@@ -69,7 +69,7 @@ class AsyncClient(AsyncSpace[bytes]):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
-        link: Callable[[str], Transport] = create_grpc_transport,
+        link: Callable[[str], Transport] = create_transport,
     ) -> None:
         target = configured_target() if url is None else url if isinstance(url, Target) else parse_url(url)
         options = target.options.changed(

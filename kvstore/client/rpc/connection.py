@@ -177,6 +177,9 @@ class NodeConnection:
         del self._queued[:taken]
         if request.calls:
             transport.send(request)
+        if self._queued and transport.writable and not self._flush_due:  # the request was full, and is written already
+            self._flush_due = True
+            self._loop.call_soon(self._flush)
 
     def _add(self, request: pb.SessionRequest, batch: RequestBatch, now: float) -> bool:
         if batch.batcher is not None:

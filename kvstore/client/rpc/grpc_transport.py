@@ -19,17 +19,11 @@ from kvstore.core.errors import (
     OutcomeUnknown,
     RequestTooLarge,
 )
-from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 T = TypeVar("T")
-MESSAGE_BYTES_MAX: Final = REQUEST_BYTES_MAX + (1 << 20)
-"""Largest request in bytes: the limit for its content, and some overhead."""
-ANSWER_BYTES_MAX: Final = RECORD_BYTES_MAX + REQUEST_BYTES_MAX
-"""Largest response in bytes. It may exceed a request, because it contains all siblings of a key, and several replies
-share a message.
-"""
 WELCOME_TIMEOUT_S: Final = 2.0
 """Seconds to wait for the welcome. A stopped process accepts connections but does not respond."""
 
@@ -42,7 +36,7 @@ Nodes close connections that ping more often than every 5 s.
 
 OPTIONS: Final[list[tuple[str, Any]]] = [
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
-    ("grpc.max_receive_message_length", ANSWER_BYTES_MAX),
+    ("grpc.max_receive_message_length", RESPONSE_BYTES_MAX),
     ("grpc.keepalive_time_ms", PING_INTERVAL_MS),
     ("grpc.keepalive_timeout_ms", 5_000),  # until the kernel acknowledges the data
     ("grpc.http2.ping_timeout_ms", 5_000),  # until the node responds; the default is one minute

@@ -1,9 +1,9 @@
 """Transport: the interface through which the client exchanges messages with one node.
 
-There are two implementations: `GrpcTransport` (a Session stream over a gRPC channel) and one for an embedded node,
-which passes the messages within the process. Both carry SessionRequest in one direction and SessionReply in the other
-(`kv.proto`); the other methods are the calls of `admin.proto`. This module is all that a third implementation must
-know.
+`GrpcTransport` uses a Session stream over a gRPC channel. `FramedTransport`, the default, begins in the same way and
+moves to a TCP connection if the node offers one. The transport of an embedded node passes the messages within the
+process. All carry SessionRequest in one direction and SessionReply in the other (`kv.proto`); the other methods are the
+calls of `admin.proto`. This module is all that another implementation must know.
 
     client                              transport                         node
       open(hello, listener)  ────────────▶ SessionRequest(hello)  ──────────▶
@@ -35,7 +35,7 @@ class Listener(Protocol):
         ...
 
     def on_writable(self) -> None:
-        """The last request was written; `send` may be called again."""
+        """The last request was written; `send` may be called again. Not needed if `send` wrote it at once."""
         ...
 
     def on_lost(self, error: KvError) -> None:

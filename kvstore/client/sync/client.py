@@ -4,7 +4,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 
-from kvstore.client.aio.client import AsyncClient, create_grpc_transport
+from kvstore.client.aio.client import AsyncClient, create_transport
 from kvstore.client.config import configured_target
 from kvstore.client.options import AcksLevel, ConflictResolution, ConsistencyLevel, ReplicaCount
 from kvstore.client.rpc.transport import Transport
@@ -44,7 +44,7 @@ class Client(BaseClient):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
-        link: Callable[[str], Transport] = create_grpc_transport,
+        link: Callable[[str], Transport] = create_transport,
     ) -> None:
         try:
             inner = AsyncClient(

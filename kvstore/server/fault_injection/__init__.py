@@ -6,6 +6,7 @@ replacing the node's connections, clock, disk functions and environment.
     injector.py            applies a set of faults; wrong clocks
     message_faults.py      draws the fault of each message (lost, late, repeated, corrupted), and holds delayed ones
     links.py               frames between nodes
-    client_interceptor.py  calls and session streams of clients
+    client_interceptor.py  gRPC calls of clients
+    sessions.py            sessions of clients, over gRPC and framed TCP
     disk.py                slow or failing fsync, full disk; points at which the process is killed or a thread sleeps
 """

@@ -3,7 +3,7 @@
 import logging
 import secrets
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, TypeVar
@@ -42,10 +42,11 @@ from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms,
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
 from kvstore.server.grpc_api.retry import first_known, retry
 from kvstore.server.grpc_api.scan import Scan
-from kvstore.server.grpc_api.session_stream import Session
+from kvstore.server.grpc_api.session_stream import GrpcSessionStream
 from kvstore.server.grpc_api.transact import Transacting
 from kvstore.server.grpc_api.watch import Access, WatchCall
 from kvstore.server.runtime import NodeRuntime
+from kvstore.server.sessions.session import Session, SessionStream
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
 from kvstore.wire.client_messages import encode_failure, encode_receipt
@@ -68,15 +69,16 @@ _PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)
 class KvService(kv_pb2_grpc.KvServicer):
     """Implements proto/kvstore/v1/kv.proto."""
 
-    def __init__(self, runtime: NodeRuntime) -> None:
-        self._runtime = runtime
+    def __init__(self, runtime: NodeRuntime, open_session: Callable[[SessionStream], Session]) -> None:
+        self._runtime, self._open_session = runtime, open_session
         self._client = secrets.randbits(62) | 1
         self._sequence = 0
 
     # ── Session stream ────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def Session(self, request_iterator: Any, context: Context) -> None:
-        await Session(self._runtime, context).run()
+        stream = GrpcSessionStream(context)
+        await stream.run(self._open_session(stream))
 
     # ── unary calls and streams of replies ────────────────────────────────────────────────────────────────────────────
 

@@ -45,6 +45,7 @@ class Metrics:
         self.ring_changes = self._counter("kvstore_ring_changes", "Changes of the ring or of a leader.")
         self.steps = self._counter("kvstore_steps", "Steps of the node.")
         self.sessions = self._counter("kvstore_sessions", "Client sessions opened.")
+        self.framed_sessions = self._counter("kvstore_framed_sessions", "Sessions that moved to the framed endpoint.")
         self.journal_bytes = Gauge(
             "kvstore_journal_bytes", "Rows in the journal that the data file does not have yet.", registry=self.registry
         )

@@ -8,9 +8,19 @@ import msgspec
 import pytest
 
 from kvstore.core.errors import KvError, MalformedFrame, RequestTooLarge, WrongCluster, WrongTimeline
-from kvstore.server.grpc_api import session_stream
+from kvstore.server.sessions import session
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import DEADLINE_MS, Conversation, Stage, get, put, staged, until, values_of
+from tests.server.real_nodes import (
+    DEADLINE_MS,
+    Conversation,
+    FramedConversation,
+    Stage,
+    get,
+    put,
+    staged,
+    until,
+    values_of,
+)
 
 MIB = 1 << 20
 
@@ -19,6 +29,11 @@ MIB = 1 << 20
 async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
     async with staged(tmp_path, 1) as stage:
         yield stage
+
+
+@pytest.fixture(params=[Conversation, FramedConversation], ids=["grpc", "framed"])
+def talk(request: pytest.FixtureRequest, stage: Stage) -> Conversation:
+    return request.param(stage.kv())
 
 
 def timeline_of(stage: Stage) -> int:
@@ -38,8 +53,7 @@ async def test_a_hello_is_answered_with_welcome_and_ring(stage: Stage) -> None:
     await talk.end()
 
 
-async def test_many_calls_of_all_kinds_in_one_message_are_each_answered_once(stage: Stage) -> None:
-    talk = Conversation(stage.kv())
+async def test_many_calls_of_all_kinds_in_one_message_are_each_answered_once(stage: Stage, talk: Conversation) -> None:
     keys = [b"key%d" % i for i in range(500)]
     calls = [put(i, stage.group_of(key), key, b"v%d" % i, i + 1) for i, key in enumerate(keys)]
     await talk.say(pb.SessionHello(client=77), calls)
@@ -91,9 +105,8 @@ async def test_a_foreign_or_speechless_client_is_refused_and_nothing_it_asked_ha
     await other.end()
 
 
-async def test_bad_calls_fail_alone_and_the_session_goes_on(stage: Stage) -> None:
+async def test_bad_calls_fail_alone_and_the_session_goes_on(stage: Stage, talk: Conversation) -> None:
     group = stage.group_of(b"key")
-    talk = Conversation(stage.kv())
     malformed = pb.Call(id=1, group=group, deadline_ms=DEADLINE_MS, write=pb.Write(commands=b"\xc1garbage"))
     calls = {
         malformed.id: (malformed, "MalformedFrame"),
@@ -147,9 +160,8 @@ async def test_a_session_ends_when_its_client_has_said_all_at_whatever_moment_th
     await until(lambda: stage.one.node.open_requests.requests_open == 0, "a request was never answered")
 
 
-async def test_answers_too_large_for_one_message_come_in_several(stage: Stage) -> None:
+async def test_answers_too_large_for_one_message_come_in_several(stage: Stage, talk: Conversation) -> None:
     """gRPC refuses a message above its limit, and the stream with it."""
-    talk = Conversation(stage.kv())
     group = stage.group_of(b"large")
     await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
     await talk.answers(1)
@@ -159,8 +171,7 @@ async def test_answers_too_large_for_one_message_come_in_several(stage: Stage) -
     await talk.end()
 
 
-async def test_values_that_make_more_than_a_message_are_refused_or_paged(stage: Stage) -> None:
-    talk = Conversation(stage.kv())
+async def test_values_that_make_more_than_a_message_are_refused_or_paged(stage: Stage, talk: Conversation) -> None:
     group = stage.group_of(b"large")
     keys = [key for key in (b"large%d" % i for i in range(400)) if stage.group_of(key) == group][:20]
     await talk.say(pb.SessionHello(client=77))
@@ -193,10 +204,9 @@ async def test_a_client_that_goes_away_leaves_nothing_behind(stage: Stage) -> No
     await until(lambda: runtime.node.open_requests.requests_open == 0, "a request was never answered")
 
 
-async def test_a_session_hears_of_a_changed_ring(stage: Stage) -> None:
+async def test_a_session_hears_of_a_changed_ring(stage: Stage, talk: Conversation) -> None:
     from kvstore.v1 import admin_pb2
 
-    talk = Conversation(stage.kv())
     await talk.say(pb.SessionHello(client=77))
     while not talk.rings:
         await talk.hear()
@@ -214,11 +224,10 @@ def neighbour(stage: Stage, key: bytes) -> bytes:
 
 
 async def test_who_does_not_read_gets_no_more_values_and_the_node_keeps_its_memory(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    stage: Stage, talk: Conversation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session_stream, "UNREAD_BYTES_MAX", 8 * MIB)
+    monkeypatch.setattr(session, "UNREAD_BYTES_MAX", 8 * MIB)
     runtime, group = stage.one, stage.group_of(b"large")
-    talk = Conversation(stage.kv())
     await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
     await talk.answers(1)
     asked = range(10, 110)
@@ -245,10 +254,9 @@ async def test_who_does_not_read_gets_no_more_values_and_the_node_keeps_its_memo
     await until(lambda: runtime.unread_bytes == 0, "a session that is over still counts")
 
 
-async def test_who_does_not_read_is_not_read(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(session_stream, "UNREAD_BYTES_PAUSE", 2 * MIB)
+async def test_who_does_not_read_is_not_read(stage: Stage, talk: Conversation, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(session, "UNREAD_BYTES_PAUSE", 2 * MIB)
     runtime, group = stage.one, stage.group_of(b"large")
-    talk = Conversation(stage.kv())
     await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
     await talk.answers(1)
     for i in range(10, 110):
@@ -267,20 +275,19 @@ async def test_who_does_not_read_is_not_read(stage: Stage, monkeypatch: pytest.M
 
 
 async def test_more_calls_than_a_message_may_hold_end_the_session(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    stage: Stage, talk: Conversation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(session_stream, "CALLS_MAX", 10)
+    monkeypatch.setattr(session, "CALLS_MAX", 10)
     group = stage.group_of(b"key")
-    talk = Conversation(stage.kv())
     await talk.say(pb.SessionHello(client=77), [put(i, group, b"key", b"v", i) for i in range(1, 12)])
-    await talk.end()
+    while await talk.hear():
+        pass
     assert type(talk.refused) is RequestTooLarge and "11 calls in a message" in str(talk.refused)
     assert stage.one.node.operations["write"] == 0
 
 
-async def test_what_waits_for_a_client_that_went_away_is_forgotten(stage: Stage) -> None:
+async def test_what_waits_for_a_client_that_went_away_is_forgotten(stage: Stage, talk: Conversation) -> None:
     runtime, group = stage.one, stage.group_of(b"large")
-    talk = Conversation(stage.kv())
     await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
     await talk.answers(1)
     await talk.say(calls=[get(i, group, b"large") for i in range(10, 60)])
@@ -291,8 +298,7 @@ async def test_what_waits_for_a_client_that_went_away_is_forgotten(stage: Stage)
     await until(lambda: runtime.unread_bytes == 0, "a session that is over still counts")
 
 
-async def test_sessions_and_failures_are_counted(stage: Stage) -> None:
-    talk = Conversation(stage.kv())
+async def test_sessions_and_failures_are_counted(stage: Stage, talk: Conversation) -> None:
     await talk.say(pb.SessionHello(client=77), [get(1, stage.group_of(b"key"), b"")])
     await talk.answers(1)
     await talk.end()

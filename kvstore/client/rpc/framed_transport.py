@@ -1,0 +1,204 @@
+"""Framed transport: a gRPC transport whose session moves to a TCP connection if the node offers one.
+
+A framed message costs each side a fraction of one in gRPC. The connection is made in the background, while calls use
+the gRPC stream, so a port that cannot be reached delays nothing. Admin calls and pings stay with gRPC. `FramedOffer` in
+kv.proto has the protocol.
+"""
+
+import asyncio
+import logging
+import socket
+from typing import Final, cast
+
+from kvstore.client.rpc.grpc_transport import GrpcTransport
+from kvstore.client.rpc.transport import Listener
+from kvstore.core.errors import KvError, NotConnected
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
+
+CONNECT_S_MAX: Final = 5.0
+"""Seconds for the framed endpoint to accept the connection and send its greeting."""
+LAST_REPLIES_S: Final = 0.25
+"""Seconds for which replies may still arrive on the framed connection after the gRPC stream has ended."""
+TCP_OPTIONS: Final = {
+    "TCP_NODELAY": 1,
+    "TCP_KEEPIDLE": 7,
+    "TCP_KEEPINTVL": 1,
+    "TCP_KEEPCNT": 5,
+    "TCP_USER_TIMEOUT": 12_000,
+}
+"""Set where the platform has them. If the network drops only this connection, it ends after 12 s, as one of gRPC."""
+
+log = logging.getLogger("kvstore.client")
+
+
+class FramedTransport(GrpcTransport):
+    """Connection to the node at `host:port`. See `kvstore.client.rpc.transport.Transport`."""
+
+    def __init__(self, address: str) -> None:
+        super().__init__(address)
+        self._client: Listener | None = None
+        self._connecting: asyncio.Task[None] | None = None
+        self._connection: _FramedConnection | None = None
+        """The framed connection, after the right greeting."""
+        self._ticket = b""
+        self._framed: _FramedConnection | None = None
+        """The same connection, after the session has moved to it."""
+        self._is_ending = False
+        self._closing: asyncio.Task[None] | None = None
+
+    @property
+    def is_framed(self) -> bool:
+        """Whether the session has moved to the framed connection."""
+        return self._framed is not None
+
+    @property
+    def writable(self) -> bool:
+        if self._framed is None:
+            return super().writable
+        return self._framed.writable and not self._is_ending
+
+    def open(self, hello: pb.SessionHello, listener: Listener) -> None:
+        self._client = listener
+        hello.wants_framed = True
+        super().open(hello, self)
+
+    def send(self, request: pb.SessionRequest) -> None:
+        if self._framed is None:
+            super().send(request)
+        else:
+            self._framed.transport.write(encode_session_frame(request))
+
+    async def close(self) -> None:
+        self._client = None
+        if self._connecting is not None:
+            self._connecting.cancel()
+        if self._connection is not None:
+            self._connection.transport.abort()
+        await super().close()
+        if self._connecting is not None:
+            await asyncio.wait([self._connecting])
+
+    # --- move to the framed connection --------------------------------------------------------------------------------
+
+    async def _connect(self, offer: pb.FramedOffer) -> None:
+        """Connect to the endpoint and check its greeting. After any failure the session stays with gRPC."""
+        host, _, port = self.address.rpartition(":")
+        if offer.grpc_port not in (0, int(port)):
+            log.debug("%s is a proxy or a mapped port: the session stays with gRPC", self.address)
+            return
+        loop, connection = asyncio.get_running_loop(), _FramedConnection(self)
+        try:
+            async with asyncio.timeout(CONNECT_S_MAX):
+                await loop.create_connection(lambda: connection, host.strip("[]"), offer.port)
+                try:
+                    if await connection.greeting != offer.greeting:
+                        raise ConnectionError("it belongs to another process")
+                except BaseException:
+                    connection.transport.abort()
+                    raise
+        except (OSError, OverflowError) as error:  # includes TimeoutError
+            log.debug("port %d of %s: %r; the session stays with gRPC", offer.port, host, error)
+            return
+        self._connection, self._ticket = connection, offer.ticket
+        self.on_writable()
+
+    def _move(self, connection: "_FramedConnection") -> None:
+        if connection.writable:
+            connection.transport.write(self._ticket)
+            super().send(pb.SessionRequest(moves=True))
+            self._framed = connection
+
+    # --- events of both connections -----------------------------------------------------------------------------------
+
+    def on_reply(self, reply: pb.SessionReply) -> None:
+        if self._connecting is None and self._client is not None and reply.welcome.HasField("framed"):
+            self._connecting = asyncio.get_running_loop().create_task(self._connect(reply.welcome.framed))
+        if self._client is not None:
+            self._client.on_reply(reply)
+
+    def on_writable(self) -> None:
+        if self._connection is not None and self._framed is None and super().writable:
+            self._move(self._connection)
+        if self._client is not None and self.writable:
+            self._client.on_writable()
+
+    def on_lost(self, error: KvError) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            client.on_lost(error)
+
+    async def _on_end(self, error: KvError) -> None:
+        """Handle the end of the gRPC stream. The last replies may still be on the framed connection."""
+        if self._framed is not None:
+            self._is_ending = True
+            await asyncio.wait([self._framed.lost], timeout=LAST_REPLIES_S)
+        await super()._on_end(error)
+
+    def on_framed_lost(self, error: KvError) -> None:
+        """Handle the end of the framed connection. Before the move it does not matter."""
+        if self._framed is not None and self._client is not None:
+            self.on_lost(error)
+            self._closing = asyncio.get_running_loop().create_task(self.close())
+
+    def __repr__(self) -> str:
+        state = " (closed)" if self._client is None else "" if self.is_framed else " (gRPC)"
+        return f"<FramedTransport {self.address}{state}>"
+
+
+class _FramedConnection(asyncio.Protocol):
+    """The TCP connection: a greeting, then frames."""
+
+    transport: asyncio.Transport
+
+    def __init__(self, owner: FramedTransport) -> None:
+        self._owner = owner
+        self._reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
+        self._is_blocked = False
+        self.greeting: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        """The first bytes; empty if the connection ended before."""
+        self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    @property
+    def writable(self) -> bool:
+        return not self._is_blocked and not self.transport.is_closing()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+        self.transport.set_write_buffer_limits(0)  # batches wait in the connection, where they can be withdrawn
+        connection = transport.get_extra_info("socket")
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in TCP_OPTIONS.items():
+            if hasattr(socket, name):
+                connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+    def data_received(self, data: bytes) -> None:
+        reader, owner = self._reader, self._owner
+        reader.buffer += data
+        if not self.greeting.done():
+            if (greeting := reader.take_token()) is not None:
+                self.greeting.set_result(greeting)
+            return
+        while reader.buffer and owner.is_framed:
+            try:
+                reply = reader.take_message()
+            except KvError as error:
+                owner.on_framed_lost(type(error)(f"{owner.address}: {error}"))
+                return
+            if reply is None:
+                return
+            owner.on_reply(reply)
+
+    def pause_writing(self) -> None:
+        self._is_blocked = True
+
+    def resume_writing(self) -> None:
+        self._is_blocked = False
+        asyncio.get_running_loop().call_soon(self._owner.on_writable)  # the transport is still inside its write
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        if not self.greeting.done():
+            self.greeting.set_result(b"")
+        self.lost.set_result(None)
+        reason = "no response" if isinstance(exc, TimeoutError) else "the connection was closed"
+        self._owner.on_framed_lost(NotConnected(f"{self._owner.address}: {reason}"))

@@ -1,0 +1,184 @@
+"""Framed TCP endpoint, to which sessions move from their gRPC streams. `FramedOffer` in kv.proto has the protocol.
+
+A connection needs a ticket that a client got over gRPC. So the endpoint serves no client that cannot reach the client
+port, and a session cannot continue at another node or after a restart.
+"""
+
+import asyncio
+import secrets
+import socket
+from typing import Final, cast
+
+from kvstore.core.errors import KvError
+from kvstore.server.sessions.session import Session
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
+
+TICKET_S_MAX: Final = 20.0
+"""Seconds after which a connection without a ticket is closed."""
+LINGER_S: Final = 1.0
+"""Seconds for a client to read the last message and close its side. Closing a socket with unread input resets the
+connection, and that message might be lost.
+"""
+
+
+class FramedEndpoint:
+    """The listening sockets, their connections, and the tickets that are valid."""
+
+    def __init__(self) -> None:
+        self.port = 0
+        """The port on which it listens; 0 if it is not open."""
+        self.greeting = secrets.token_bytes(TOKEN_BYTES)
+        self.connections: set[FramedConnection] = set()
+        self._grpc_port = 0
+        self._servers: list[asyncio.Server] = []
+        self._sessions: dict[bytes, Session] = {}
+
+    async def open(self, host: str, port: int, grpc_port: int) -> None:
+        """Listen on the addresses of the host; with port 0, on a port of the kernel's choice. Raises OSError if no
+        address can be used.
+        """
+        loop = asyncio.get_running_loop()
+        self._grpc_port = 0 if port else grpc_port  # only a fixed port can have a mapping
+        errors: list[OSError] = []
+        for family, _, _, _, address in dict.fromkeys(await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)):
+            is_wildcard = address[0] == "::" and socket.has_dualstack_ipv6()  # includes IPv4, as in gRPC
+            try:
+                listener = socket.create_server(
+                    (address[0], self.port or port, *address[2:]), family=family, dualstack_ipv6=is_wildcard
+                )
+            except OSError as error:
+                errors.append(error)
+                continue
+            self.port = listener.getsockname()[1]
+            self._servers.append(await loop.create_server(lambda: FramedConnection(self), sock=listener))
+        if not self._servers:
+            raise errors[0]
+
+    def offer(self, session: Session) -> pb.FramedOffer | None:
+        """See `kvstore.server.sessions.session.FramedOffers`."""
+        if not self.port:
+            return None
+        ticket = secrets.token_bytes(TOKEN_BYTES)
+        self._sessions[ticket] = session
+        return pb.FramedOffer(port=self.port, greeting=self.greeting, ticket=ticket, grpc_port=self._grpc_port)
+
+    def withdraw(self, ticket: bytes) -> Session | None:
+        """Make a ticket invalid. Return its session, if it was valid."""
+        return self._sessions.pop(ticket, None)
+
+    def close(self) -> None:
+        """Stop listening and close all connections."""
+        self.port = 0
+        for server in self._servers:
+            server.close()
+        for connection in list(self.connections):
+            connection.abort()
+
+
+class FramedConnection(asyncio.Protocol):
+    """One connection of a client. See `kvstore.server.sessions.session.SessionStream`."""
+
+    _transport: asyncio.Transport
+    _abort_timer: asyncio.TimerHandle
+
+    def __init__(self, endpoint: FramedEndpoint) -> None:
+        self._endpoint = endpoint
+        self._reader = SessionFrameReader(pb.SessionRequest, MESSAGE_BYTES_MAX)
+        self._session: Session | None = None
+        self._is_blocked = False
+        self._is_closed = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+        self._abort_timer = asyncio.get_running_loop().call_later(TICKET_S_MAX, self.abort)
+        self._endpoint.connections.add(self)
+        transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._transport.set_write_buffer_limits(0)  # replies wait in the session, which limits them
+        self._transport.write(self._endpoint.greeting)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._is_closed = True
+        self._abort_timer.cancel()
+        self._endpoint.connections.discard(self)
+        if self._session is not None:
+            self._session.close()
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_closed:
+            return
+        self._reader.buffer += data
+        if self._session is None:
+            self._check_ticket()
+        self._pass_requests()
+
+    def _check_ticket(self) -> None:
+        ticket = self._reader.take_token()
+        if ticket is None:
+            return
+        self._session = self._endpoint.withdraw(ticket)
+        if self._session is None:
+            self.abort()
+        else:
+            self._abort_timer.cancel()
+            self._session.attach(self)
+
+    def _pass_requests(self) -> None:
+        """Pass the complete messages to the session. Stop reading if it takes none now."""
+        session, reader = self._session, self._reader
+        while session is not None and reader.buffer and not self._is_closed:
+            if session.stream is not self or not session.is_reading:
+                self._transport.pause_reading()
+                return
+            try:
+                request = reader.take_message()
+            except KvError as error:
+                self._is_closed = True
+                reader.buffer.clear()
+                session.end(error)
+                return
+            if request is None:
+                return
+            session.receive(request)
+            if reader.buffer and not self._is_closed and not all(call.HasField("write") for call in request.calls):
+                # Replies to reads may be large: the step must produce them before the limits can be checked.
+                self._transport.pause_reading()
+                asyncio.get_running_loop().call_soon(self.resume_reading)
+                return
+
+    def resume_reading(self) -> None:
+        if not self._transport.is_closing():
+            self._transport.resume_reading()
+            self._pass_requests()
+
+    @property
+    def writable(self) -> bool:
+        return not self._is_blocked and not self._transport.is_closing()
+
+    def write(self, message: pb.SessionReply) -> None:
+        self._transport.write(encode_session_frame(message))
+
+    def pause_writing(self) -> None:
+        self._is_blocked = True
+
+    def resume_writing(self) -> None:
+        self._is_blocked = False
+        if self._session is not None:
+            asyncio.get_running_loop().call_soon(self._session.flush)  # the transport is still inside its write
+
+    def close(self, broken: str = "") -> None:
+        self._is_closed = True
+        if broken or not self.writable:
+            self.abort()
+            return
+        self._abort_timer = asyncio.get_running_loop().call_later(LINGER_S, self.abort)
+        self._transport.resume_reading()
+        try:
+            self._transport.write_eof()
+        except OSError:  # the client has reset the connection
+            self.abort()
+
+    def abort(self) -> None:
+        """Close the connection at once."""
+        self._is_closed = True
+        self._transport.abort()

@@ -1,0 +1,305 @@
+"""Session of one client: calls come in, replies go out, many of each per message.
+
+A session begins on a gRPC stream and may move to a framed TCP connection. The replies of a step leave in one message at
+the end of that step.
+
+A client that does not read its replies cannot fill the node's memory. Above one limit of unread replies, no further
+message of that client is read. Above a higher limit (per client, or for all clients together), its reads are answered
+with Overloaded instead of their results. Replies to writes are small and are always kept, because only they tell
+whether the write happened.
+
+The handshake (`check_hello`) checks that the client wants this cluster. Simulated nodes use it, too.
+"""
+
+from asyncio import TimerHandle
+from functools import partial
+from time import perf_counter
+from typing import TYPE_CHECKING, Protocol
+
+from kvstore.core.errors import (
+    InvalidRequest,
+    KvError,
+    MalformedFrame,
+    Overloaded,
+    RequestTooLarge,
+    WrongCluster,
+    WrongTimeline,
+)
+from kvstore.node.config import NodeConfig
+from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound
+from kvstore.placement.ring import Ring
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.client_messages import decode_request, encode_failure, encode_reply
+from kvstore.wire.rings import encode_ring
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime
+
+REPLY_BYTES_MAX = 4 << 20
+"""Approximate size of a message with several replies."""
+CALLS_MAX = 20_000
+"""Maximum number of calls in one message."""
+UNREAD_REPLIES_PAUSE = 20_000
+UNREAD_BYTES_PAUSE = 16 << 20
+"""Above these limits of unread replies, no further message of the client is read."""
+UNREAD_BYTES_MAX = 64 << 20
+"""Above this limit of unread replies, reads of the client are answered with Overloaded."""
+RING_INTERVAL_S = 0.05
+"""Minimum seconds between two rings sent to a client, as leaders may change in bursts."""
+
+
+class SessionStream(Protocol):
+    """A connection that carries the messages of a session. It passes requests to `Session.receive` while the session
+    `is_reading`, and calls `Session.flush` when it becomes writable.
+    """
+
+    @property
+    def writable(self) -> bool:
+        """Whether the last message was written."""
+        ...
+
+    def write(self, message: pb.SessionReply) -> None:
+        """Write a message. Allowed only while `writable`."""
+        ...
+
+    def resume_reading(self) -> None:
+        """Go on reading, because the session `is_reading` again."""
+        ...
+
+    def close(self, broken: str = "") -> None:
+        """Close the connection after the last message. With `broken`, end it with this error."""
+        ...
+
+
+class FramedOffers(Protocol):
+    """The framed endpoint, as a session uses it."""
+
+    def offer(self, session: "Session") -> pb.FramedOffer | None:
+        """Return an offer with a ticket for the session; None if the endpoint is not open."""
+        ...
+
+    def withdraw(self, ticket: bytes) -> object:
+        """Make a ticket invalid."""
+        ...
+
+
+class Session:
+    """Submits the calls of a client to the node, and queues the replies until its stream can take them."""
+
+    def __init__(self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers) -> None:
+        self._runtime, self._offers = runtime, offers
+        self._streams = [stream]
+        """The gRPC stream, then the framed connection."""
+        self.stream = stream
+        """The stream that carries the messages now."""
+        self._ticket = b""
+        self._wants_to_move = False
+        self._replies: list[tuple[int, pb.Reply]] = []
+        """Replies that wait to be written, each with its size in bytes."""
+        self._unread_bytes = 0
+        """Size of these replies, and of those in the message that is being written."""
+        self._writing_bytes = 0
+        self._is_flush_due = False
+        self._is_welcomed = False
+        self._welcome: pb.SessionWelcome | None = None
+        """The welcome, until it is sent."""
+        self._must_send_ring = False
+        self._ring_timer: TimerHandle | None = None
+        self._refusal: KvError | None = None
+        self._is_ending = False
+        self._is_closed = False
+        self._latencies = {
+            name: runtime.metrics.request_seconds.labels(name)
+            for name in ("write", "read", "page", "history", "outcome")
+        }
+        runtime.metrics.sessions.inc()
+        runtime.watch_ring(self._on_ring)
+
+    # ── received messages ─────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether the client has read enough of its replies for its next message to be read."""
+        return self._unread_bytes <= UNREAD_BYTES_PAUSE and len(self._replies) <= UNREAD_REPLIES_PAUSE
+
+    def receive(self, request: pb.SessionRequest) -> None:
+        """Handle a message of the client. One that violates the protocol ends the session."""
+        if self._is_ending:
+            return
+        try:
+            if not self._is_welcomed:
+                self._on_hello(request)
+            self._submit(request)
+        except KvError as error:
+            self.end(error)
+            return
+        if request.moves:
+            self._wants_to_move = True
+            self._move()
+
+    def _on_hello(self, request: pb.SessionRequest) -> None:
+        """Check the client's first message and answer it. Raises the errors of `check_hello`."""
+        welcome = check_hello(request, self._runtime.config, self._runtime.node.ring)
+        offer = self._offers.offer(self) if request.hello.wants_framed else None
+        if offer is not None:
+            welcome.framed.CopyFrom(offer)
+            self._ticket = offer.ticket
+        self._is_welcomed, self._welcome, self._must_send_ring = True, welcome, True
+        self.flush()
+
+    def _submit(self, request: pb.SessionRequest) -> None:
+        """Submit the calls to the node; an invalid one gets its error as the reply. Raises RequestTooLarge."""
+        calls, runtime, arrived = request.calls, self._runtime, perf_counter()
+        if len(calls) > CALLS_MAX:
+            raise RequestTooLarge(f"{len(calls)} calls in a message: at most {CALLS_MAX} are allowed")
+        events = []
+        for call in calls:
+            reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or "nothing", arrived)
+            try:
+                decoded = decode_request(call)
+                if not call.deadline_ms:
+                    raise InvalidRequest("a call needs a deadline (deadline_ms)")
+            except KvError as error:
+                reply(Failure.of(error))
+            else:
+                events.append(runtime.request_event(decoded, call.deadline_ms, reply))
+        runtime.submit(*events)
+
+    # ── move to a framed connection ───────────────────────────────────────────────────────────────────────────────────
+
+    def attach(self, stream: SessionStream) -> None:
+        """Add the framed connection that has presented the ticket."""
+        self._streams.append(stream)
+        self._move()
+
+    def _move(self) -> None:
+        """Use the framed connection, once it is attached and the last message of the gRPC stream was received."""
+        if self._wants_to_move and self.stream is not self._streams[-1]:
+            self.stream = self._streams[-1]
+            self._runtime.metrics.framed_sessions.inc()
+            self.flush()
+            self._runtime.loop.call_soon(self.stream.resume_reading)
+
+    # ── replies ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _queue_reply(self, number: int, kind: str, arrived: float, answer: Answer) -> None:
+        if self._unread_bytes > 0 and isinstance(answer, Found | PageFound | FeedFound) and self._is_over_unread_limit:
+            answer = Failure.of(
+                Overloaded("too many replies are unread: read them before sending more reads", retry_after_ms=100)
+            )
+        if isinstance(answer, Failure):
+            self._runtime.metrics.errors.labels(kind, answer.code).inc()
+        latency = self._latencies.get(kind)
+        if latency is not None:
+            latency.observe(perf_counter() - arrived)
+        if self._is_closed:
+            return
+        reply = encode_reply(number, answer)
+        size = reply.ByteSize()
+        self._count_unread(size)
+        self._replies.append((size, reply))
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._runtime.after_step.append(self.flush)
+
+    @property
+    def _is_over_unread_limit(self) -> bool:
+        runtime = self._runtime
+        return self._unread_bytes > UNREAD_BYTES_MAX or runtime.unread_bytes > runtime.config.limits.queue_bytes_max
+
+    def _count_unread(self, size: int) -> None:
+        self._unread_bytes += size
+        self._runtime.unread_bytes += size
+
+    def _on_ring(self) -> None:
+        if self._is_welcomed and self._ring_timer is None:
+            self._ring_timer = self._runtime.loop.call_later(RING_INTERVAL_S, self._on_ring_timer)
+        self._must_send_ring = self._is_welcomed
+
+    def _on_ring_timer(self) -> None:
+        self._ring_timer = None
+        self.flush()
+
+    def flush(self) -> None:
+        """Write messages as long as there are any and the stream takes them."""
+        self._is_flush_due = False
+        stream, was_reading = self.stream, self.is_reading
+        while not self._is_closed and stream.writable:
+            self._count_unread(-self._writing_bytes)
+            self._writing_bytes = 0
+            message = self._next_message()
+            if message is not None:
+                stream.write(message)
+            elif self._is_ending:
+                self.close()
+            else:
+                break
+        if not was_reading and self.is_reading:
+            for paused in self._streams:
+                self._runtime.loop.call_soon(paused.resume_reading)
+
+    def _next_message(self) -> pb.SessionReply | None:
+        ring = self._runtime.node.ring if self._must_send_ring else None
+        if not self._replies and ring is None and self._welcome is None:
+            refusal, self._refusal = self._refusal, None
+            return None if refusal is None else pb.SessionReply(refused=encode_failure(Failure.of(refusal)))
+        message = pb.SessionReply()
+        if self._welcome is not None:
+            message.welcome.CopyFrom(self._welcome)
+            self._welcome = None
+        if ring is not None:
+            self._must_send_ring = False
+            message.ring.CopyFrom(encode_ring(ring, self._runtime.node.leader_of))
+        self._take_replies(message)
+        return message
+
+    def _take_replies(self, message: pb.SessionReply) -> None:
+        """Move queued replies to the message, as many as fit. A single one may be as large as a message can be."""
+        replies = self._replies
+        size = taken = 0
+        while taken < len(replies):
+            larger = size + replies[taken][0]
+            if taken and larger > REPLY_BYTES_MAX:
+                break
+            size = larger
+            taken += 1
+        message.replies.extend([reply for _, reply in replies[:taken]])
+        self._replies = replies[taken:]
+        self._writing_bytes += size
+
+    # ── end ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def end(self, refusal: KvError | None = None) -> None:
+        """Accept no more calls, write the queued replies and the refusal, then close."""
+        if not self._is_ending:
+            self._is_ending, self._refusal = True, refusal
+            self.flush()
+
+    def close(self, broken: str = "") -> None:
+        """Drop the queued replies and close the streams; see `SessionStream.close`."""
+        if self._is_closed:
+            return
+        self._is_ending = self._is_closed = True
+        self._runtime.unwatch_ring(self._on_ring)
+        self._offers.withdraw(self._ticket)
+        self._count_unread(-self._unread_bytes)
+        self._replies = []
+        for stream in self._streams:
+            stream.close(broken)
+
+
+def check_hello(request: pb.SessionRequest, config: NodeConfig, ring: Ring | None) -> pb.SessionWelcome:
+    """Return the reply to a client's first message. Raises WrongCluster, WrongTimeline or MalformedFrame to refuse
+    it.
+    """
+    if not request.HasField("hello"):
+        raise MalformedFrame("the first message of a session must contain a hello")
+    hello, cluster, timeline = request.hello, config.cluster.id, ring.timeline if ring is not None else 0
+    if hello.cluster and hello.cluster != cluster:
+        raise WrongCluster(f"this node belongs to cluster {cluster!r}, the client expects {hello.cluster!r}")
+    if hello.timeline and timeline and hello.timeline != timeline:
+        raise WrongTimeline(
+            f"cluster {cluster!r} was restored: it is on timeline {timeline:08x}, the client on {hello.timeline:08x}; "
+            "create a new client"
+        )
+    return pb.SessionWelcome(node=config.node.id, cluster=cluster, timeline=timeline)

@@ -1,0 +1,145 @@
+"""The framed endpoint: tickets, the order of calls across the move, invalid frames, settings and shutdown."""
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import grpc
+import pytest
+
+from kvstore.core.errors import ConfigError, MalformedFrame, RequestTooLarge
+from kvstore.local.node_files import free_ports
+from kvstore.node.config import FramedConfig
+from kvstore.server.sessions import framed_endpoint
+from kvstore.server.sessions.framed_endpoint import FramedEndpoint
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, encode_session_frame
+from tests.server.real_nodes import Conversation, FramedConversation, Stage, get, put, staged, until, values_of
+
+
+@pytest.fixture
+async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
+    async with staged(tmp_path, 1) as stage:
+        yield stage
+
+
+async def welcomed(stage: Stage) -> FramedConversation:
+    talk = FramedConversation(stage.kv())
+    await talk.open(pb.SessionHello(client=77))
+    return talk
+
+
+async def is_refused(port: int, ticket: bytes) -> bool:
+    """Whether the endpoint closes a connection with this ticket after its greeting."""
+    reader, writer = await asyncio.open_connection("127.0.0.1", port)
+    await reader.readexactly(TOKEN_BYTES)
+    writer.write(ticket)
+    try:
+        return await reader.read() == b""
+    finally:
+        writer.close()
+
+
+async def test_calls_keep_their_order_across_the_move(stage: Stage) -> None:
+    talk, group = await welcomed(stage), stage.group_of(b"key")
+    await talk.connect()
+    talk.writer.write(encode_session_frame(pb.SessionRequest(calls=[put(2, group, b"key", b"second", 2)])))
+    await until(lambda: any(not one._transport.is_reading() for one in stage.doors["n1"].framed.connections), "unread")
+    await talk.move([put(1, group, b"key", b"first", 1)])
+    await talk.answers(1, 2)
+    await talk.say(calls=[get(3, group, b"key")])
+    assert values_of((await talk.answers(3))[0]) == [b"second"]
+    assert b"kvstore_framed_sessions_total 1.0" in stage.one.metrics.text()
+    await talk.end()
+
+
+async def test_a_ticket_is_valid_once_and_only_during_its_session(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    used, ended = await welcomed(stage), await welcomed(stage)
+    await used.connect()
+    await used.move([get(1, stage.group_of(b"key"), b"key")])
+    await used.say(calls=[get(2, stage.group_of(b"key"), b"key")])
+    await until(lambda: stage.one.node.operations["read"] == 2, "the session did not move")
+    await ended.end()
+    port = used.welcome.framed.port
+    for ticket in (used.welcome.framed.ticket, ended.welcome.framed.ticket, bytes(TOKEN_BYTES)):
+        assert await is_refused(port, ticket)
+    monkeypatch.setattr(framed_endpoint, "TICKET_S_MAX", 0.01)
+    assert await is_refused(port, b"short")
+    await used.end()
+
+
+@pytest.mark.parametrize(
+    ("frame", "error"),
+    [(b"\0\0\0\2\xff\xff", MalformedFrame), ((MESSAGE_BYTES_MAX + 1).to_bytes(4) + bytes(1 << 20), RequestTooLarge)],
+    ids=["malformed", "too large"],
+)
+async def test_an_invalid_frame_ends_the_session_with_its_reason(stage: Stage, frame: bytes, error: type) -> None:
+    talk = FramedConversation(stage.kv())
+    await talk.say(pb.SessionHello(client=77))
+    talk.writer.write(frame + encode_session_frame(pb.SessionRequest(calls=[get(1, stage.group_of(b"a"), b"a")])))
+    while await talk.hear():
+        pass
+    assert type(talk.refused) is error and stage.one.node.operations["read"] == 0
+    assert await talk._stream.read() is grpc.aio.EOF
+    await until(lambda: not stage.doors["n1"].framed.connections, "the connection stayed open")
+
+
+async def test_a_session_ends_with_either_connection(stage: Stage) -> None:
+    first, second = FramedConversation(stage.kv()), FramedConversation(stage.kv())
+    for talk in (first, second):
+        await talk.say(pb.SessionHello(client=77), [get(1, stage.group_of(b"a"), b"a")])
+        await talk.answers(1)
+    first.writer.close()
+    assert await first._stream.read() is grpc.aio.EOF
+    second._stream.cancel()
+    assert not await second.hear()
+    assert not stage.one._ring_watchers
+
+
+async def test_a_stopping_node_answers_the_open_calls(stage: Stage) -> None:
+    talk, group, runtime = FramedConversation(stage.kv()), stage.group_of(b"key"), stage.one
+    await talk.say(pb.SessionHello(client=77), [put(1, group, b"key", bytes(1 << 20), 1)])
+    await talk.answers(1)
+    await talk.say(calls=[get(number, group, b"key") for number in range(2, 14)])
+    await until(lambda: runtime.node.operations["read"] == 12, "the calls did not arrive")
+    _, replies = await asyncio.gather(stage.stop("n1"), talk.answers(*range(2, 14)))
+    assert all(values_of(reply) == [bytes(1 << 20)] for reply in replies)
+    assert not await talk.hear()
+
+
+async def test_only_a_client_that_asks_gets_an_offer(stage: Stage) -> None:
+    talk = Conversation(stage.kv())
+    await talk.say(pb.SessionHello(client=77))
+    await talk.end()
+    assert not talk.welcome.HasField("framed")
+
+
+async def test_the_endpoint_can_be_switched_off(tmp_path: Path) -> None:
+    async with staged(tmp_path, 1, framed=FramedConfig(enabled=False)) as stage:
+        talk = await welcomed(stage)
+        await talk.end()
+        assert not talk.welcome.HasField("framed") and not stage.doors["n1"].framed.port
+
+
+async def test_a_fixed_port_is_offered_to_all_clients_and_must_be_free(tmp_path: Path) -> None:
+    (port,) = free_ports(1)
+    async with staged(tmp_path / "free", 1, framed=FramedConfig(port=port)) as stage:
+        talk = await welcomed(stage)
+        await talk.end()
+        assert (talk.welcome.framed.port, talk.welcome.framed.grpc_port) == (port, 0)
+        with pytest.raises(ConfigError, match=rf"framed\.port: cannot listen on port {port} of 127\.0\.0\.1"):
+            async with staged(tmp_path / "taken", 1, framed=FramedConfig(port=port)):
+                pass
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
+async def test_the_endpoint_listens_only_at_the_addresses_of_its_host(host: str) -> None:
+    endpoint = FramedEndpoint()
+    await endpoint.open(host, 0, 1)
+    bound = {listener.getsockname()[:2] for server in endpoint._servers for listener in server.sockets}
+    allowed = {address[:2] for *_, address in socket.getaddrinfo(host, endpoint.port)}
+    endpoint.close()
+    assert bound and bound <= allowed
