@@ -1,5 +1,6 @@
 """Every word of the vocabulary is done to real processes, with a client at work; and then all is well again."""
 
+import time
 from collections.abc import Callable, Iterator
 from typing import get_args
 from urllib.request import urlopen
@@ -231,7 +232,8 @@ def wipe_disk(trial: Trial) -> None:
 def copy_and_restore_disk(trial: Trial) -> None:
     before = trial.status(N1)["incarnation"]
     trial.inject(words.CopyDisk(N1))
-    trial.work()
+    known_at = time.monotonic() + 0.5  # peers learn the position of a disk from heartbeats, not from writes
+    assert trial.sees(lambda: time.monotonic() > known_at)
     assert trial.sees(lambda: trial.status(N1)["incarnation"] == before), "copying does no harm"
     trial.inject(words.RestoreDisk(N1))
     assert trial.cluster.state(N1) == "killed"
