@@ -7,6 +7,10 @@
     python -m bench staleness     the staleness of reads with small quorums, simulated, and as the WARS model predicts
     python -m bench watch         the delay from a write to its watchers, and the cost of a thousand idle watchers
     python -m bench hedging       the tail latency of reads with a slow replica, with and without hedging, simulated
+    python -m bench embedded      get and put of an embedded database, beside the fsync
+    python -m bench idle          memory and CPU of idle nodes, with few and with many keyspaces
+    python -m bench fill          cost per put, longest stall, disk space and memory while a keyspace grows
+    python -m bench soak          memory over time under mixed load
     python -m bench floor         the cost of fsync, LMDB, TCP and gRPC on this machine
 
 Method, so that the figures can be compared:
@@ -25,7 +29,7 @@ Method, so that the figures can be compared:
     __main__.py                  the command line; each subcommand is imported when it is called
     workload.py                  the load: keys, values, operations, the measured window, and the result
     histogram.py                 percentiles of latencies
-    processes.py                 start and stop processes by pid, CPU seconds from /proc
+    processes.py                 start and stop processes by pid, CPU seconds and memory from /proc
     report.py                    tables, JSON, ratios, facts about the machine
     store.py                     the interface of a measured store, and its errors
     hpack.py                     HTTP/2 header blocks without a dynamic table
@@ -34,6 +38,8 @@ Method, so that the figures can be compared:
     etcd_load.py                 the load generator for etcd; a separate process
     peer_servers.py              base class for the servers of other stores
     etcd_peer.py                 three etcd members on this machine
+    valkey_load.py               the load generator for Valkey; a separate process
+    valkey_peer.py               a Valkey primary and two replicas on this machine
     pouchdb_load.py              the load generator for PouchDB; a separate process
     pouchdb_peer.py              two PouchDB servers on this machine that replicate to each other
     kvstore_load.py              the load generator for kvstore; a separate process
@@ -51,6 +57,10 @@ Method, so that the figures can be compared:
     watch.py                     `bench watch`
     hedging.py                   `bench hedging`
     sim_cluster.py               a simulated cluster with a keyspace, for `staleness` and `hedging`
+    embedded.py                  `bench embedded`
+    idle.py                      `bench idle`
+    fill.py                      `bench fill`
+    soak.py                      `bench soak`
     baseline.py                  `bench floor`
     baseline_echo.py             the echo servers for `floor`; a separate process
     baseline_frames.py           length-prefixed frames over TCP, without any overhead

@@ -15,6 +15,10 @@ COMMANDS = {
     "staleness": ("bench.staleness", "Measure the staleness of leaderless reads (simulated)."),
     "hedging": ("bench.hedging", "Measure tail latency with a slow replica (simulated)."),
     "watch": ("bench.watch", "Measure the delay of watches, and the cost of idle ones."),
+    "embedded": ("bench.embedded", "Measure get and put of an embedded database beside the fsync."),
+    "idle": ("bench.idle", "Measure memory and CPU of idle nodes, with few and many keyspaces."),
+    "fill": ("bench.fill", "Measure cost, stalls and disk space while a keyspace grows."),
+    "soak": ("bench.soak", "Measure the memory of nodes over time, under mixed load."),
     "floor": ("bench.baseline", "Measure fsync, LMDB, TCP and gRPC on this machine."),
 }
 

@@ -6,7 +6,8 @@ as large as one put with a key of 16 bytes and a value of 100 bytes.
 
 import asyncio
 import contextlib
-import json
+import itertools
+import mmap
 import os
 import random
 import subprocess
@@ -14,7 +15,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 
 import click
@@ -22,16 +23,18 @@ import click
 from bench.baseline_echo import STREAM, UNARY
 from bench.baseline_frames import FramedProtocol
 from bench.histogram import Latencies
-from bench.load import store_folder
+from bench.load import folder_option, output_option, print_figures
 from bench.processes import cpu_seconds
-from bench.report import OUTPUTS, ROOT, facts_line, machine_facts, print_table
+from bench.report import ROOT
 
 PAYLOAD_BYTES = 132
 KEY_COUNT = 100_000
 VALUE_BYTES = 100
 MAP_BYTES = 1 << 30
+OVERWRITTEN_BYTES = 1 << 20
 WARM_CALLS = 50
 COMMIT_SIZES = (1, 32)
+HEAD = ("item", "per second", "p50 µs", "p99 µs", "client CPU µs", "server CPU µs", "what")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,6 +114,21 @@ def fdatasync_append(folder: Path, seconds: float) -> Cost:
         return Meter("fdatasync", f"append {PAYLOAD_BYTES} bytes and sync", seconds).run(append)
     finally:
         os.close(descriptor)
+
+
+def fdatasync_overwrite(folder: Path, seconds: float) -> Cost:
+    """Measure writing one record over the old content of a file, and syncing it. No metadata has to be written."""
+    payload = os.urandom(PAYLOAD_BYTES)
+    positions = itertools.cycle(range(0, OVERWRITTEN_BYTES - PAYLOAD_BYTES, PAYLOAD_BYTES))
+    with (folder / "overwritten").open("wb", buffering=0) as file:
+        for _ in range(OVERWRITTEN_BYTES // mmap.PAGESIZE):  # larger writes may get larger units in the page cache
+            file.write(bytes(mmap.PAGESIZE))
+
+        def overwrite() -> None:
+            os.pwrite(file.fileno(), payload, next(positions))
+            os.fdatasync(file.fileno())
+
+        return Meter("fdatasync in place", f"overwrite {PAYLOAD_BYTES} bytes and sync", seconds).run(overwrite)
 
 
 def lmdb_commit(folder: Path, seconds: float, puts: int) -> Cost:
@@ -224,21 +242,10 @@ def cells_of(cost: Cost) -> list[str]:
 @click.option(
     "--seconds", type=click.FloatRange(0.05), default=1.0, show_default=True, help="Duration of each measurement."
 )
-@click.option(
-    "--folder",
-    type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
-    help="Folder on the disk to measure; default: the system's temporary folder.",
-)
-@click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
+@folder_option
+@output_option
 def command(seconds: float, folder: Path | None, output: str) -> None:
     """Measure fsync, an LMDB commit, a TCP and a gRPC round trip on this machine, one call at a time."""
     with tempfile.TemporaryDirectory(prefix="bench-floor-", dir=folder) as place:
         costs = list(measure_all(Path(place), seconds))
-    facts = facts_line(machine_facts(store_folder(folder)))
-    if output == "json":
-        click.echo(facts, err=True)
-        click.echo("[" + ",\n ".join(json.dumps(asdict(cost)) for cost in costs) + "]")
-        return
-    head = ["item", "per second", "p50 µs", "p99 µs", "client CPU µs", "server CPU µs", "what"]
-    print_table(head, [cells_of(cost) for cost in costs])
-    click.echo(facts)
+    print_figures(costs, HEAD, cells_of, folder, output)

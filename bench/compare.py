@@ -7,9 +7,17 @@ from typing import Any
 
 import click
 
-from bench.load import NODES_DEFAULT, PARTITIONS, Measurement, measure, store_folder
+from bench.load import (
+    NODES_DEFAULT,
+    Measurement,
+    exit_on_failure,
+    folder_option,
+    measure,
+    output_option,
+    partitions_option,
+    store_folder,
+)
 from bench.report import (
-    OUTPUTS,
     Row,
     as_json,
     facts_line,
@@ -20,7 +28,7 @@ from bench.report import (
     remarks,
     with_ratios,
 )
-from bench.store import BenchError, Store
+from bench.store import Store
 from bench.workload import KEY_COUNT_DEFAULT, OPS
 
 OURS = "kvstore"
@@ -70,16 +78,23 @@ def compare(
 def etcd_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]:
     """Compare with etcd: three nodes each, and a majority of disks for every write. Raises BenchError."""
     from bench.etcd_peer import EtcdCluster
+
+    yield _beside_three_nodes(lambda: EtcdCluster(nodes=NODES_DEFAULT, folder=folder), folder)
+
+
+@contextmanager
+def valkey_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]:
+    """Compare with Valkey: three nodes each, and two disks for every write. Raises BenchError."""
+    from bench.valkey_peer import ValkeyServers
+
+    yield _beside_three_nodes(lambda: ValkeyServers(folder), folder)
+
+
+def _beside_three_nodes(peer: Starter, folder: Path | None) -> tuple[list[Starter], str]:
+    """Return the starters and the peer's version. Raises StoreAbsent before any store is started."""
     from bench.kvstore_cluster import KvstoreCluster
 
-    version = EtcdCluster(folder=folder).version  # first of all, because it fails if etcd is not installed
-    yield (
-        [
-            lambda: KvstoreCluster(nodes=NODES_DEFAULT, folder=folder),
-            lambda: EtcdCluster(nodes=NODES_DEFAULT, folder=folder),
-        ],
-        version,
-    )
+    return [lambda: KvstoreCluster(nodes=NODES_DEFAULT, folder=folder), peer], peer().version
 
 
 @contextmanager
@@ -101,8 +116,8 @@ def pouchdb_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]
         )
 
 
-PEERS = {"etcd": etcd_starters, "pouchdb": pouchdb_starters}
-KEY_COUNTS = {"etcd": KEY_COUNT_DEFAULT, "pouchdb": 5_000}
+PEERS = {"etcd": etcd_starters, "valkey": valkey_starters, "pouchdb": pouchdb_starters}
+KEY_COUNTS = {"etcd": KEY_COUNT_DEFAULT, "valkey": KEY_COUNT_DEFAULT, "pouchdb": 5_000}
 """PouchDB replicates a few hundred documents a second: loading more would take minutes."""
 
 
@@ -128,22 +143,19 @@ KEY_COUNTS = {"etcd": KEY_COUNT_DEFAULT, "pouchdb": 5_000}
     "--warmup", "warmup_s", type=click.FloatRange(0.0), default=1.5, show_default=True, help="Seconds before."
 )
 @click.option("--keys", "key_count", type=click.IntRange(100), help="Default: 100,000, with PouchDB 5,000.")
+@partitions_option
 @click.option(
-    "--partitions",
-    type=PARTITIONS,
+    "--pipeline",
+    type=click.IntRange(1, 65_536),
     default=1,
     show_default=True,
-    help="Partitions of the kvstore keyspace; other stores have one.",
+    help="Valkey: calls that are sent together on one connection, with one WAITAOF.",
 )
 @click.option(
     "--rounds", type=click.IntRange(1), default=1, show_default=True, help="Number of runs; the median is shown."
 )
-@click.option(
-    "--folder",
-    type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
-    help="Parent of the stores' temporary folders; default: the system's temporary folder.",
-)
-@click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
+@folder_option
+@output_option
 def command(
     peer: str,
     ops: list[str],
@@ -152,15 +164,18 @@ def command(
     warmup_s: float,
     key_count: int | None,
     partitions: int,
+    pipeline: int,
     rounds: int,
     folder: Path | None,
     output: str,
 ) -> None:
     """Run the same load on kvstore and on another store, one store at a time.
 
-    Compared with etcd, kvstore has 3 nodes and leader mode. Compared with PouchDB, two servers with continuous
-    replication, it has two leaders; lag is the time from the acknowledgement of a write until it was read at the other
-    node. npm installs PouchDB for the run, if it is not there.
+    Compared with etcd or Valkey, kvstore has 3 nodes and a keyspace with default settings. Valkey has a primary and two
+    replicas that sync their append-only files, and `WAITAOF 1 1 0` follows each write.
+
+    Compared with PouchDB, two servers with continuous replication, kvstore has two leaders; lag is the time from the
+    acknowledgement of a write until it was read at the other node. npm installs PouchDB for the run, if it is absent.
 
     Ratios are kvstore divided by the other store: above 1 is better for ops/s, below 1 for latencies. Exit status 2 if
     the other store is not installed.
@@ -175,16 +190,13 @@ def command(
             warmup_s=warmup_s,
             key_count=key_count or KEY_COUNTS[peer],
             partitions=partitions,
+            pipeline=pipeline,
         )
         for op in dict.fromkeys(ops)
         for calls in dict.fromkeys(outstanding)
     ]
-    try:
-        with PEERS[peer](folder) as (starters, version):
-            rows = compare(starters, measurements, rounds, peer, print_progress)
-    except BenchError as error:
-        click.echo(f"bench compare: {error}", err=True)
-        raise SystemExit(error.exit_code) from error
+    with exit_on_failure("compare"), PEERS[peer](folder) as (starters, version):
+        rows = compare(starters, measurements, rounds, peer, print_progress)
     facts = facts_line({**machine_facts(store_folder(folder)), peer: version})
     if output == "json":
         click.echo(facts, err=True)

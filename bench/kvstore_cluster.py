@@ -14,6 +14,7 @@ from bench.store import Sampler, StoreFailed
 from kvstore.core.errors import KvError
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.topology import Topology
+from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
 
 
 class KvstoreCluster:
@@ -79,6 +80,11 @@ class KvstoreCluster:
     def endpoints(self) -> tuple[str, ...]:
         """`host:port` of every node; the client learns the leaders of the partitions from any of them."""
         return tuple(node.client for node in self.running().record.nodes)
+
+    def disk_bytes(self) -> int:
+        """Return the allocated bytes of the largest data directory."""
+        homes = [manifest.parent for manifest in self.running().folder.rglob(MANIFEST_FILE)]
+        return max(sum(file.stat().st_blocks * 512 for file in (home / ENGINE_FOLDER).iterdir()) for home in homes)
 
     def lags(self) -> AbstractAsyncContextManager[Sampler] | None:
         """Sample the lag between leaders, one of each zone."""

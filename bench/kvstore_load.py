@@ -11,6 +11,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Protocol
 
 from bench.kvstore_transactions import transactions_of
@@ -191,7 +192,7 @@ async def run(plan: LoadPlan) -> LoadResult | None:
             await db.load_versions(workload)
         await check_read_after_write(db, workload)
         if plan.op in TRANSACTIONS:
-            transacting = client.keyspace(KEYSPACE)
+            transacting, plan = client.keyspace(KEYSPACE), replace(plan, partitions=made.partitions)
             return await measure_calls(plan, lambda window: transactions_of(transacting, workload, plan, window))
         return await measure(db, workload, plan)
 

@@ -5,27 +5,57 @@ import json
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import click
 
+from bench.processes import ProcessGone
 from bench.replication_lag import run_with_lag_samples
-from bench.report import OUTPUTS, ROOT, Row, facts_line, load_table, machine_facts, print_table, remarks, row_of
+from bench.report import (
+    OUTPUTS,
+    ROOT,
+    Row,
+    as_json,
+    facts_line,
+    load_table,
+    machine_facts,
+    print_table,
+    remarks,
+    row_of,
+)
 from bench.store import BenchError, Store
-from bench.workload import KEY_COUNT_DEFAULT, OPS, LoadPlan, LoadResult
+from bench.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan, LoadResult
+from kvstore.core.errors import KvError
 from kvstore.placement.keyspaces import CONFLICTS
+
+F = TypeVar("F")
 
 GENERATOR_S_MARGIN = 180.0
 """Time that a generator may take in addition to its windows, for loading the keys and draining."""
 GENERATOR_S_START = 1.0
 KEYS_READ_PER_S = 50_000
 NODES_DEFAULT = 3
-PARTITIONS = click.IntRange(1, 4096)
 QUORUM = click.IntRange(1, 9)
 MODES = ("leader", "leaderless", "multileader")
+
+nodes_option = click.option("--nodes", type=click.IntRange(1, 9), default=NODES_DEFAULT, show_default=True)
+partitions_option = click.option(
+    "--partitions",
+    type=click.IntRange(0, 4096),
+    default=0,
+    help="Partitions of the kvstore keyspace; default: as `create_keyspace` chooses.",
+)
+folder_option = click.option(
+    "--folder",
+    type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
+    help="Parent of the temporary folders with the data; default: the system's temporary folder.",
+)
+output_option = click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,7 +68,8 @@ class Measurement:
     warmup_s: float
     key_count: int
     connections: int = 1
-    partitions: int = 1
+    pipeline: int = 1
+    partitions: int = 0
 
     def plan_for(self, store: Store) -> LoadPlan:
         """Return the plan for this store as it runs now: its endpoints and pids change when it restarts."""
@@ -90,11 +121,34 @@ def store_folder(folder: Path | None) -> Path:
     return folder if folder is not None else Path(tempfile.gettempdir())
 
 
+def print_figures(
+    figures: Sequence[F], head: Sequence[str], cells_of: Callable[[F], list[str]], folder: Path | None, output: str
+) -> None:
+    """Print dataclasses as a table or as a JSON list, and the facts about the machine."""
+    facts = facts_line(machine_facts(store_folder(folder)))
+    if output == "json":
+        click.echo(facts, err=True)
+        click.echo(as_json(figures))
+        return
+    print_table(head, [cells_of(figure) for figure in figures])
+    click.echo(facts)
+
+
+@contextmanager
+def exit_on_failure(command_name: str) -> Iterator[None]:
+    """End the process with the message and the exit status of a BenchError, or with status 1 if a load fails."""
+    try:
+        yield
+    except (BenchError, KvError, LoadFailed, ProcessGone) as error:
+        click.echo(f"bench {command_name}: {error}", err=True)
+        raise SystemExit(error.exit_code if isinstance(error, BenchError) else 1) from error
+
+
 @click.command("load")
 @click.option(
     "--mode", type=click.Choice(MODES), default=MODES[0], show_default=True, help="Replication mode of the keyspace."
 )
-@click.option("--nodes", type=click.IntRange(1, 9), default=NODES_DEFAULT, show_default=True)
+@nodes_option
 @click.option("--outstanding", type=click.IntRange(1, 65_536), default=64, show_default=True, help="Concurrent calls.")
 @click.option(
     "--op",
@@ -125,13 +179,9 @@ def store_folder(folder: Path | None) -> Path:
     "--warmup", "warmup_s", type=click.FloatRange(0.0), default=1.5, show_default=True, help="Seconds before."
 )
 @click.option("--keys", "key_count", type=click.IntRange(100), default=KEY_COUNT_DEFAULT, show_default=True)
-@click.option("--partitions", type=PARTITIONS, default=1, show_default=True, help="Partitions of the keyspace.")
-@click.option(
-    "--folder",
-    type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
-    help="Parent of the nodes' temporary folder; default: the system's temporary folder.",
-)
-@click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
+@partitions_option
+@folder_option
+@output_option
 def command(
     mode: str,
     nodes: int,
@@ -151,7 +201,7 @@ def command(
     sent are measured for each topology, and how fast a leader catches up after a partition.
     """
     measurement = Measurement(**parameters)
-    try:
+    with exit_on_failure("load"):
         if mode == MODES[0]:
             if dead_node:
                 raise click.BadParameter(
@@ -176,9 +226,6 @@ def command(
                 "mode": mode,
             }
             _leaderless(measurement, nodes, quorums, rounds, folder, output)
-    except BenchError as error:
-        click.echo(f"bench load: {error}", err=True)
-        raise SystemExit(error.exit_code) from error
 
 
 def _leader(measurement: Measurement, nodes: int, folder: Path | None, output: str) -> None:

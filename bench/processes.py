@@ -1,4 +1,4 @@
-"""Start and stop processes by pid; read the CPU time of processes and of the machine from /proc (Linux only)."""
+"""Start and stop processes by pid; read CPU time and memory of processes and the machine from /proc (Linux only)."""
 
 import os
 import signal
@@ -27,6 +27,15 @@ class MachineCpu:
         return MachineCpu(self.busy_s - start.busy_s, self.stolen_s - start.stolen_s)
 
 
+@dataclass(frozen=True, slots=True)
+class Memory:
+    """Resident memory of a process, in millions of bytes."""
+
+    heap_mb: float
+    files_mb: float
+    """Pages of libraries and of the data file. They are page cache, which the kernel takes back when it needs to."""
+
+
 def cpu_seconds(pids: Iterable[int]) -> float:
     """Return user and system seconds of these processes with all their threads, in steps of one tick (10 ms).
 
@@ -43,6 +52,24 @@ def cpu_seconds(pids: Iterable[int]) -> float:
             raise ProcessGone(f"process {pid} ended while it was being measured")
         ticks += int(numbers[10]) + int(numbers[11])  # utime and stime, fields 14 and 15 of proc(5)
     return ticks / _TICKS_PER_SECOND
+
+
+def memory_of(pids: Iterable[int]) -> Memory:
+    """Return the resident memory of the process that has the most. Raises ProcessGone if one of them has ended."""
+    return max(map(_memory_of, pids), key=lambda memory: memory.heap_mb + memory.files_mb)
+
+
+def _memory_of(pid: int) -> Memory:
+    try:
+        lines = Path(f"/proc/{pid}/status").read_text().splitlines()
+        kib = {line.split()[0]: int(line.split()[1]) for line in lines if line.startswith("Rss")}
+        return Memory(_megabytes(kib["RssAnon:"]), _megabytes(kib["RssFile:"] + kib["RssShmem:"]))
+    except (FileNotFoundError, ProcessLookupError, KeyError) as error:  # a zombie has no such lines
+        raise ProcessGone(f"process {pid} ended while it was being measured") from error
+
+
+def _megabytes(kib: int) -> float:
+    return round(kib * 1024 / 1e6, 1)
 
 
 def machine_cpu() -> MachineCpu:

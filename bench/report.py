@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 from bench.histogram import Latencies
 from bench.workload import LoadResult
@@ -209,8 +210,13 @@ def print_table(head: Sequence[str], cells: Cells) -> None:
     Console().print(table)
 
 
-def as_json(rows: Sequence[Row]) -> str:
-    """Format as a JSON list with one object per row, each on its own line."""
+def print_progress_line(head: Sequence[str], cells: Sequence[str]) -> None:
+    """Print one line of a table to stderr, while the later ones are being measured."""
+    print(" · ".join(f"{name} {cell}" for name, cell in zip(head, cells, strict=True)), file=sys.stderr)
+
+
+def as_json(rows: Sequence[Any]) -> str:
+    """Format dataclasses as a JSON list with one object per row, each on its own line."""
     return "[" + ",\n ".join(json.dumps(asdict(row), ensure_ascii=False) for row in rows) + "]"
 
 

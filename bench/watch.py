@@ -6,10 +6,9 @@ never written; both with and without writes.
 """
 
 import asyncio
-import json
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from time import perf_counter, perf_counter_ns
 
@@ -18,9 +17,8 @@ import click
 from bench.histogram import Latencies
 from bench.kvstore_cluster import KvstoreCluster
 from bench.kvstore_load import KEYSPACE
-from bench.load import PARTITIONS, store_folder
+from bench.load import output_option, partitions_option, print_figures
 from bench.processes import cpu_seconds
-from bench.report import OUTPUTS, facts_line, machine_facts, print_table
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 
@@ -117,7 +115,7 @@ def cells_of(figure: Figure) -> list[str]:
 @click.command("watch")
 @click.option("--rate", type=click.IntRange(1), default=5_000, show_default=True, help="Writes a second.")
 @click.option("--idle", type=click.IntRange(1), default=1_000, show_default=True, help="Idle watchers, of other keys.")
-@click.option("--partitions", type=PARTITIONS, default=1, show_default=True, help="Partitions of the keyspace.")
+@partitions_option
 @click.option(
     "--seconds", type=click.FloatRange(0.1), default=10.0, show_default=True, help="Duration of each measurement."
 )
@@ -125,7 +123,7 @@ def cells_of(figure: Figure) -> list[str]:
 @click.option(
     "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), help="Parent of the nodes' temporary folder."
 )
-@click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
+@output_option
 def command(
     rate: int, idle: int, partitions: int, seconds: float, nodes: int, folder: Path | None, output: str
 ) -> None:
@@ -136,11 +134,5 @@ def command(
     """
     with KvstoreCluster(nodes, folder) as cluster:
         figures = asyncio.run(_measure_all(cluster, partitions, rate, idle, seconds))
-    facts = facts_line(machine_facts(store_folder(folder)))
-    if output == "json":
-        click.echo(facts, err=True)
-        click.echo("[" + ",\n ".join(json.dumps(asdict(figure)) for figure in figures) + "]")
-        return
     head = ["writes/s", "idle watchers", "events", "p50 ms", "p99 ms", "node cores"]
-    print_table(head, [cells_of(figure) for figure in figures])
-    click.echo(facts)
+    print_figures(figures, head, cells_of, folder, output)

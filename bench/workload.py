@@ -33,6 +33,11 @@ class LoadFailed(Exception):
     """The load cannot continue, or its result would be wrong."""
 
 
+def key_of(number: int) -> bytes:
+    """Return the key with this number. It has 16 bytes."""
+    return b"key:%012d" % number
+
+
 def as_loaded(key: bytes, found: bytes | None) -> bytes:
     """Return the value that a get found. Raises LoadFailed if it does not have the size of all values."""
     if found is None or len(found) != VALUE_BYTES:
@@ -59,13 +64,12 @@ class LoadPlan:
     """TCP connections of the etcd generator: with one, etcd answers more calls per write and is fastest. The kvstore
     client chooses its own number.
     """
-    partitions: int = 1
-    """Partitions of the kvstore keyspace. All keys of etcd are in one Raft group, so the default is the same here:
-    more partitions distribute the leaders over the nodes, which costs more than it gains with three nodes on one
-    small machine.
-    """
+    pipeline: int = 1
+    """Calls that the Valkey generator sends together on one connection, with one WAITAOF for their writes."""
+    partitions: int = 0
+    """Partitions of the kvstore keyspace; 0: the cluster's default."""
     settings: dict[str, str | int] = field(default_factory=dict)
-    """Settings of the kvstore keyspace, as `create_keyspace` takes them; etcd has none."""
+    """Settings of the kvstore keyspace, as `create_keyspace` takes them; other stores have none."""
     strategy: str = ""
     """The strategy of kvstore's transactions; empty: that of the keyspace."""
     skew: float = 0.0
@@ -76,11 +80,11 @@ class LoadPlan:
         ops = dict.fromkeys((*OPS, *TRANSACTIONS))
         if self.op not in ops:
             raise ValueError(f"op is one of {', '.join(ops)}, not {self.op!r}")
-        if self.outstanding < 1 or self.connections < 1:
-            raise ValueError("outstanding and connections are at least 1")
+        if self.outstanding < 1 or self.connections < 1 or self.pipeline < 1:
+            raise ValueError("outstanding, connections and pipeline are at least 1")
         if self.key_count < (BATCH_PUTS if self.op == "batch" else 1):
             raise ValueError(f"expected at least one key, and {BATCH_PUTS} for batches, whose keys are distinct")
-        if self.op in ("transfer-apart", "read-two") and self.partitions < 2:
+        if self.op in ("transfer-apart", "read-two") and self.partitions == 1:
             raise ValueError(f"{self.op} needs at least two partitions")
         if not self.endpoints:
             raise ValueError("expected at least one endpoint")
@@ -132,7 +136,7 @@ class Workload:
     def __init__(self, op: str, key_count: int, seed: int, skew: float = 0.0) -> None:
         self._op = op
         self._draw = random.Random(seed).random
-        self._keys = [b"key:%012d" % number for number in range(key_count)]
+        self._keys = [key_of(number) for number in range(key_count)]
         self._pool = random.Random(seed).randbytes(_POOL_BYTES)
         self._shares = list(accumulate(rank**-skew for rank in range(1, key_count + 1))) if skew else []
 

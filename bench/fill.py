@@ -1,0 +1,151 @@
+"""`bench fill`: what a put costs, how long calls stall, and the disk space and memory, while a keyspace grows.
+
+Every put has a new key. Batches follow each other without a pause, and a line is measured after each `--step` keys. So
+the disk space of a line lacks the rows that wait for their flush. The last line is measured after the flushes.
+"""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import click
+import uvloop
+
+from bench.histogram import Latencies
+from bench.kvstore_cluster import KvstoreCluster
+from bench.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, Database, drive, put_all
+from bench.load import exit_on_failure, folder_option, nodes_option, output_option, partitions_option, print_figures
+from bench.processes import cpu_seconds, memory_of
+from bench.report import print_progress_line
+from bench.workload import BATCH_PUTS, VALUE_BYTES, LoadFailed, Tally, Workload, key_of
+from kvstore.client.aio.client import AsyncClient
+
+HEAD = ("keys", "puts/s", "node µs/put", "p99 ms", "longest ms", "disk MB", "per user byte", "heap MB", "mapped MB")
+KEY_NUMBERS = 10**12
+SCATTER = 618_033_988_749
+"""Has no divisor in common with KEY_NUMBERS, so its multiples are distinct and evenly spread."""
+BUSY_CORES_MIN = 0.1
+"""Nodes that use less CPU than this have finished their flushes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step:
+    """The puts since the previous line, and the node that takes the most space after them."""
+
+    keys: int
+    puts_per_s: float
+    node_cpu_us_per_put: float
+    p99_ms: float
+    longest_ms: float
+    """The slowest call."""
+    disk_mb: float
+    disk_per_user_byte: float
+    """Allocated bytes of the data directory, divided by the bytes of keys and values."""
+    heap_mb: float
+    files_mb: float
+
+
+class Calls(Tally):
+    """Records the latency of every call, in microseconds."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.latencies = Latencies()
+
+    def ended(self, latency_ns: int) -> None:
+        self.latencies.add(latency_ns // 1_000)
+
+
+def batches(db: Database, numbers: range, *, in_order: bool) -> Iterator[Call]:
+    """Yield the calls that write the keys with these numbers."""
+    value, factor = Workload("put", 1, seed=numbers.start).value, 1 if in_order else SCATTER
+    for start in range(0, len(numbers), BATCH_PUTS):
+        keys = [key_of(number * factor % KEY_NUMBERS) for number in numbers[start : start + BATCH_PUTS]]
+        yield put_all(db, {key: value() for key in keys})
+
+
+async def wait_for_flushes(pids: tuple[int, ...], seconds: float) -> None:
+    """Wait until the nodes have done next to nothing for `seconds`."""
+    while seconds:
+        before = cpu_seconds(pids)
+        await asyncio.sleep(seconds)
+        if cpu_seconds(pids) - before < BUSY_CORES_MIN * seconds:
+            return
+
+
+async def fill(
+    cluster: KvstoreCluster, key_count: int, step: int, partitions: int, in_order: bool, quiet_s: float
+) -> AsyncIterator[Step]:
+    """Write the keys, and yield a line after each step. Raises LoadFailed if a put fails."""
+    pids = cluster.pids
+    async with AsyncClient(cluster.running().url) as client:
+        await client.create_keyspace(KEYSPACE, partitions=partitions, if_absent=True)
+        for start in range(0, key_count, step):
+            numbers, calls = range(start, min(start + step, key_count)), Calls()
+            began, cpu_before = time.perf_counter(), cpu_seconds(pids)
+            await drive(batches(client.keyspace(KEYSPACE), numbers, in_order=in_order), PRELOAD_OUTSTANDING, calls)
+            seconds, cpu_s = time.perf_counter() - began, cpu_seconds(pids) - cpu_before
+            if calls.errors:
+                raise LoadFailed(f"{calls.errors} batches after key {start:,} failed, the first: {calls.first_error}")
+            if numbers.stop == key_count:
+                await wait_for_flushes(pids, quiet_s)
+            disk_bytes, memory = cluster.disk_bytes(), memory_of(pids)
+            yield Step(
+                keys=numbers.stop,
+                puts_per_s=round(len(numbers) / seconds),
+                node_cpu_us_per_put=round(cpu_s * 1e6 / len(numbers), 1),
+                p99_ms=calls.latencies.percentile(0.99) / 1_000,
+                longest_ms=calls.latencies.percentile(1.0) / 1_000,
+                disk_mb=round(disk_bytes / 1e6, 1),
+                disk_per_user_byte=round(disk_bytes / (numbers.stop * (len(key_of(0)) + VALUE_BYTES)), 2),
+                heap_mb=memory.heap_mb,
+                files_mb=memory.files_mb,
+            )
+
+
+async def _collect(steps: AsyncIterator[Step]) -> list[Step]:
+    collected = []
+    async for step in steps:
+        print_progress_line(HEAD, cells_of(step))
+        collected.append(step)
+    return collected
+
+
+def cells_of(step: Step) -> list[str]:
+    cells = [f"{step.keys:,}", f"{step.puts_per_s:,.0f}", f"{step.node_cpu_us_per_put:.1f}"]
+    cells += [f"{figure:,.0f}" for figure in (step.p99_ms, step.longest_ms, step.disk_mb)]
+    return [*cells, f"{step.disk_per_user_byte:.2f}", f"{step.heap_mb:,.0f}", f"{step.files_mb:,.0f}"]
+
+
+@click.command("fill")
+@click.option("--keys", "key_count", type=click.IntRange(1), default=1_000_000, show_default=True)
+@click.option("--step", type=click.IntRange(1), default=250_000, show_default=True, help="Keys for each line.")
+@click.option("--in-order", is_flag=True, help="Write the keys in ascending order, not scattered.")
+@click.option(
+    "--quiet",
+    "quiet_s",
+    type=click.FloatRange(0.0),
+    default=6.0,
+    show_default=True,
+    help="Seconds for which the nodes must be idle before the last line.",
+)
+@partitions_option
+@nodes_option
+@folder_option
+@output_option
+def command(
+    key_count: int,
+    step: int,
+    in_order: bool,
+    quiet_s: float,
+    partitions: int,
+    nodes: int,
+    folder: Path | None,
+    output: str,
+) -> None:
+    """Write new keys of 16 bytes with values of 100 bytes, in 16 concurrent batches of 100, as fast as possible."""
+    with exit_on_failure("fill"), KvstoreCluster(nodes, folder) as cluster:
+        steps = uvloop.run(_collect(fill(cluster, key_count, step, partitions, in_order, quiet_s)))
+    print_figures(steps, HEAD, cells_of, folder, output)
