@@ -39,7 +39,7 @@ class Clock:
         return Millis(time.time_ns() // 1_000_000)
 
     def now(self) -> Instant:
-        return Instant(self.monotonic(), self.wall())
+        return tuple.__new__(Instant, (self.monotonic(), self.wall()))  # saves a Python call in every step
 
     def seconds_until(self, when: Millis) -> float:
         """Return the seconds that the event loop has to wait until the monotonic clock reaches `when`."""

@@ -53,14 +53,13 @@ KEEP_ALIVE = (
 """Keepalive in seconds and probes: a silent connection is closed after 25 s at most."""
 
 EventHandler = Callable[..., None]  # accepts any number of events
-Encode = Callable[[list[Addressed]], list[bytes]]
 
 
 class PeerTransport(Protocol):
-    """Sends messages to one peer."""
+    """Sends frames to one peer."""
 
-    def send(self, messages: list[Addressed], encode: Encode) -> None:
-        """Send the messages of one step, best effort."""
+    def write(self, frames: list[bytes]) -> None:
+        """Send the frames of one step, best effort."""
         ...
 
 
@@ -78,29 +77,14 @@ class OutgoingPeerConnection(asyncio.Protocol):
     def connected(self) -> bool:
         return self._transport is not None
 
-    def send(self, messages: list[Addressed], encode: Encode) -> None:
-        """Send the messages as frames, or drop them if they cannot leave now."""
-        transport = self._open_transport()
-        if transport is not None:
-            self._write(transport, encode(messages))
-
     def write(self, frames: list[bytes]) -> None:
-        """Send frames that are already encoded, or drop them if they cannot leave now."""
-        transport = self._open_transport()
-        if transport is not None:
-            self._write(transport, frames)
-
-    def _open_transport(self) -> asyncio.WriteTransport | None:
-        """Return the transport, or None if nothing can leave now."""
+        """Send the frames, or drop them if they cannot leave now."""
         transport = self._transport
-        if transport is not None and transport.get_write_buffer_size() <= self._queue_bytes_max:
-            return transport
-        self._metrics.frames_dropped.inc()
-        return None
-
-    def _write(self, transport: asyncio.WriteTransport, frames: list[bytes]) -> None:
+        if transport is None or transport.get_write_buffer_size() > self._queue_bytes_max:
+            self._metrics.frames_dropped.inc()
+            return
         for frame in frames:
-            self._metrics.frame_bytes_sent.inc(len(frame))
+            self._metrics.frame_bytes_sent.value += len(frame)
             transport.write(frame)
 
     async def _keep_dialling(self) -> None:
@@ -243,23 +227,22 @@ class PeerConnections:
     def any_connected(self) -> bool:
         return any(link.connected for link in self._links.values())
 
-    def send(self, peer: NodeId, messages: list[Addressed]) -> None:
+    def send(self, peer: NodeId, messages: list[Addressed]) -> bool:
+        """Send the messages of one step, best effort. Return whether the peer is a node of this cluster.
+
+        Messages are encoded once if several peers get the same, as leaderless replicas do for each write.
+        """
         transport = self.transports.get(peer)
-        if transport is not None:
-            transport.send(messages, self._encode)
+        if transport is None:
+            return False
+        if not _are_identical(messages, self._last_messages):
+            self._last_messages, self._last_frames = messages, encode_frames(messages)
+        transport.write(self._last_frames)
+        return True
 
     def connection_to(self, peer: NodeId) -> OutgoingPeerConnection:
         """Return the connection on which this node sends to a peer. Raises KeyError for an unknown peer."""
         return self._links[peer]
-
-    def _encode(self, messages: list[Addressed]) -> list[bytes]:
-        """Encode the messages, once if several peers get the same, as leaderless replicas do for each write."""
-        last = self._last_messages
-        if len(last) != len(messages) or any(
-            a[1] is not b[1] or a[0] != b[0] for a, b in zip(last, messages, strict=True)
-        ):
-            self._last_messages, self._last_frames = messages, encode_frames(messages)
-        return self._last_frames
 
     def check_greeting(self, frame: pb.Frame) -> tuple[NodeId, Incarnation]:
         """Check a greeting and return the peer's name and incarnation. Raises MalformedFrame to end the connection."""
@@ -300,3 +283,10 @@ class PeerConnections:
             await link.close()
         for incoming in list(self.incoming):
             incoming.abort()
+
+
+def _are_identical(messages: list[Addressed], others: list[Addressed]) -> bool:
+    """Whether both lists have the same objects for the same groups."""
+    if len(messages) != len(others) or (messages and messages[0][1] is not others[0][1]):
+        return False
+    return all(a[1] is b[1] and a[0] == b[0] for a, b in zip(messages, others, strict=True))

@@ -4,7 +4,8 @@ Everything that happens to a node (frames, requests, completed disk writes, time
 once per iteration of the event loop, so events that arrive together become one batch for the disk and one frame per
 peer.
 
-`_ServerEnvironment` carries out the effects of a step with the disk writer, peer connections and timers.
+The runtime is also the node's `Environment`: it carries out the effects with the disk writer, peer connections and
+timers.
 """
 
 import asyncio
@@ -99,7 +100,8 @@ class NodeRuntime:
         self.sync_streams = SyncStreams(self)
         """Streams with offline leaders; in an embedded node, with the clusters whose keyspaces it leads."""
         self._writer = DiskWriter(engine, self._on_batches_written, journal, self._on_rows_written)
-        self.environment: Environment = _ServerEnvironment(self, self.peer_connections, self._writer)
+        self.environment: Environment = self
+        """Carries out the effects of each step. Fault injection replaces it."""
         self._node_lock = Lock()
         """Held during a step, and by other threads while they read from the node."""
         self._thread = get_ident()
@@ -115,6 +117,7 @@ class NodeRuntime:
         self.unread_bytes = 0
         """Bytes of responses that clients have not read yet, over all sessions."""
         self.metrics.unread_bytes.set_function(lambda: self.unread_bytes)
+        self.metrics.journal_bytes.set_function(lambda: engine.deferred_bytes)
         self.draining = False
         """Whether the process was asked to stop: running calls finish, and new ones are refused."""
         self._sweeper: asyncio.TimerHandle | None = None
@@ -148,10 +151,10 @@ class NodeRuntime:
             return
         self._scheduled = False
         events, self._events = self._events, []
-        self.metrics.steps.inc()
+        self.metrics.steps.value += 1
         try:
             with self._node_lock:
-                effects = self.node.step(self.now(), events)
+                effects = self.node.step(self.clock.now(), events)
             execute_effects(effects, self.environment)
             while self.after_step:
                 self.after_step.pop()()
@@ -181,7 +184,6 @@ class NodeRuntime:
         if last is None:
             return
         self.metrics.commit_seconds.observe(last.duration_s)
-        self.metrics.journal_bytes.set(self.engine.deferred_bytes)
         self.submit(Persisted(last.ticket, last.duration_s * 1000))
 
     def _on_rows_written(self, completions: list[Completion]) -> None:
@@ -194,11 +196,11 @@ class NodeRuntime:
 
     def _last_completion(self, completions: list[Completion]) -> Completion | None:
         """Return the last completion, or None if one failed; the node ends then."""
-        failed = next((done for done in completions if done.error is not None), None)
-        if failed is None:
-            return completions[-1]
-        self.fail(f"the disk failed: {failed.error}")
-        return None
+        for done in completions:
+            if done.error is not None:
+                self.fail(f"the disk failed: {done.error}")
+                return None
+        return completions[-1]
 
     def is_ready(self, keyspace: str = "") -> bool:
         """Return whether clients should use this node, for any keyspace or for the given one. Raises
@@ -209,11 +211,34 @@ class NodeRuntime:
         ring = self.node.ring
         return ring is not None and can_serve(self.node, ring.keyspace(keyspace)) and not self.draining
 
+    # ── effects: see `kvstore.node.environment.Environment` ───────────────────────────────────────────────────────────
+
+    def record_founding(self, founding: ClusterFormation) -> None:
+        self.directory.record_founding(founding.members)
+        self.identity.place = self.directory.place  # the manifest is a new file
+
+    def record_level(self, level: int) -> None:
+        self.directory.record_level(level)
+        self.identity.place = self.directory.place
+        self.peer_connections.level = level
+
+    def send(self, peer: NodeId, messages: list[Addressed]) -> None:
+        if not self.peer_connections.send(peer, messages) and peer in self.sync_streams:
+            self.sync_streams.send(peer, messages)
+
+    def persist(self, batch: Batch, ticket: int) -> None:
+        self._writer.submit(batch, ticket)
+
+    def write_rows(self, rows: Batch, ticket: int) -> None:
+        self._writer.submit_rows(rows, ticket)
+
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def submit_request(self, request: Request, deadline_ms: int, reply: Reply) -> None:
         """Submit a request to the node. `reply` is called once with the answer, on this event loop."""
-        self.submit(self.request_event(request, deadline_ms, reply))
+        self._next_handle = handle = self._next_handle + 1
+        self._handles[handle] = reply
+        self.submit(ClientRequest(handle, request, Millis(self.clock.monotonic() + deadline_ms)))
 
     def serve_now(self, request: Request, deadline_ms: int, reply: Reply) -> None:
         """Submit a request, and serve it in this call if the disk is quick. Only for an event loop that has nothing
@@ -232,13 +257,6 @@ class NodeRuntime:
                 self._step()
             else:
                 self._scheduled = False
-
-    def request_event(self, request: Request, deadline_ms: int, reply: Reply) -> ClientRequest:
-        """Register a request and return its event, for callers that submit several at once."""
-        self._next_handle += 1
-        handle = self._next_handle
-        self._handles[handle] = reply
-        return ClientRequest(handle, request, Millis(self.clock.monotonic() + deadline_ms))
 
     def read_key(self, group: GroupId, key: bytes) -> bytes | None:
         """Read a key without a request, on any thread (`node/direct_reads.py`). Waits for the end of a step."""
@@ -330,48 +348,3 @@ class NodeRuntime:
         self._event_log.log_disk(self.node)
         self.engine.close_old_snapshots()
         self._sweeper = self.loop.call_later(READER_SWEEP_S, self._sweep_readers)
-
-
-class _ServerEnvironment:
-    """Implements `kvstore.node.environment.Environment`."""
-
-    def __init__(self, runtime: "NodeRuntime", links: PeerConnections, writer: DiskWriter) -> None:
-        self._runtime, self._links, self._writer = runtime, links, writer
-
-    def record_founding(self, founding: ClusterFormation) -> None:
-        directory = self._runtime.directory
-        directory.record_founding(founding.members)
-        self._runtime.identity.place = directory.place  # the manifest is a new file
-
-    def record_level(self, level: int) -> None:
-        directory = self._runtime.directory
-        directory.record_level(level)
-        self._runtime.identity.place = directory.place
-        self._links.level = level
-
-    def send(self, peer: NodeId, messages: list[Addressed]) -> None:
-        if peer in self._runtime.sync_streams:
-            self._runtime.sync_streams.send(peer, messages)
-        else:
-            self._links.send(peer, messages)
-
-    def persist(self, batch: Batch, ticket: int) -> None:
-        self._writer.submit(batch, ticket)
-
-    def write_rows(self, rows: Batch, ticket: int) -> None:
-        self._writer.submit_rows(rows, ticket)
-
-    def reply(self, handle: int, answer: Answer) -> None:
-        self._runtime.reply(handle, answer)
-
-    def publish_ring(self) -> None:
-        self._runtime.publish_ring()
-
-    def fail(self, reason: str) -> None:
-        self._runtime.fail(reason)
-
-    def restart_as_new_incarnation(self, reason: str) -> None:
-        self._runtime.restart_as_new_incarnation(reason)
-
-    def set_wake_up(self, when: Millis | None) -> None:
-        self._runtime.set_wake_up(when)

@@ -1,5 +1,9 @@
 """Data requests and their responses: `Call` and `Reply` of kv.proto."""
 
+from typing import Final
+
+from msgspec.structs import astuple
+
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import GroupId
 from kvstore.node.requests import (
@@ -16,11 +20,13 @@ from kvstore.node.requests import (
     PageRequest,
     ReadRequest,
     Receipt,
-    Told,
     WriteRequest,
     Written,
 )
 from kvstore.v1 import kv_pb2 as pb
+
+REPLY_OVERHEAD_BYTES: Final = 64
+"""Usual size of the id and the receipt of a reply."""
 
 
 def decode_request(call: pb.Call) -> DataRequest:
@@ -32,7 +38,7 @@ def decode_request(call: pb.Call) -> DataRequest:
             return WriteRequest(group, write.commands, write.acks, write.write_quorum, write.sloppy, write.after)
         case "read":
             read = call.read
-            keys = list(read.keys)
+            keys = read.keys[:]
             return ReadRequest(
                 group, keys, read.level, read.max_staleness_ms, read.read_quorum, read.after, read.as_of, read.lock
             )
@@ -115,23 +121,23 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
 
 
 def encode_receipt(receipt: Receipt) -> pb.Receipt:
-    return pb.Receipt(
-        mode=receipt.mode,
-        group=receipt.group,
-        partition=receipt.partition,
-        term=receipt.term,
-        node=receipt.node,
-        acknowledged=receipt.acknowledged,
-        on_disk=receipt.on_disk,
-        index=receipt.index,
-        stamp=receipt.stamp,
-        staleness_ms=receipt.staleness_ms,
-        by_lease=receipt.by_lease,
-        sloppy=receipt.sloppy,
-        siblings=receipt.siblings,
-        repaired=receipt.repaired,
-        position=receipt.position,
-    )
+    encoded = pb.Receipt()
+    _put_receipt(encoded, receipt)
+    return encoded
+
+
+def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
+    """Encode a receipt. Setting a field is expensive, so those that are usually empty are skipped then."""
+    to.mode, to.node = receipt.mode, receipt.node
+    to.group, to.partition = receipt.group, receipt.partition
+    to.term, to.index, to.stamp = receipt.term, receipt.index, receipt.stamp
+    if receipt.acknowledged or receipt.on_disk:
+        to.acknowledged, to.on_disk = receipt.acknowledged, receipt.on_disk
+    if receipt.by_lease:
+        to.by_lease = True
+    if receipt.staleness_ms or receipt.sloppy or receipt.siblings or receipt.repaired or receipt.position:
+        to.staleness_ms, to.sloppy, to.position = receipt.staleness_ms, receipt.sloppy, receipt.position
+        to.siblings, to.repaired = receipt.siblings, receipt.repaired
 
 
 def decode_receipt(receipt: pb.Receipt) -> Receipt:
@@ -170,22 +176,39 @@ def decode_failure(failure: pb.Failure) -> Failure:
 
 def encode_reply(number: int, answer: Answer) -> pb.Reply:
     """Encode a response as the reply to call `number`."""
-    match answer:
-        case Written(results=results, receipt=receipt):
-            return pb.Reply(id=number, results=results, receipt=encode_receipt(receipt))
-        case Found(versions=versions, receipt=receipt):
-            return pb.Reply(id=number, versions=versions, receipt=encode_receipt(receipt))
-        case PageFound(rows=rows, more=more, receipt=receipt):
-            return pb.Reply(id=number, page=pb.PageReply(rows=rows, more=more), receipt=encode_receipt(receipt))
-        case OutcomeFound(outcome=outcome, receipt=receipt):
-            return pb.Reply(id=number, outcome=outcome, receipt=encode_receipt(receipt))
-        case FeedFound(feed=changes, position=position, behind_ms=behind_ms, receipt=receipt):
-            feed = pb.FeedReply(feed=changes, position=position, behind_ms=behind_ms)
-            return pb.Reply(id=number, feed=feed, receipt=encode_receipt(receipt))
-        case Failure():
-            return pb.Reply(id=number, failure=encode_failure(answer))
-        case Told():
-            raise MalformedFrame("the response to an admin request cannot be sent in a session")
+    reply = pb.Reply()
+    put_reply(reply, number, answer)
+    return reply
+
+
+def put_reply(to: pb.Reply, number: int, answer: Answer) -> None:
+    """Encode a response into an empty reply, which may be part of a message already."""
+    to.id = number
+    if isinstance(answer, Written):
+        to.results = answer.results
+    elif isinstance(answer, Found):
+        to.versions = answer.versions
+    elif isinstance(answer, PageFound):
+        to.page.rows, to.page.more = answer.rows, answer.more
+    elif isinstance(answer, OutcomeFound):
+        to.outcome = answer.outcome
+    elif isinstance(answer, FeedFound):
+        to.feed.feed, to.feed.position, to.feed.behind_ms = answer.feed, answer.position, answer.behind_ms
+    elif isinstance(answer, Failure):
+        to.failure.CopyFrom(encode_failure(answer))
+        return
+    else:
+        raise MalformedFrame("the response to an admin request cannot be sent in a session")
+    _put_receipt(to.receipt, answer.receipt)
+
+
+def reply_size(answer: Answer) -> int:
+    """Return the approximate size of a response as a reply, in bytes, without encoding it."""
+    if isinstance(answer, Written):
+        return REPLY_OVERHEAD_BYTES + len(answer.results)
+    if isinstance(answer, Found):
+        return REPLY_OVERHEAD_BYTES + len(answer.versions)
+    return REPLY_OVERHEAD_BYTES + sum(len(part) for part in astuple(answer) if isinstance(part, bytes | str))
 
 
 def decode_answer(reply: pb.Reply) -> Answer:

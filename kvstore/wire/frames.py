@@ -32,9 +32,10 @@ TICK_BYTES_MAX = FRAME_BYTES_MAX // 2
 def encode_frame(messages: list[Addressed]) -> bytes:
     """Encode the messages of one tick for one peer."""
     frame = pb.Frame()
-    add = frame.messages.add
     for group, message in messages:
-        put_message(add(group=group), message)
+        addressed = frame.messages.add()
+        addressed.group = group
+        put_message(addressed, message)
     return _encode(frame)
 
 
@@ -76,8 +77,12 @@ def decode_messages(frame: pb.Frame) -> list[Addressed]:
     Messages of an unknown kind are skipped, as if they had been lost: during an upgrade newer nodes send messages that
     older ones do not know, and the other messages of the frame must still arrive.
     """
-    messages = ((GroupId(addressed.group), decode_message(addressed)) for addressed in frame.messages)
-    return [(group, message) for group, message in messages if message is not None]
+    messages: list[Addressed] = []
+    for addressed in frame.messages[:]:
+        message = decode_message(addressed)
+        if message is not None:
+            messages.append((GroupId(addressed.group), message))
+    return messages
 
 
 class FrameReader:
@@ -96,6 +101,11 @@ class FrameReader:
     def feed(self, data: bytes) -> list[pb.Frame]:
         """Add bytes and return the frames that they complete. Raises MalformedFrame; the stream is then unusable."""
         buffer = self._buffer
+        if not buffer and HEAD.size <= len(data) <= self._bytes_max:
+            length, checksum = HEAD.unpack_from(data)
+            if len(data) == HEAD.size + length:  # the usual case: exactly one frame
+                self._bytes_max = FRAME_BYTES_MAX
+                return [_decode(data[HEAD.size :], checksum)]
         buffer += data
         frames: list[pb.Frame] = []
         at = 0

@@ -13,7 +13,7 @@ import msgspec
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Incarnation, Index, Millis, Term
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.effects import DiskSeen, Forward, ForwardReply, NodeHeartbeat, PeerMessage
 from kvstore.node.requests import (
     AdminRequest,
@@ -42,7 +42,7 @@ from kvstore.node.requests import (
 from kvstore.replication.raft import messages as raft
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire import leaderless_messages, multileader_messages
-from kvstore.wire.client_messages import decode_answer, decode_request, encode_call, encode_reply
+from kvstore.wire.client_messages import decode_answer, decode_request, encode_call, put_reply
 
 _ADMIN: tuple[type[AdminRequest], ...] = (
     CreateKeyspaceRequest,
@@ -61,6 +61,8 @@ _ADMIN: tuple[type[AdminRequest], ...] = (
 )
 _DATA = (WriteRequest, ReadRequest, PageRequest, HistoryRequest, OutcomeRequest, FeedRequest)
 _UINT32_LIMIT = 1 << 32
+_new_tuple = tuple.__new__
+"""Creates a named tuple without the Python function that its class would call."""
 
 
 def put_message(addressed: pb.Addressed, message: PeerMessage) -> None:
@@ -90,21 +92,16 @@ def _put_append_request(addressed: pb.Addressed, message: raft.AppendRequest) ->
 
 
 def _append_request_of(it: pb.AppendRequest) -> raft.AppendRequest:
-    first = it.previous_index + 1
-    terms, payloads = it.terms, it.payloads
+    index, terms, payloads = it.previous_index, it.terms[:], it.payloads[:]
     if len(terms) != len(payloads):
         raise MalformedFrame(f"an append has {len(payloads)} payloads for {len(terms)} terms")
-    return raft.AppendRequest(
-        Term(it.term),
-        LogPosition(Term(it.previous_term), Index(it.previous_index)),
-        tuple(
-            Entry(Term(term), Index(first + i), payload)
-            for i, (term, payload) in enumerate(zip(terms, payloads, strict=True))
-        ),
-        Index(it.commit),
-        Millis(it.sent_at),
-        Millis(it.echo) if it.HasField("echo") else None,
-    )
+    previous = _new_tuple(LogPosition, (it.previous_term, index))
+    entries = []
+    for term, payload in zip(terms, payloads, strict=False):
+        index += 1
+        entries.append(_new_tuple(Entry, (term, index, payload)))
+    echo = Millis(it.echo) if it.HasField("echo") else None
+    return raft.AppendRequest(Term(it.term), previous, tuple(entries), Index(it.commit), Millis(it.sent_at), echo)
 
 
 def _put_append_reply(addressed: pb.Addressed, message: raft.AppendReply) -> None:
@@ -120,13 +117,14 @@ def _put_append_reply(addressed: pb.Addressed, message: raft.AppendReply) -> Non
 
 
 def _append_reply_of(it: pb.AppendReply) -> raft.AppendReply:
+    rejected = Index(it.rejected)
     return raft.AppendReply(
         Term(it.term),
         Index(it.match),
         Millis(it.sent_at),
         Millis(it.at),
-        Index(it.rejected),
-        LogPosition(Term(it.hint_term), Index(it.hint_index)),
+        rejected,
+        LogPosition(Term(it.hint_term), Index(it.hint_index)) if rejected else LOG_START,
         it.recovering,
         Index(it.needs_image) if it.HasField("needs_image") else None,
     )
@@ -336,7 +334,7 @@ def _put_forward_reply(addressed: pb.Addressed, message: ForwardReply) -> None:
     if isinstance(message.answer, Told):
         to.told = message.answer.json
     else:
-        to.reply.CopyFrom(encode_reply(message.id, message.answer))
+        put_reply(to.reply, message.id, message.answer)
 
 
 def _forward_reply_of(it: pb.ForwardReply) -> ForwardReply:

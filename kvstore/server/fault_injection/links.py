@@ -7,9 +7,9 @@ from random import Random
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
-from kvstore.node.effects import Addressed, Event, FrameArrived, LinkLost
+from kvstore.node.effects import Event, FrameArrived, LinkLost
 from kvstore.server.fault_injection.message_faults import DelayQueue, MessageFaultModel
-from kvstore.server.peer_connections import Encode, OutgoingPeerConnection, PeerConnections
+from kvstore.server.peer_connections import OutgoingPeerConnection, PeerConnections
 from kvstore.v1 import testing_pb2 as pb
 
 HELD_FRAMES_MAX = 200
@@ -33,9 +33,8 @@ class FaultyConnection:
         while self._held and not faults.is_cut:
             self._link.write(self._held.popleft())
 
-    def send(self, messages: list[Addressed], encode: Encode) -> None:
-        """Implements `PeerTransport.send`."""
-        frames = encode(messages)
+    def write(self, frames: list[bytes]) -> None:
+        """Implements `PeerTransport.write`."""
         now_us = int(self._loop.time() * 1_000_000)
         if self._faults.is_cut:
             self._hold_or_drop(frames)

@@ -3,13 +3,14 @@
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
+from prometheus_client import CollectorRegistry, Counter, Gauge, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from kvstore.core.ids import Instant
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.status import conflicts_status, hints_status, recovers_from_older_disk, transactions_status
+from kvstore.server.metrics.loop_metrics import Count, Durations
 from kvstore.server.metrics.mode_metrics import (
     conflict_metrics,
     hedging_metrics,
@@ -21,29 +22,23 @@ from kvstore.server.metrics.mode_metrics import (
 if TYPE_CHECKING:
     from kvstore.node.node import Node
 
-_SECONDS = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
-
 
 class Metrics:
     """One node's counters, in a separate registry, so that two nodes in one process do not share them."""
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
-        self.request_seconds = Histogram(
-            "kvstore_request_seconds",
-            "Time from a call's arrival to its answer.",
-            ["operation"],
-            buckets=_SECONDS,
-            registry=self.registry,
+        self.request_seconds = Durations(
+            "kvstore_request_seconds", "Time from a call's arrival to its answer.", self.registry, ["operation"]
         )
         self.errors = self._counter("kvstore_errors", "Calls that failed, by error.", ["operation", "code"])
         self.frames_dropped = self._counter(
             "kvstore_peer_frames_dropped", "Frames dropped: no connection or a full queue."
         )
         self.frames_malformed = self._counter("kvstore_peer_frames_malformed", "Frames that failed their checksum.")
-        self.frame_bytes_sent = self._counter("kvstore_peer_bytes_sent", "Bytes of frames sent to peers.")
+        self.frame_bytes_sent = Count("kvstore_peer_bytes_sent", "Bytes of frames sent to peers.", self.registry)
         self.ring_changes = self._counter("kvstore_ring_changes", "Changes of the ring or of a leader.")
-        self.steps = self._counter("kvstore_steps", "Steps of the node.")
+        self.steps = Count("kvstore_steps", "Steps of the node.", self.registry)
         self.sessions = self._counter("kvstore_sessions", "Client sessions opened.")
         self.framed_sessions = self._counter("kvstore_framed_sessions", "Sessions that moved to the framed endpoint.")
         self.journal_bytes = Gauge(
@@ -52,18 +47,14 @@ class Metrics:
         self.unread_bytes = Gauge(
             "kvstore_reply_bytes_unread", "Replies that wait for their clients.", registry=self.registry
         )
-        self.commit_seconds = Histogram(
-            "kvstore_disk_commit_seconds",
-            "Duration of a commit that requests wait for, fsync included.",
-            buckets=_SECONDS,
-            registry=self.registry,
-        )
-        self.rows_seconds = Histogram(
+        self.commit_seconds = Durations(
+            "kvstore_disk_commit_seconds", "Duration of a commit that requests wait for, fsync included.", self.registry
+        ).labels()
+        self.rows_seconds = Durations(
             "kvstore_disk_flush_seconds",
             "One commit of applied values to the data file, fsync included.",
-            buckets=_SECONDS,
-            registry=self.registry,
-        )
+            self.registry,
+        ).labels()
 
     def _counter(self, name: str, text: str, labels: list[str] | None = None) -> Counter:
         return Counter(name, text, labels or [], registry=self.registry)

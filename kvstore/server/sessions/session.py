@@ -12,6 +12,7 @@ The handshake (`check_hello`) checks that the client wants this cluster. Simulat
 """
 
 from asyncio import TimerHandle
+from collections import deque
 from functools import partial
 from time import perf_counter
 from typing import TYPE_CHECKING, Protocol
@@ -29,7 +30,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound
 from kvstore.placement.ring import Ring
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import decode_request, encode_failure, encode_reply
+from kvstore.wire.client_messages import decode_request, encode_failure, put_reply, reply_size
 from kvstore.wire.rings import encode_ring
 
 if TYPE_CHECKING:
@@ -94,11 +95,12 @@ class Session:
         """The stream that carries the messages now."""
         self._ticket = b""
         self._wants_to_move = False
-        self._replies: list[tuple[int, pb.Reply]] = []
-        """Replies that wait to be written, each with its size in bytes."""
+        self._replies: deque[tuple[int, int, Answer]] = deque()
+        """Replies that wait to be written: size in bytes, id of the call, and response."""
         self._unread_bytes = 0
         """Size of these replies, and of those in the message that is being written."""
         self._writing_bytes = 0
+        self._all_unread_bytes_max = runtime.config.limits.queue_bytes_max
         self._is_flush_due = False
         self._is_welcomed = False
         self._welcome: pb.SessionWelcome | None = None
@@ -152,18 +154,17 @@ class Session:
         calls, runtime, arrived = request.calls, self._runtime, perf_counter()
         if len(calls) > CALLS_MAX:
             raise RequestTooLarge(f"{len(calls)} calls in a message: at most {CALLS_MAX} are allowed")
-        events = []
-        for call in calls:
+        for call in calls[:]:
             reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or "nothing", arrived)
             try:
-                decoded = decode_request(call)
-                if not call.deadline_ms:
+                decoded, deadline_ms = decode_request(call), call.deadline_ms
+                if not deadline_ms:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
             except KvError as error:
                 reply(Failure.of(error))
+                runtime.submit()  # replies leave after a step
             else:
-                events.append(runtime.request_event(decoded, call.deadline_ms, reply))
-        runtime.submit(*events)
+                runtime.submit_request(decoded, deadline_ms, reply)
 
     # ── move to a framed connection ───────────────────────────────────────────────────────────────────────────────────
 
@@ -183,29 +184,25 @@ class Session:
     # ── replies ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _queue_reply(self, number: int, kind: str, arrived: float, answer: Answer) -> None:
-        if self._unread_bytes > 0 and isinstance(answer, Found | PageFound | FeedFound) and self._is_over_unread_limit:
+        runtime, unread = self._runtime, self._unread_bytes
+        is_over_limit = unread > UNREAD_BYTES_MAX or (unread > 0 and runtime.unread_bytes > self._all_unread_bytes_max)
+        if is_over_limit and isinstance(answer, Found | PageFound | FeedFound):
             answer = Failure.of(
                 Overloaded("too many replies are unread: read them before sending more reads", retry_after_ms=100)
             )
         if isinstance(answer, Failure):
-            self._runtime.metrics.errors.labels(kind, answer.code).inc()
+            runtime.metrics.errors.labels(kind, answer.code).inc()
         latency = self._latencies.get(kind)
         if latency is not None:
             latency.observe(perf_counter() - arrived)
         if self._is_closed:
             return
-        reply = encode_reply(number, answer)
-        size = reply.ByteSize()
+        size = reply_size(answer)
         self._count_unread(size)
-        self._replies.append((size, reply))
+        self._replies.append((size, number, answer))
         if not self._is_flush_due:
             self._is_flush_due = True
-            self._runtime.after_step.append(self.flush)
-
-    @property
-    def _is_over_unread_limit(self) -> bool:
-        runtime = self._runtime
-        return self._unread_bytes > UNREAD_BYTES_MAX or runtime.unread_bytes > runtime.config.limits.queue_bytes_max
+            runtime.after_step.append(self.flush)
 
     def _count_unread(self, size: int) -> None:
         self._unread_bytes += size
@@ -255,16 +252,11 @@ class Session:
 
     def _take_replies(self, message: pb.SessionReply) -> None:
         """Move queued replies to the message, as many as fit. A single one may be as large as a message can be."""
-        replies = self._replies
-        size = taken = 0
-        while taken < len(replies):
-            larger = size + replies[taken][0]
-            if taken and larger > REPLY_BYTES_MAX:
-                break
-            size = larger
-            taken += 1
-        message.replies.extend([reply for _, reply in replies[:taken]])
-        self._replies = replies[taken:]
+        replies, add, size = self._replies, message.replies.add, 0
+        while replies and (not size or size + replies[0][0] <= REPLY_BYTES_MAX):
+            more, number, answer = replies.popleft()
+            put_reply(add(), number, answer)
+            size += more
         self._writing_bytes += size
 
     # ── end ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -283,7 +275,7 @@ class Session:
         self._runtime.unwatch_ring(self._on_ring)
         self._offers.withdraw(self._ticket)
         self._count_unread(-self._unread_bytes)
-        self._replies = []
+        self._replies.clear()
         for stream in self._streams:
             stream.close(broken)
 
