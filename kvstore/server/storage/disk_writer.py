@@ -11,6 +11,9 @@ journal is idle, and keeps its place among the rows. Rows in the journal cannot 
 never needed: a group reads its log and hard state when it is opened, before it writes any, and the conflict ledger
 keeps its rows in memory as well.
 
+A batch for the data file takes the journal's rows along, and all later batches wait for that commit. To keep it short,
+the rows are copied to the data file in the background whenever half a megabyte has accumulated.
+
 Refusals. A batch that finds the store full is refused with StorageFull. Batches that were submitted after it, before
 the refusal was known, are refused as well if they put anything: a log entry must not become durable without the one
 before it. Batches that only delete are accepted. The same holds for every other definite refusal.
@@ -41,6 +44,10 @@ from kvstore.storage.journal import Destination, route_of
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 NO_ORDER = 1 << 62
+COPY_BYTES_MIN = 512 << 10
+"""The journal's rows are copied to the data file when they have this size."""
+COPY_FREE_BYTES_MIN = 64 << 20
+"""With less free space they stay in the journal, where a compaction may drop them before they take any."""
 CompletionHandler = Callable[[list[Completion]], None]
 
 
@@ -65,6 +72,8 @@ class DiskWriter:
         """The batches that are being written. There is one such job at a time."""
         self._data_file_job: Job | None = None
         """The same job, when its next step is the data file."""
+        self._copy_job: Job | None = None
+        """The job that copies rows of the journal to the data file."""
         self._is_closed = False
         self._start_lock = Lock()
         """Held while a job is started. `close` waits for it, because the data file's thread then ends the
@@ -134,6 +143,8 @@ class DiskWriter:
         with self._start_lock:
             if self._is_closed:
                 return
+            if self._job is None and self._data_file.is_idle:
+                self._copy_journal()
             if (
                 self._job is None
                 and self._batches
@@ -142,6 +153,17 @@ class DiskWriter:
                 self._begin_job()
             if self._data_file.is_idle:
                 self._start_data_file()
+
+    def _copy_journal(self) -> None:
+        """Start a copy of the journal's rows to the data file, if they are many."""
+        journal = self._journal
+        if journal is None or journal.pending.size_bytes < COPY_BYTES_MIN or journal.copying:
+            return
+        if self._engine.free_bytes() >= COPY_FREE_BYTES_MIN:
+            job = self._copy_job = Job()
+            job.rows = journal.begin_copy()
+            job.batches, job.tickets = [job.rows], [0]
+            self._data_file.start(job)
 
     def _begin_job(self) -> None:
         """Start the next batches. Batches for the data file wait for rows that were submitted before them."""
@@ -190,9 +212,22 @@ class DiskWriter:
         if job is self._job:
             self._end_job(completions)
             return
+        if job is self._copy_job:
+            self._end_copy(completions[0].error)
+            return
         self._start()
         if completions:
             self._on_rows_done(completions)
+
+    def _end_copy(self, error: KvError | None) -> None:
+        """Handle the end of a copy. If the disk has failed, the next write reports it."""
+        assert self._journal is not None, "a copy without a journal"
+        self._copy_job = None
+        with self._start_lock:
+            if error is None and not self._is_closed:  # after `close` the data file's thread owns the journal
+                self._journal.end_copy()
+                self._engine.deferred_bytes = self._journal.deferred_bytes
+        self._start()
 
     def _end_job(self, completions: list[Completion]) -> None:
         self._job = None
@@ -233,4 +268,4 @@ class DiskWriter:
         except OutcomeUnknown as error:
             self._engine.refuse_writes(str(error))
             raise
-        self._engine.deferred_bytes = journal.pending.size_bytes
+        self._engine.deferred_bytes = journal.deferred_bytes

@@ -34,6 +34,9 @@ class Journal:
 
     def __init__(self, descriptor: int, position: JournalPosition) -> None:
         self.pending = PendingRows()
+        """The rows that the data file lacks, except those in `copying`."""
+        self.copying = PendingRows()
+        """Older rows that are being copied to the data file, or whose copy failed."""
         self._descriptor: int | None = descriptor
         self._mark = position
         self._number = position.number
@@ -82,6 +85,11 @@ class Journal:
         """Bytes used since the last restart."""
         return self._position
 
+    @property
+    def deferred_bytes(self) -> int:
+        """Size of the rows that the data file lacks."""
+        return self.copying.size_bytes + self.pending.size_bytes
+
     def next_record(self, operations: Sequence[Operation]) -> bytes | None:
         """Encode the next record. Return None if the file has no room for it before the next restart.
 
@@ -105,6 +113,20 @@ class Journal:
         self._position += len(record)
         self.pending.add(operations)
 
+    def begin_copy(self) -> Batch:
+        """Return a batch with the pending rows, to be written to the data file while more records are appended.
+
+        Call `end_copy` once it is there. The records stay in the journal, and a start after a crash repeats them.
+        """
+        assert not self.copying, "one copy at a time"
+        self.copying, self.pending = self.pending, PendingRows()
+        batch = self.copying.as_batch()
+        batch.urgent = False  # on a full disk it is refused and does not wait: `take_over_batch` has the rows, too
+        return batch
+
+    def end_copy(self) -> None:
+        self.copying.clear()
+
     def take_over_batch(self, before: Batch | None = None) -> Batch:
         """Return a batch with the journal's rows, the position up to which they are taken over, and the operations of
         `before`.
@@ -112,7 +134,8 @@ class Journal:
         Call `restart` once it is in the data file. It is urgent if `before` is, and always without one, as its rows
         were already accepted.
         """
-        batch = self.pending.as_batch(before)
+        batch = self.copying.as_batch(before)
+        batch.extend(self.pending.as_batch(before))
         if before is not None:
             batch.extend(before)
             batch.urgent = before.urgent
@@ -123,6 +146,7 @@ class Journal:
         """Empty the journal, because the data file contains everything. The next record is written at the beginning."""
         self._position = 0
         self.pending.clear()
+        self.copying.clear()
 
     def close(self) -> None:
         if self._descriptor is not None:

@@ -112,7 +112,7 @@ class DataFile:
         journal = self._journal
         if journal is None:
             return
-        if journal.pending and not self._engine.refuses_writes:
+        if journal.used_bytes and not self._engine.refuses_writes:
             try:
                 self._engine.commit(journal.take_over_batch())
                 journal.restart()

@@ -134,7 +134,7 @@ def route(job: Job, engine: LmdbEngine, journal: Journal | None) -> None:
         if job.record is not None or not hot:
             job.operations, job.rows = hot.operations, cold
             return
-    job.includes_journal = bool(journal.pending)
+    job.includes_journal = journal.used_bytes > 0
     job.rows = journal.take_over_batch(batch) if job.includes_journal else batch
 
 

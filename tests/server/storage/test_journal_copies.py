@@ -1,0 +1,99 @@
+"""The disk writer copies the journal's rows to the data file in the background."""
+
+import threading
+from collections.abc import AsyncIterator
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvstore.core.errors import StorageFull
+from kvstore.core.ids import Index
+from kvstore.server.storage import disk_writer
+from kvstore.storage.keys import group_metadata_key, log_key, log_range
+from kvstore.storage.lmdb_engine import WriteTransaction
+from kvstore.storage.memory_engine import MemoryEngine
+from tests.server.disk_writer_fixture import (
+    GROUP,
+    KIB,
+    MIB,
+    Station,
+    batch_of,
+    copied,
+    entry,
+    journal_of,
+    put,
+    rows_after_a_crash,
+    rows_in,
+    station_on,
+)
+from tests.server.real_nodes import until
+
+LARGE = b"v" * 2 * KIB
+"""An entry of this size starts a copy."""
+FIRST, SECOND = log_key(GROUP, Index(1)), log_key(GROUP, Index(2))
+
+
+@pytest.fixture
+async def station(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Station]:
+    monkeypatch.setattr(disk_writer, "COPY_BYTES_MIN", len(LARGE))
+    async with station_on(tmp_path, map_bytes_max=1024 * MIB, journal_bytes=64 * KIB) as made:
+        yield made
+
+
+async def test_entries_do_not_wait_for_a_copy(station: Station, tmp_path: Path) -> None:
+    may_commit, commit = threading.Event(), station.engine.commit_transaction
+    station.engine.commit_transaction = lambda transaction: (may_commit.wait(20), commit(transaction))
+    for index, value in enumerate((LARGE, b"small"), 1):
+        station.writer.submit(entry(index, value), index)
+        await station.heard(index)
+    assert rows_in(station.engine) == {} and station.engine.deferred_bytes > len(LARGE)
+    may_commit.set()
+    await until(lambda: station.engine.deferred_bytes < len(LARGE), "the copy does not end")
+    assert rows_in(station.engine) == {FIRST: LARGE}
+    assert rows_after_a_crash(copied(tmp_path, tmp_path / "copy")) == {FIRST: LARGE, SECOND: b"small"}
+
+
+async def test_a_full_journal_restarts_although_all_its_rows_were_copied(station: Station) -> None:
+    for index in (1, 2):
+        station.writer.submit(entry(index, b"v" * 40 * KIB), index)
+        await station.heard(index)
+        await until(lambda: station.engine.deferred_bytes == 0, "the copy does not end")
+    assert journal_of(station).used_bytes == 0 and len(rows_in(station.engine)) == 2
+
+
+async def test_the_rows_of_a_refused_copy_are_taken_over_later(
+    station: Station, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: Any) -> None:
+        raise StorageFull("the disk is full")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(WriteTransaction, "commit", full)
+        for index in (1, 2):
+            station.writer.submit(entry(index, LARGE), index)
+            await station.heard(index)
+            await until(lambda: station.writer._copy_job is None, "the copy does not end")
+    station.writer.submit(put(group_metadata_key(GROUP)), 3)
+    await station.heard(3)
+    assert set(station.errors.values()) == {None} and journal_of(station).used_bytes == 0
+    assert list(rows_after_a_crash(copied(tmp_path, tmp_path / "copy"))) == [group_metadata_key(GROUP), FIRST, SECOND]
+
+
+async def test_truncated_and_compacted_entries_do_not_come_back(station: Station, tmp_path: Path) -> None:
+    rng, model, submitted = Random(1), MemoryEngine(), 0
+    start, end = log_range(GROUP)
+    for number in range(30):
+        for _ in range(rng.randint(1, 12)):
+            key = log_key(GROUP, Index(rng.randint(1, 40)))
+            append = put(key, rng.randbytes(rng.randint(1, KIB)))
+            compact = batch_of((start, None, key), (group_metadata_key(GROUP), key, None))
+            (batch,) = rng.choices([append, batch_of((key, None, end)), compact], weights=[20, 2, 1])
+            submitted += 1
+            model.commit(batch)
+            station.writer.submit(batch, submitted)
+        await station.heard(submitted)
+        if number % 5 == 4:
+            await until(lambda: station.writer._copy_job is None, "the copy does not end")
+            assert rows_after_a_crash(copied(tmp_path, tmp_path / f"copy{number}")) == rows_in(model)
