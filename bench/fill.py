@@ -26,8 +26,8 @@ HEAD = ("keys", "puts/s", "node µs/put", "p99 ms", "longest ms", "disk MB", "pe
 KEY_NUMBERS = 10**12
 SCATTER = 618_033_988_749
 """Has no divisor in common with KEY_NUMBERS, so its multiples are distinct and evenly spread."""
-BUSY_CORES_MIN = 0.1
-"""Nodes that use less CPU than this have finished their flushes."""
+BUSY_CORES_MIN = 0.05
+"""A node that uses less CPU than this is not flushing."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,11 +68,11 @@ def batches(db: Database, numbers: range, *, in_order: bool) -> Iterator[Call]:
 
 async def wait_for_flushes(pids: tuple[int, ...], seconds: float) -> None:
     """Wait until the nodes have done next to nothing for `seconds`."""
-    while seconds:
+    quiet_s = 0
+    while quiet_s < seconds:
         before = cpu_seconds(pids)
-        await asyncio.sleep(seconds)
-        if cpu_seconds(pids) - before < BUSY_CORES_MIN * seconds:
-            return
+        await asyncio.sleep(1)
+        quiet_s = quiet_s + 1 if cpu_seconds(pids) - before < BUSY_CORES_MIN * len(pids) else 0
 
 
 async def fill(
