@@ -120,6 +120,8 @@ class Engine(Reader, Protocol):
     def allocate(self, more_bytes: int) -> int:
         """Allocate disk space for this much more data, so that no other program can take it. Return how much more data
         fits into what is allocated; less than `more_bytes` if the disk or the limit does not allow more.
+
+        Each call replaces the earlier ones: the engine may give up space that it allocated for them.
         """
         ...
 

@@ -521,3 +521,24 @@ def test_no_more_space_is_allocated_than_the_limit_allows(tmp_path: Path) -> Non
     with closing(LmdbEngine.open(tmp_path / "data", map_bytes_max=1 << 20)) as engine:
         assert engine.allocate(3 << 20) <= 1 << 20
         assert engine.file_bytes() < 3 << 20
+
+
+def test_space_that_is_not_wanted_any_more_is_returned(tmp_path: Path) -> None:
+    with closing(LmdbEngine.open(tmp_path / "data")) as engine:
+        engine.commit(many(20, 100_000))
+        engine.allocate(40 << 20)
+        assert engine.allocate(10 << 20) >= 40 << 20, "a quarter of it is still wanted"
+        assert engine.allocate(1 << 20) >= 1 << 20 and engine.file_bytes() < 10 << 20
+    with closing(LmdbEngine.open(tmp_path / "data")) as engine:
+        assert len(list(engine.scan(b"\0", b"\xff"))) == 20
+
+
+def test_no_space_is_returned_while_a_transaction_may_write_there(tmp_path: Path) -> None:
+    with closing(LmdbEngine.open(tmp_path / "data")) as engine:
+        engine.allocate(40 << 20)
+        transaction = engine.begin()
+        transaction.apply(many(20, 100_000))
+        assert engine.allocate(0) >= 40 << 20
+        transaction.commit()
+        assert engine.allocate(0) < 1 << 20
+        assert len(list(engine.scan(b"\0", b"\xff"))) == 20

@@ -30,6 +30,8 @@ RESERVE_BYTES_MIN: Final = 512 << 10
 """… and at most half of the data and this: deletes from a small tree need little space."""
 _STEP_BYTES_MAX: Final = 8 << 20
 """Largest step in which the file grows; otherwise it grows by a quarter."""
+_SURPLUS_BYTES_MAX: Final = 2 * _STEP_BYTES_MAX
+"""Unused space behind the reserve that the file may keep."""
 
 
 class DiskSpace:
@@ -76,6 +78,17 @@ class DiskSpace:
         if not self.reserve_bytes or self.file_bytes >= used_bytes + self.reserve_bytes:
             return
         self._extend(used_bytes + self.reserve_bytes * 5 // 4 - self.file_bytes)  # some more, to do this seldom
+
+    def release(self, used_bytes: int) -> None:
+        """Return to the disk what is allocated behind the reserve, if that is much. Does not raise.
+
+        `used_bytes` must include every page that was written, also by a transaction that is not committed.
+        """
+        kept_bytes = used_bytes + self.reserve_bytes
+        if self._descriptor is not None and self.file_bytes > kept_bytes + _SURPLUS_BYTES_MAX:
+            with suppress(OSError):
+                os.ftruncate(self._descriptor, kept_bytes)
+                self.refresh()
 
     def _extend(self, more_bytes: int) -> None:
         """Extend the file by allocated blocks, at most by what the disk has."""

@@ -30,6 +30,7 @@ MAP_BYTES_MAX_DEFAULT = 64 << 30
 RESERVE_BYTES_MIN = 64 << 20
 DISK_RESERVE_BYTES = 4 << 20
 SNAPSHOT_MS_MAX = Millis(60_000)
+KEPT_PER_WANTED = 4  # the space that is wanted varies with each flush, and the file should not follow it
 _NO_ROW = b"\0"  # no table begins with it
 
 
@@ -63,7 +64,9 @@ class LmdbEngine:
         """Commits a write transaction. Raises lmdb.Error. Tests replace it to inject errors."""
         self._reading_thread = get_ident()
         self._writing_thread: int | None = None
-        self._map_lock = Lock()  # held while the map moves, and while a read transaction begins
+        self._map_lock = Lock()  # held while the map moves or the file shrinks, and while a read transaction begins
+        self._is_writing = False
+        """Whether the write transaction has changed anything."""
         self._outdated_views: WeakSet[View] = WeakSet()
         self._stale = False
         self._view = View(environment)
@@ -289,6 +292,11 @@ class LmdbEngine:
     def refuses_writes(self) -> bool:
         return self._write_refusal is not None
 
+    def on_transaction_write(self) -> None:
+        """Record that the write transaction is about to change pages."""
+        with self._map_lock:
+            self._is_writing = True
+
     def on_transaction_end(self, live_bytes: int | None) -> None:
         """Record the end of the write transaction: committed with this many live bytes, or aborted (None)."""
         self._writing_thread = None
@@ -296,6 +304,7 @@ class LmdbEngine:
             self._live_bytes = live_bytes
             self._stale = True
             self._allocate_ahead()
+        self._is_writing = False
 
     def capacity(self, urgent: bool) -> int:
         """Return the largest allowed size of the live pages. Part of the map stays free, because transactions need
@@ -346,10 +355,13 @@ class LmdbEngine:
         return self.capacity(urgent=False) - self._live_bytes - self.deferred_bytes
 
     def allocate(self, more_bytes: int) -> int:
-        """See `Engine.allocate`."""
+        """See `Engine.allocate`. Space that a burst of writes needed earlier is returned to the disk."""
         size_bytes = self._live_bytes + 2 * self.deferred_bytes  # as in `can_defer`
         if self._disk is None:
             return self.map_bytes_max - size_bytes
+        with self._map_lock:
+            if not self._is_writing:  # a transaction writes pages behind the last used one
+                self._disk.release(self._used_bytes() + 2 * self.deferred_bytes + KEPT_PER_WANTED * more_bytes)
         allocated_bytes = self._disk.allocate(min(size_bytes + more_bytes, self.map_bytes_max))
         return min(allocated_bytes, self.map_bytes_max) - size_bytes
 
@@ -380,7 +392,11 @@ class LmdbEngine:
 
     def _allocate_ahead(self) -> None:
         if self._disk is not None:
-            self._disk.allocate_ahead((self._environment.info()["last_pgno"] + 1) * self._page_bytes)
+            self._disk.allocate_ahead(self._used_bytes())
+
+    def _used_bytes(self) -> int:
+        """Return the end of the last page that committed transactions have used."""
+        return (self._environment.info()["last_pgno"] + 1) * self._page_bytes
 
     def file_bytes(self) -> int:
         """Return the size of the data file."""

@@ -37,6 +37,7 @@ class WriteTransaction:
         RequestTooLarge if its range deletes would delete more rows than `rows_deleted_max`.
         """
         self._check_thread()
+        self._engine.on_transaction_write()
         try:
             with self._transaction.cursor() as cursor:
                 _apply(cursor, batch.operations, rows_deleted_max)
