@@ -169,11 +169,11 @@ class StorageConfig(Section):
     The disk space is allocated at once and for good. A larger journal is copied to the data file less often, but this
     takes longer: 16 MiB of small entries take 50 ms, and 0.3 s at the start after a crash.
     """
-    flush_rows_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 250_000
+    flush_rows_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 100_000
     """A partition with this many applied rows in memory begins to write them.
 
     A key that is written several times before that is one row. A start after a crash applies up to this many rows
-    again, which takes 0.4 s.
+    again, which takes 0.2 s.
     """
     flush_slice_rows: Annotated[int, Meta(ge=1, le=1_000_000)] = 1_000
     """Rows that one commit writes. Small slices keep commits short."""
