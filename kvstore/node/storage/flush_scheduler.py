@@ -10,12 +10,20 @@ from kvstore.node.step_output import StepOutput
 from kvstore.storage.engine import Batch
 
 FREED_PER_STEP = 500
-"""Flushed rows that one step frees, which takes some 50 µs."""
+"""Flushed rows that one step frees at least, which takes some 50 µs."""
+FREED_SHARE: Final = 32
+"""Of more rows a step frees one in this many, so that steps with many writes free as much as they allocate."""
 
 PIECE_ROWS_MAX = 200
 """Rows that one step builds, which takes some 0.3 ms."""
 PIECES_PER_SLICE = 5
 """Small slices are built in this many pieces, too, if they have as many rows."""
+BACKLOG_ROWS_MIN: Final = 25_000
+"""Flushes are behind if more writes than this were applied since they began."""
+BACKLOG_PER_ROW: Final = 16
+"""A piece gets one more row for this many writes above that …"""
+EXTRA_ROWS_MAX: Final = 5_000
+"""… up to this number, which takes some 10 ms."""
 SLICE_BYTES_MAX: Final = 2 << 20
 """A slice of this size gets no more pieces: a commit needs space for all of it before it frees any."""
 PAUSE_FACTOR: Final = 3
@@ -62,6 +70,9 @@ class Flusher:
     A slice is the content of one commit: as many rows as a transaction can have without delaying the next one
     noticeably. It is built in pieces, one in each step, because everything in that step waits for the piece. There is
     one slice at a time, being built or on its way to the disk.
+
+    A step may apply more writes than a piece has rows. So pieces grow while flushes are behind, which slows the writers
+    down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds for the end of the flush.
     """
 
     def __init__(self, config: StorageConfig) -> None:
@@ -119,9 +130,20 @@ class Flusher:
 
     def _is_urgent(self, groups: Replicas) -> bool:
         """Whether so many rows are due that they would accumulate during a pause."""
-        return self.is_disk_nearly_full or any(
+        if self.is_disk_nearly_full or self._backlog(groups):
+            return True
+        return any(
             host is not None and _rows(host) >= self._config.flush_rows_max for host in map(groups.host, self._due)
         )
+
+    def _backlog(self, groups: Replicas) -> int:
+        """Return by how many writes the flushes are behind."""
+        backlog = -BACKLOG_ROWS_MIN
+        for host in map(groups.host, self._due):
+            if host is not None and host.state is not None:
+                may_wait = 0 if host.state.is_flushing else self._config.flush_rows_max
+                backlog += max(0, _rows(host) - may_wait)
+        return max(0, backlog)
 
     def _has_replaced_state(self, groups: Replicas) -> bool:
         """Whether a group of the slice was dropped, or is getting another state. Its rows have to be written before
@@ -135,7 +157,9 @@ class Flusher:
 
     def _build_piece(self, tick: StepOutput, groups: Replicas) -> bool:
         """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
-        rows_left = min(self._piece_rows, self._rows_left)
+        rows_left = min(self._piece_rows, self._rows_left) + min(
+            EXTRA_ROWS_MAX, self._backlog(groups) // BACKLOG_PER_ROW
+        )
         for group in list(self._due):
             host = groups.host(group)
             if host is None or host.state is None or not (host.state.has_slices or host.state.needs_flush):
@@ -174,7 +198,7 @@ class Flusher:
         if state is None or not state.deferred_free:
             del self._groups_to_free[group]
         else:
-            state.deferred_free.free(FREED_PER_STEP)
+            state.deferred_free.free(max(FREED_PER_STEP, len(state.deferred_free) // FREED_SHARE))
 
     def _schedule(self, host: Host) -> None:
         """Schedule the flush of a group that has applied something."""

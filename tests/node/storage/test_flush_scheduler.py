@@ -106,6 +106,18 @@ def test_many_rows_are_written_before_their_interval_is_over_and_in_slices() -> 
     assert sum(alone.rows_per_batch) == 60
 
 
+def test_slices_grow_while_a_flush_is_behind(alone: SlowDisks, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.node.storage.flush_scheduler.BACKLOG_ROWS_MIN", 100)
+    alone.slow.add(N1)
+    alone.answer(N1, alone.batch(many(alone, 60)))
+    alone.run(100)
+    alone.answer(N1, alone.batch(many(alone, 1_000)))
+    assert max(alone.rows_per_batch) <= STORAGE.flush_slice_rows
+    alone.release()
+    alone.settle()
+    assert max(alone.rows_per_batch) > 4 * STORAGE.flush_slice_rows
+
+
 def test_there_is_one_slice_on_its_way_at_a_time(alone: SlowDisks) -> None:
     """The next one reads what this one writes."""
     alone.answer(N1, alone.batch(many(alone, 60)))
