@@ -99,6 +99,10 @@ class SimulatedStore:
         )
         keyspace = Settings("wars", "leaderless", REPLICAS, 1, read_quorum=read, write_quorum=write)
         self._cluster, self._group = start_cluster(settings, keyspace)
+        for machine in self._cluster.up():
+            assert machine.node is not None, "the machine is up"
+            # Frames overtake each other here. A late heartbeat would look like an older disk, which is ignored.
+            machine.node.liveness.history = None
         self._rng = self._cluster.streams.stream("staleness")
         delays = Delays(model, self._cluster.streams.stream("wars"))
         self._cluster.network.delay_of = lambda frame: delays(frame.messages)

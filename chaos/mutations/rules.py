@@ -5,6 +5,7 @@ from chaos.mutations import (
     elections,
     environment,
     feeds,
+    hand_over,
     leaderless,
     locks,
     log_replication,
@@ -38,6 +39,7 @@ RULES: dict[str, Rule] = {
         transactions,
         locks,
         shared_groups,
+        hand_over,
         regressions,
     )
     for rule in rules.RULES

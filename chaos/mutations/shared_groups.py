@@ -4,8 +4,9 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
-from kvstore.core.group_entries import OpenPartitions
-from kvstore.core.ids import GroupId
+from kvstore.core.group_entries import GroupEntry, OpenPartitions
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import LogPosition
 from kvstore.node.leader import shared_state, transactions
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedState
@@ -35,17 +36,17 @@ def _save_latest_stamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
 def _apply_again(partition: Callable[..., Any]) -> Callable[..., Any]:
     def broken(self: SharedState, number: GroupId) -> PartitionState | None:
         state: PartitionState | None = partition(self, number)
-        if state is not None and state.applied.index > self.applied.index:
-            state.applied = self.applied
+        if state is not None and state.has_applied(self.applied.index + 1):
+            state.applied = LogPosition(self.applied.term, Index(self.applied.index + state.offset))
         return state
 
     return broken
 
 
 def _forget_opened(apply_change: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: SharedState, index: int, change: Any) -> None:
-        if not isinstance(change, OpenPartitions) or index % 2:
-            apply_change(self, index, change)
+    def broken(self: SharedState, position: LogPosition, entry: GroupEntry, change: Any, *more: Any) -> None:
+        if not isinstance(change, OpenPartitions) or position.index % 2:
+            apply_change(self, position, entry, change, *more)
 
     return broken
 

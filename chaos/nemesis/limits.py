@@ -10,6 +10,7 @@ from chaos.simulation.leaderless_disk_state import others_have_all
 from chaos.simulation.multileader_disk_state import others_have_applied_all
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.machine import Machine
 from kvstore.storage import group_metadata
@@ -72,8 +73,12 @@ def has_all_replicas(cluster: SimCluster, machine: Machine) -> bool:
         return False
     groups = machine.node.groups
     known = (other.node.groups.metadata for other in cluster.machines.values() if other.node is not None)
-    carriers = max(known, key=lambda metadata: metadata.epoch).groups
-    here = [group.id for group in carriers if machine.name in group.replicas]
+    newest = max(known, key=lambda metadata: metadata.epoch)
+    here = [group.id for group in newest.groups if machine.name in group.replicas]
+    if newest.hand_over is not None and newest.hand_over.seal is not None and machine.name in newest.hand_over.replicas:
+        adopter = groups.host(newest.hand_over.target)
+        if not isinstance(adopter, SharedGroup) or not adopter.has_row(newest.hand_over.partition):
+            return False
     for group in (METADATA_GROUP, *ring.groups_on(machine.name), *here):
         causal = groups.causal_partition(group)
         if causal is not None:

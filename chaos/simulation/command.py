@@ -146,7 +146,7 @@ class Total:
 
     def __init__(self, mode: str, seconds: int) -> None:
         self.mode, self.seconds = mode, seconds
-        self.seeds = self.events = self.elections = self.installs = self.unchecked = 0
+        self.seeds = self.events = self.elections = self.installs = self.hand_overs = self.unchecked = 0
         self.virtual = 0.0
         self.broken: list[Report] = []
         self.faults: Counter[str] = Counter()
@@ -158,6 +158,7 @@ class Total:
         self.events += report.events
         self.elections += report.elections
         self.installs += report.installs
+        self.hand_overs += report.hand_overs
         self.unchecked += report.unchecked
         self.virtual += report.seconds
         self.faults += report.faults
@@ -177,6 +178,7 @@ class Total:
         click.echo(
             f"{self.seeds} seeds, {self.virtual / HOUR:.2f} virtual hours, {self.events} events "
             f"in {wall:.1f} s{speed}; {self.elections} elections, {self.installs} snapshots installed"
+            + (f", {self.hand_overs} hand-overs" if self.hand_overs else "")
         )
         click.echo(f"faults: {_counted(self.faults)}")
         click.echo(f"frames: {_counted(self.frames)}")

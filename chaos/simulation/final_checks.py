@@ -151,7 +151,7 @@ class FinalChecks:
         """Return whether every Raft replica on the machine has applied its whole log and all committed entries."""
         assert machine.node is not None, "the node is up"
         for host in machine.node.groups.raft_groups():
-            state, length = host.state, self._invariants.oracle.group(host.group).length
+            state, length = host.state, self._invariants.oracle.log(host.group).length
             if state is None or host.raft.damaged or not state.applied.index == length == host.raft.last.index:
                 return False
         return True
@@ -187,6 +187,8 @@ class FinalChecks:
     def _check_disks(self) -> None:
         """Wait until every flush has ended and no rows of deleted states are left. Raises Violation."""
         machines = list(self._cluster.machines.values())
+        if not self._run_until(lambda: not any(map(_hands_over, machines))):
+            raise Violation("progress", f"a hand-over never ends; {self._describe_cluster()}")
         if not self._run_until(lambda: all(map(_is_flushed, machines))):
             raise Violation(
                 "progress", f"some applied values are never flushed to their rows; {self._describe_cluster()}"
@@ -212,6 +214,8 @@ class FinalChecks:
                 continue
             if not machine.node.identity.founded:
                 words_.append(f"{machine.name} is not founded")
+            if machine.node.groups.hand_over is not None:
+                words_.append(f"{machine.name} hands over {machine.node.groups.hand_over}")
             words_ += [
                 f"[{host.group}] {host.raft}"
                 + (f" applied={host.state.applied}" if host.state is not None else " no state")
@@ -291,6 +295,10 @@ class LeaderFinalChecks(FinalChecks):
             if machine.node is not None and isinstance(host := machine.node.groups.get(group), LeaderPartition)
         ]
         return any(state is None or state.read(key.encode()) is not None for state in states)
+
+
+def _hands_over(machine: Machine) -> bool:
+    return machine.node is None or machine.node.groups.metadata.hand_over is not None
 
 
 def _is_flushed(machine: Machine) -> bool:

@@ -10,6 +10,7 @@ What must hold at any moment (Ongaro's thesis, figure 3.2, and the guarantees of
 - an acknowledged write is on the disks of a majority, or of all replicas if the request said so, when its response
   leaves;
 - replicas of a group that carries many partitions have the same ones, and the same time, at each index;
+- one group at a time serves a partition, and its stamps and positions rise across hand-overs;
 - a read returns the state at the index that its receipt names; a linearizable read is not older than any write that was
   acknowledged before the read arrived, and returns nothing that has expired by the clock of the serving node; a
   follower read is no staler than its receipt says.
@@ -67,6 +68,7 @@ from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, TRUE_RATE, Micros
 from kvstore.storage import entry_log, group_metadata
 from kvstore.storage.keys import log_key
+from kvstore.storage.partition_rows import NO_DATA
 
 READ_BACK = "what is read back is what was decided"
 
@@ -178,7 +180,7 @@ class Invariants:
         assert state is not None, "the replica has a state"
         if last is not None:
             self.installs += 1
-        oracle = self.oracle.group(host.group)
+        oracle = self.oracle.log(host.group)
         begun = state.flushed.index if last is None or last.data != host.place.data else last.applied
         if begun > oracle.length:
             raise Violation(
@@ -192,7 +194,8 @@ class Invariants:
             # repeated.
             seen.consistent_from = max(begun, load_meta(machine.disk.engine, state.data).redo_until)
         if isinstance(state, SharedState) and not machine.has_bit_rot:
-            redone = [load_meta(machine.disk.engine, row.data).redo_until for row in state.rows.values()]
+            until = [(load_meta(machine.disk.engine, row.data).redo_until, row.offset) for row in state.rows.values()]
+            redone = [position - offset for position, offset in until if position]
             seen.consistent_from = max([begun, *redone])
         if seen.consistent_from == begun == state.applied.index:
             self._check_state(machine, host, READ_BACK)
@@ -207,7 +210,7 @@ class Invariants:
                 "applied index never falls",
                 f"group {host.group}: {machine.name} went from {last.applied} to {applied}",
             )
-        log, oracle = host.raft.log, self.oracle.group(host.group)
+        log, oracle = host.raft.log, self.oracle.log(host.group)
         if log.start.index > last.applied:
             raise Violation(
                 "nothing unapplied is compacted",
@@ -250,7 +253,7 @@ class Invariants:
         seen.term = raft.term
         self.elections += 1
         self._step_events.append(StepEvent("a leader rises", name, group))
-        oracle = self.oracle.group(group)
+        oracle = self.oracle.log(group)
         required = sum(1 for term in oracle.committed_in if term < raft.term)
         if not has_entry(raft, oracle, required):
             raise Violation(
@@ -261,10 +264,10 @@ class Invariants:
 
     def _check_later_leaders(self, raft: RaftReplica) -> None:
         """Check that no leader of a later term lacks what was just committed in this one."""
-        oracle = self.oracle.group(raft.group)
+        oracle = self.oracle.log(raft.group)
         for machine in self.machines.values():
-            host = machine.node.groups.raft_group(raft.group) if machine.node is not None else None
-            if host is None or not host.raft.is_leader or host.raft.term <= raft.term:
+            host = machine.node.groups.host(raft.group) if machine.node is not None else None
+            if not isinstance(host, RaftGroup) or not host.raft.is_leader or host.raft.term <= raft.term:
                 continue
             if not has_entry(host.raft, oracle, oracle.length):
                 raise Violation(
@@ -342,9 +345,10 @@ class Invariants:
         replicas = self._replicas_of(request.group)
         if not replicas or any(self.machines[name].wipes or self.machines[name].has_bit_rot for name in replicas):
             return
-        term = oracle.entries[receipt.index - 1][0]
-        log = oracle.log_group
-        have = [name for name in replicas if is_on_disk(self.machines[name], log, receipt.index, term)]
+        log, index = oracle.locate(receipt.index)
+        have = [
+            name for name in replicas if is_on_disk(self.machines[name], log.group, index, log.entries[index - 1][0])
+        ]
         needed = len(replicas) if request.acks == Acks.ALL else majority(len(replicas))
         if len(have) < needed:
             raise Violation(
@@ -387,7 +391,7 @@ class Invariants:
     def _check_new_snapshot(self, request: ReadRequest, receipt: Receipt, asked_at: Micros) -> None:
         """Check that a new snapshot includes what was acknowledged before the request arrived."""
         required = self._acknowledged_by(request.group, asked_at)
-        if required and receipt.stamp < (latest := self.oracle.group(request.group).stamps[required - 1]):
+        if required and receipt.stamp < (latest := self.oracle.group(request.group).stamp_at(required)):
             raise Violation(
                 "snapshots are fresh",
                 f"group {request.group}: {receipt.node} begins a snapshot at {receipt.stamp}, but a write at "
@@ -470,18 +474,20 @@ def check_partitions(oracle: GroupOracle, state: SharedState, name: str) -> None
 def _partition_states(state: SharedState) -> Iterator[tuple[GroupId, PartitionState]]:
     """Yield the partitions of a group. Those that the node has not opened yet are opened for the check only."""
     for partition, row in state.rows.items():
-        if row.dropped_at:
+        if row.dropped_at or row.data == NO_DATA:
             continue
         known = state._states.get(partition)
         found = state._open(row) if known is None else state.partition(partition)
         assert found is not None, "the partition is not dropped"
-        if found.applied.index < state.applied.index:
+        if not found.has_applied(state.applied.index):
             found.advance(state.applied, state.stamp, state.closed_timestamp)
         yield partition, found
 
 
 def check_state(oracle: GroupOracle, state: PartitionState, name: str, check: str) -> None:
     """Check that a partition's rows are those of the oracle at its applied index. Raises Violation."""
+    if state.seal is not None:
+        return  # its position may be one that the next group uses, too; the rows are checked there
     try:
         rows, _ = state.page(b"", b"", 0, 1 << 40, False)
     except Corruption as error:
@@ -504,4 +510,6 @@ def is_on_disk(machine: Machine, group: GroupId, index: int, term: int) -> bool:
     if row is not None:
         return entry_log.decode_row(log_key(group, Index(index)), row).term == term
     place = group_metadata.load_metadata(engine, group)
-    return place is not None and place.log_start.index >= index
+    if place is None and machine.node is not None and machine.node.groups.get(group) is not None:
+        return machine.node.groups.host(group) is None  # its partition was handed over, which needed every disk
+    return place is not None and (place.log_start.index >= index or place.standing == group_metadata.EMPTIED)

@@ -6,19 +6,28 @@ simplest form, without windows, flushes or caches: a dictionary that remembers e
 The time of the log is that of its largest stamp so far. A value expires when that time reaches the end of its time to
 live.
 
-A group that carries many partitions has an oracle for its log, and one for each partition. They share the entries and
-times by index.
+A group that carries many partitions has an oracle for its log, and one for each partition. The oracle of a partition
+counts in positions, and finds their entries in the logs of the groups that carried it one after the other.
 """
 
 from bisect import bisect_right
-from collections.abc import Callable
+from copy import copy
 from itertools import groupby
 from typing import NamedTuple
 
 from chaos.simulation.transaction_oracle import TransactionOracle, apply_together
 from kvstore.core import format_levels
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, Status, WriteBatch, decode_payload
-from kvstore.core.group_entries import GROUPS_LEVEL, DropPartitions, PartitionChange, decode_entry
+from kvstore.core.group_entries import (
+    GROUPS_LEVEL,
+    AdoptPartition,
+    DropPartitions,
+    OpenPartitions,
+    PartitionChange,
+    SealPartition,
+    UnsealPartition,
+    decode_entry,
+)
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import Entry
@@ -28,6 +37,7 @@ from kvstore.node.leader.row_format import Version
 
 Result = tuple[int, int]
 """(status, stamp) of one command."""
+ONE_GROUP = "one group serves a partition"
 
 
 class Violation(Exception):
@@ -52,11 +62,17 @@ class Wrote(NamedTuple):
 class GroupOracle:
     """One partition's log, and the state that it produces. Of the metadata group only the entries are compared."""
 
-    def __init__(self, group: GroupId, partition: "Callable[[GroupId], GroupOracle] | None" = None) -> None:
-        """`partition` returns the oracle of a partition that this group carries."""
-        self.group = self.log_group = group
-        """The partition, and the group whose log has its entries."""
-        self._partition = partition
+    def __init__(self, group: GroupId, partitions: "dict[GroupId, GroupOracle] | None" = None) -> None:
+        """`partitions` are the oracles of the cluster by partition. Entries of this log add to them."""
+        self.group = group
+        self._partitions = {} if partitions is None else partitions
+        self._spans: list[tuple[int, GroupOracle, int]] = [(0, self, 0)]
+        """The logs that had the partition: its first position there, the log, and position minus index."""
+        self.seal: tuple[int, int] | None = None
+        """The hand-over and position at which the partition was sealed."""
+        self.closed_timestamp = 0
+        self.adopted = 0
+        """The number of the last hand-over to this group."""
         self.carried: dict[GroupId, GroupOracle] = {}
         """The partitions that the group carries, if it may carry many."""
         self.opened = 0
@@ -94,6 +110,19 @@ class GroupOracle:
     @property
     def length(self) -> int:
         return len(self.entries)
+
+    def locate(self, position: int) -> "tuple[GroupOracle, int]":
+        """Return the log that has the entry at a position of this partition, and its index there."""
+        _, log, offset = next(span for span in reversed(self._spans) if span[0] <= position)
+        return log, position - offset
+
+    def stamp_at(self, position: int) -> int:
+        """Return the largest stamp up to a position."""
+        log, index = self.locate(position)
+        return log.stamps[index - 1]
+
+    def _is_open_in(self, log: "GroupOracle") -> bool:
+        return self._spans[-1][1] is log and self.seal is None
 
     def committed_before(self, term: int) -> int:
         """Return the last index that was certainly committed in an earlier term."""
@@ -141,8 +170,11 @@ class GroupOracle:
     def _apply(self, entry: Entry) -> None:
         payload = decode_payload(entry.payload)
         self._check_stamp(entry, payload.first_stamp)
+        if payload.batches and self.seal is not None:
+            raise Violation(ONE_GROUP, f"group {self.group}: entry {entry.index} has writes after the seal")
         self._first_stamp = payload.first_stamp
         self._end_entry(payload.first_stamp, self._apply_batches(entry.index, payload.first_stamp, payload.batches))
+        self.closed_timestamp = max(self.closed_timestamp, payload.closed_timestamp)
 
     def _check_stamp(self, entry: Entry, first: int) -> None:
         if first <= self.stamp:
@@ -172,42 +204,78 @@ class GroupOracle:
         content = decode_entry(entry.payload)
         self._check_stamp(entry, content.first_stamp)
         for change in content.changes:
-            self._apply_change(change)
+            self._apply_change(entry.index, content.first_stamp, change)
         stamp = content.first_stamp
         for joint, shares in groupby(content.shares, key=lambda share: share.joint):
-            together: list[tuple[GroupOracle, PrepareRequest, int]] = []
+            together: list[tuple[GroupOracle, int, PrepareRequest, int]] = []
             for share in shares:
                 if share.first_stamp != stamp:
                     raise Violation("stamps rise", f"group {self.group}: partition {share.partition} after a gap")
                 partition = self.carried.get(GroupId(share.partition))
                 if partition is None:
                     raise Violation("partitions are open", f"group {self.group}: a write for {share.partition}")
-                partition._first_stamp = content.first_stamp
+                if not partition._is_open_in(self):
+                    raise Violation(ONE_GROUP, f"group {self.group}: a write for {share.partition} after its seal")
+                partition._first_stamp, position = content.first_stamp, entry.index + partition._spans[-1][2]
                 if not joint:
-                    stamp = partition._apply_batches(entry.index, stamp, share.batches)
+                    stamp = partition._apply_batches(position, stamp, share.batches)
                     continue
                 batch = decode_logged(share.batches[0])
                 assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
-                together.append((partition, batch, stamp))
+                together.append((partition, position, batch, stamp))
                 stamp += len(batch)
             if together:
-                apply_together(entry.index, together)
+                apply_together(together)
         if stamp != content.next_stamp:
             raise Violation("stamps rise", f"group {self.group}: entry {entry.index} ends at {content.next_stamp}")
-        for oracle in (self, *self.carried.values()):
+        self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
+        for oracle in (self, *(each for each in self.carried.values() if each._is_open_in(self))):
             oracle._end_entry(content.first_stamp, stamp)
 
-    def _apply_change(self, change: PartitionChange) -> None:
-        assert self._partition is not None, "only a cluster has groups that carry partitions"
-        for number in range(change.first, change.first + change.count):
-            if isinstance(change, DropPartitions):
-                self.carried.pop(GroupId(number), None)
-            elif number > self.opened:
-                oracle = self.carried[GroupId(number)] = self._partition(GroupId(number))
-                oracle.log_group, oracle.history = self.group, History(change.history_versions, change.history_seconds)
-                oracle.entries, oracle.committed_in = self.entries, self.committed_in
-                oracle._times, oracle.stamps = self._times, self.stamps
-                self.opened = number
+    def _apply_change(self, index: int, stamp: int, change: PartitionChange) -> None:
+        match change:
+            case OpenPartitions(first=first, count=count, settings=settings):
+                for number in map(GroupId, range(max(first, self.opened + 1), first + count)):
+                    if number in self._partitions and self._partitions[number]._spans[-1][1].entries:
+                        raise Violation(ONE_GROUP, f"group {self.group} opens {number}, which existed before")
+                    oracle = self.carried[number] = self._partitions[number] = GroupOracle(number)
+                    oracle._spans = [(0, self, 0)]
+                    oracle.history, self.opened = History(settings.history_versions, settings.history_seconds), number
+            case DropPartitions(first=first, count=count):
+                for number in map(GroupId, range(first, first + count)):
+                    self.carried.pop(number, None)
+            case SealPartition() | UnsealPartition():
+                self._apply_seal(index, stamp, change)
+            case AdoptPartition() if change.seal.hand_over > self.adopted:
+                self._adopt(index, stamp, change)
+
+    def _apply_seal(self, index: int, stamp: int, change: SealPartition | UnsealPartition) -> None:
+        partition = self._partitions[change.partition]
+        if partition._spans[-1][1] is not self:
+            raise Violation(ONE_GROUP, f"group {self.group} logs {change}, but another group has the partition")
+        if isinstance(change, UnsealPartition):
+            if partition.seal is not None and partition.seal[0] == change.hand_over:
+                partition.seal = None
+        elif partition.seal is None:
+            partition.seal = (change.hand_over, index + partition._spans[-1][2])
+            partition.stamp, partition.closed_timestamp = stamp, self.closed_timestamp
+
+    def _adopt(self, index: int, stamp: int, change: AdoptPartition) -> None:
+        partition, seal = self._partitions[change.partition], change.seal
+        if partition.seal != (seal.hand_over, seal.position):
+            raise Violation(ONE_GROUP, f"group {self.group} logs {change}, but the seal is {partition.seal}")
+        if partition._spans[-1][1] is partition:  # its own log may go on, so the partition needs another oracle
+            log, partition = partition, copy(partition)
+            partition.transactions = copy(log.transactions)
+            partition.transactions.group = self._partitions[change.partition] = partition
+            partition._spans = list(log._spans)
+            partition.stamp, partition.closed_timestamp = log.stamp_at(seal.position), seal.closed_timestamp
+        if stamp <= max(partition.stamp, partition.closed_timestamp):
+            raise Violation("stamps rise", f"group {self.group} adopts {change.partition} at the earlier stamp {stamp}")
+        partition.seal = None
+        partition._spans.append((seal.position + 1, self, seal.position + 1 - index))
+        self.carried[change.partition] = partition
+        self.opened, self.adopted = max(self.opened, change.partition), seal.hand_over
 
     @property
     def prepared(self) -> int:
@@ -283,10 +351,14 @@ class GroupOracle:
         if place == 0:
             return None
         stamp, value, expires = versions[place - 1]
-        time = self.time if index is None else self._times[index - 1]
+        time = self.time if index is None else self._time_at(index)
         if value is None or 0 < expires <= time:
             return None
         return (stamp, value, expires) if expires else (stamp, value)
+
+    def _time_at(self, position: int) -> int:
+        log, index = self.locate(position)
+        return log._times[index - 1]
 
     def changed_after(self, key: bytes, stamp: int) -> bool:
         """Return whether the key was written or deleted after this stamp. For a missing key the store remembers that
@@ -328,10 +400,22 @@ class Oracle:
     """The oracles of all groups of a cluster."""
 
     def __init__(self) -> None:
-        self._groups: dict[GroupId, GroupOracle] = {}
+        self._logs: dict[GroupId, GroupOracle] = {}
+        self._partitions: dict[GroupId, GroupOracle] = {}
 
-    def group(self, group: GroupId) -> GroupOracle:
-        found = self._groups.get(group)
+    def log(self, group: GroupId) -> GroupOracle:
+        """Return the oracle of a group's log."""
+        found = self._logs.get(group)
         if found is None:
-            found = self._groups[group] = GroupOracle(group, self.group)
+            found = self._logs[group] = GroupOracle(group, self._partitions)
+            self._partitions[group] = found
         return found
+
+    def group(self, partition: GroupId) -> GroupOracle:
+        """Return the oracle of a partition. That of a group with a single partition is also the one of its log."""
+        return self._partitions.get(partition) or self.log(partition)
+
+    @property
+    def hand_overs(self) -> int:
+        """Number of partitions that were adopted, counted each time."""
+        return sum(len(partition._spans) - 1 for partition in self._partitions.values())

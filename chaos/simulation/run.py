@@ -35,7 +35,7 @@ from kvstore.core import format_levels
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.faults import ClientWeather
 from kvstore.sim.machine import NodeFailed
-from kvstore.sim.scheduler import SECOND, Trace
+from kvstore.sim.scheduler import MILLI, SECOND, Trace
 
 SETUP_SECONDS = 60
 
@@ -57,6 +57,7 @@ class Report:
     outcomes: Counter[str] = field(default_factory=Counter)
     elections: int = 0
     installs: int = 0
+    hand_overs: int = 0
     unchecked: int = 0
     """Number of histories that the checker could not decide within its limits."""
 
@@ -102,7 +103,8 @@ class Run:
         """
         report = self.report
         try:
-            with replaced(format_levels, "NEWEST_LEVEL", self.config.newest_level):
+            first_level = format_levels.FIRST_LEVEL if self.config.upgrade_ms else self.config.newest_level
+            with replaced(format_levels, "NEWEST_LEVEL", first_level):
                 self._execute(seconds, ending)
         except Violation as violation:
             report.check, report.message = violation.check, str(violation)
@@ -126,7 +128,11 @@ class Run:
             raise Violation("progress", "the cluster did not form, or the keyspace could not be created")
         else:
             nemesis.begin()
-        self.world.run_for(round(seconds * SECOND))
+        before_upgrade = min(self.config.upgrade_ms * MILLI, round(seconds * SECOND))
+        if before_upgrade:
+            self.world.run_for(before_upgrade)
+        format_levels.NEWEST_LEVEL = self.config.newest_level
+        self.world.run_for(round(seconds * SECOND) - before_upgrade)
         nemesis.stop()
         if not ending:
             return
@@ -141,6 +147,7 @@ class Run:
         report.faults, report.frames = cluster.injected, cluster.network.counts
         report.outcomes = self.traffic.outcomes
         report.elections, report.installs = self.invariants.elections, self.invariants.installs
+        report.hand_overs = self.invariants.oracle.hand_overs
 
 
 def _traceback_tail(error: BaseException | None) -> str:

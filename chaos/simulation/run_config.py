@@ -152,6 +152,10 @@ class RunConfig:
     """Isolation level, if clients run transactions only; else empty."""
     newest_level: int = format_levels.FIRST_LEVEL
     """The newest format level that the nodes read. From level 2 on, groups carry many partitions."""
+    upgrade_ms: int = 0
+    """For how long after the begin of the faults the nodes read only level 1."""
+    hand_over_pause_ms: int = 0
+    """Mean time between two requests for a hand-over; 0: none."""
 
     @property
     def is_leaderless(self) -> bool:
@@ -411,9 +415,17 @@ def with_rollbacks(config: "RunConfig") -> "RunConfig":
 
 
 def with_level(config: "RunConfig") -> "RunConfig":
-    """In one run of two, the nodes read format level 2. Drawn apart, too."""
-    newest = Random(f"{config.seed}/format level").choice((format_levels.FIRST_LEVEL, GROUPS_LEVEL))
-    return replace(config, newest_level=newest)
+    """In one run of two, the nodes read format level 2. Drawn apart, too.
+
+    In some of these they do so only from a later time on, so that the partitions migrate. In most runs with a leader,
+    partitions are handed over at random.
+    """
+    rng = Random(f"{config.seed}/format level")
+    if rng.choice((format_levels.FIRST_LEVEL, GROUPS_LEVEL)) == format_levels.FIRST_LEVEL:
+        return replace(config, newest_level=format_levels.FIRST_LEVEL)
+    upgrade_ms = rng.choice((0, 0, rng.randrange(1, 10_000)))
+    pause_ms = rng.choice((0, 100, 500, 2_000)) if config.keyspace.mode == "leader" else 0
+    return replace(config, newest_level=GROUPS_LEVEL, upgrade_ms=upgrade_ms, hand_over_pause_ms=pause_ms)
 
 
 def _kinds(rng: Random, nodes: int) -> tuple[str, ...]:

@@ -29,6 +29,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import Corruption, KvError
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.session_token import UNKNOWN_WRITES
+from kvstore.node.requests import HandOverRequest
 from kvstore.placement.keyspaces import Keyspace, Settings
 
 NEVER_VALID_ERRORS: Final = (
@@ -163,6 +164,8 @@ class Traffic:
             self._start_work(self._locks, f"l{number}", client, load.pause_ms)
         if self.config.has_offline_leader and isinstance(self.workloads[0], CausalRegisters):
             self.start(OfflineLeader(self).run())
+        if self.config.hand_over_pause_ms:
+            self.start(self._hand_over())
         for number in range(load.watchers):
             client = self._client(f"w{number}", nodes[number % len(nodes)])
             self.start(self._watch(client, self._rng.choice(("", "", "k", "r1"))))
@@ -207,6 +210,19 @@ class Traffic:
                 if isinstance(error, KvError):
                     cursor = ""
                     await asyncio.sleep(0.05)
+
+    async def _hand_over(self) -> None:
+        """Ask any node to hand any partition over to the group of any other, until the run is closed."""
+        rng, cluster = self.cluster.streams.stream("hand-overs"), self.cluster
+        while True:
+            await asyncio.sleep(rng.expovariate(1 / self.config.hand_over_pause_ms) / 1000)
+            if self.closed:
+                return
+            groups = [part.group for each in cluster.ring.keyspaces for part in each.partitions] if cluster.ring else []
+            request = HandOverRequest(rng.choice(self.groups + groups[-2:]), rng.choice(cluster.names))
+            machine = cluster.machines[rng.choice(cluster.names)]
+            if machine.node is not None:
+                machine.request(cluster.new_handle(), request, 1_000, lambda answer: None)
 
     def churn(self) -> None:
         """Create another keyspace, or drop the one created last."""

@@ -28,16 +28,19 @@ class Waiting:
     written: frozenset[bytes]
 
 
-def apply_together(index: int, shares: list[tuple["GroupOracle", PrepareRequest, int]]) -> None:
-    """Apply a transaction over several partitions of one group: all shares hold and are written, or none is."""
-    operation = (shares[0][1].client, shares[0][1].sequence)
-    if any(operation in partition.answers for partition, _, _ in shares):
+def apply_together(shares: list[tuple["GroupOracle", int, PrepareRequest, int]]) -> None:
+    """Apply a transaction over several partitions of one group: all shares hold and are written, or none is.
+
+    Each share comes with its partition, the position of the entry there, and its stamp.
+    """
+    _, _, first, committed = shares[0]
+    operation = (first.client, first.sequence)
+    if any(operation in partition.answers for partition, *_ in shares):
         return
-    if any(partition.transactions.is_blocked(share) for partition, share, _ in shares):
+    if any(partition.transactions.is_blocked(share) for partition, _, share, _ in shares):
         return
-    faults = [partition.transactions.find_conflict(share) for partition, share, _ in shares]
-    committed = shares[0][2]
-    for (partition, share, stamp), fault in zip(shares, faults, strict=True):
+    faults = [partition.transactions.find_conflict(share) for partition, _, share, _ in shares]
+    for (partition, index, share, stamp), fault in zip(shares, faults, strict=True):
         if all(each is None for each in faults):
             partition.record_answer(operation, index, (Status.WRITTEN.value, committed))
             partition.transactions.write_share(index, share, stamp, committed)
@@ -51,7 +54,7 @@ class TransactionOracle:
     """The transactions of one group."""
 
     def __init__(self, group: "GroupOracle") -> None:
-        self._group = group
+        self.group = group
         self._prepared: dict[Operation, Waiting] = {}
         self._decided: dict[Operation, int] = {}
 
@@ -84,21 +87,21 @@ class TransactionOracle:
             case Decision(client=client, sequence=sequence, committed=committed):
                 self._apply_decision(index, (client, sequence), committed, stamp)
             case DecisionQuery(client=client, sequence=sequence):
-                if (client, sequence) not in self._group.answers:
-                    self._group.record_answer((client, sequence), index, (Status.ABORTED.value, 0))
+                if (client, sequence) not in self.group.answers:
+                    self.group.record_answer((client, sequence), index, (Status.ABORTED.value, 0))
             case DecisionForgotten(transactions=transactions):
                 for transaction in transactions:
                     self._decided.pop(transaction, None)
 
     def _apply_share(self, index: int, share: PrepareRequest, stamp: int) -> None:
         operation = (share.client, share.sequence)
-        if operation in self._group.answers or (share.is_single_partition and self.is_blocked(share)):
+        if operation in self.group.answers or (share.is_single_partition and self.is_blocked(share)):
             return
         fault = self.find_conflict(share)
         if fault is not None:
-            self._group.record_answer(operation, index, (Status.CONFLICT.value, fault))
+            self.group.record_answer(operation, index, (Status.CONFLICT.value, fault))
             return
-        self._group.record_answer(operation, index, (Status.WRITTEN.value, stamp))
+        self.group.record_answer(operation, index, (Status.WRITTEN.value, stamp))
         if share.anchor:
             there = {command.key for command in share.commands if self._writes(command.kind, command.key)}
             self._prepared[operation] = Waiting(share, frozenset(there))
@@ -109,13 +112,13 @@ class TransactionOracle:
 
     def write_share(self, index: int, share: PrepareRequest, stamp: int, committed: int) -> None:
         """Write an accepted share."""
-        self._group.time = wall_of(Stamp(stamp))
+        self.group.time = wall_of(Stamp(stamp))
         for place, command in enumerate(share.commands):
             if self._writes(command.kind, command.key):
-                self._group.put(index, command, stamp + place, committed)
+                self.group.put(index, command, stamp + place, committed)
 
     def _writes(self, kind: int, key: bytes) -> bool:
-        return kind == Kind.PUT or self._group.read(key) is not None
+        return kind == Kind.PUT or self.group.read(key) is not None
 
     def is_blocked(self, share: PrepareRequest) -> bool:
         """Return whether a prepared transaction conflicts with the share."""
@@ -127,7 +130,7 @@ class TransactionOracle:
 
     def find_conflict(self, share: PrepareRequest) -> int | None:
         """Return the position of the first check, range or command of the share that fails; None if all hold."""
-        group = self._group
+        group = self.group
         holds = [
             not self._may_change(check.key, check.key + b"\0") and (group.read(check.key) or (0,))[0] == check.stamp
             for check in share.checks
@@ -146,9 +149,9 @@ class TransactionOracle:
     def _apply_decision(self, index: int, operation: Operation, committed: int, stamp: int) -> None:
         waiting = self._prepared.pop(operation, None)
         if not committed:
-            if waiting is not None or operation not in self._group.answers:
-                self._group.record_answer(operation, index, (Status.ABORTED.value, 0))
+            if waiting is not None or operation not in self.group.answers:
+                self.group.record_answer(operation, index, (Status.ABORTED.value, 0))
         elif waiting is not None:
             writes = [command for command in waiting.share.commands if command.key in waiting.written]
             for place, command in enumerate(writes):
-                self._group.put(index, command, stamp + place, committed)
+                self.group.put(index, command, stamp + place, committed)

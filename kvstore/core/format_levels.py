@@ -1,7 +1,7 @@
 """Format levels: which rows and log entries the nodes of a cluster may write.
 
-Level 1 is the format of commit 2c0d979. The cluster rises to a level when all its nodes read it
-(`kvstore/node/metadata/level_raise.py`); `Metadata.level` and `Ring.level` have the present one.
+Level 1 is the format of commit 2c0d979; at level 2, groups carry many partitions. The cluster rises to a level when all
+its nodes read it (`kvstore/node/metadata/level_raise.py`); `Metadata.level` and `Ring.level` have the present one.
 
 A row or log entry that needs a later level begins with byte 0xC1 and that level. MessagePack never uses this byte, so a
 version that does not know the level refuses the record with VersionSkew and does not misread it.
@@ -10,7 +10,7 @@ version that does not know the level refuses the record with VersionSkew and doe
 from kvstore.core.errors import VersionSkew
 
 FIRST_LEVEL = 1
-NEWEST_LEVEL = 1
+NEWEST_LEVEL = 2
 """The newest level that this version reads, and to which it raises a cluster. Read it as an attribute of this module:
 tests replace it.
 

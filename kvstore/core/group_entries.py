@@ -1,13 +1,17 @@
 """Log entries of a Raft group that carries many partitions, and their encoding. They need format level 2.
 
-    GroupEntry     := mark, [first_stamp, next_stamp, closed_timestamp, [Share ...], [change ...]]
-    Share          := [partition, first_stamp, [batch bytes ...], joint]      what one partition gets
-    OpenPartitions := [0, first, count, history_versions, history_seconds, value_bytes_max]
-    DropPartitions := [1, first, count]
+    GroupEntry      := mark, [first_stamp, next_stamp, closed_timestamp, [Share ...], [change ...]]
+    Share           := [partition, first_stamp, [batch bytes ...], joint]      what one partition gets
+    OpenPartitions  := [0, first, count, settings]
+    DropPartitions  := [1, first, count]
+    SealPartition   := [2, partition, hand_over]
+    UnsealPartition := [3, partition, hand_over]
+    AdoptPartition  := [4, partition, source, settings, Seal]
 
 A partition enters and leaves a group by an entry of the group, because the members learn of new metadata at different
 times. Partitions are opened in the order of their numbers: opening one that is not above the last opened one has no
-effect.
+effect. The last three changes are steps of a hand-over (`placement/hand_over.py`). The log of a group with a single
+partition may have entries of this kind, too, but only to seal and unseal it.
 """
 
 from collections.abc import Iterable
@@ -18,6 +22,7 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.commands import decode_payload
 from kvstore.core.errors import VersionSkew
+from kvstore.core.ids import GroupId
 
 GROUPS_LEVEL: Final = 2
 """The format level from which on groups carry many partitions."""
@@ -26,7 +31,7 @@ GROUPS_LEVEL: Final = 2
 class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Batches of one partition, with consecutive stamps."""
 
-    partition: int
+    partition: GroupId
     first_stamp: int
     batches: list[bytes]
     joint: int = 0
@@ -35,28 +40,67 @@ class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """
 
 
-class OpenPartitions(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
-    """New partitions of one keyspace, with consecutive numbers, and what a replica needs to apply their writes."""
+class PartitionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What a replica needs to know of a partition's keyspace to apply its writes."""
 
-    first: int
-    count: int
+    keyspace: int
     history_versions: int
     history_seconds: int
     value_bytes_max: int
 
 
+class Seal(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The end of a partition in one group: its position and the log's time there. The next group continues both."""
+
+    hand_over: int
+    position: int
+    stamp: int
+    closed_timestamp: int
+
+
+class OpenPartitions(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
+    """New partitions of one keyspace, with consecutive numbers."""
+
+    first: int
+    count: int
+    settings: PartitionSettings
+
+
 class DropPartitions(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
-    """Partitions of a dropped keyspace."""
+    """Partitions of a dropped keyspace, or those that another group has adopted."""
 
     first: int
     count: int
 
 
-PartitionChange = OpenPartitions | DropPartitions
+class SealPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
+    """Close a partition for a hand-over. It has no effect on a sealed one."""
+
+    partition: GroupId
+    hand_over: int
+
+
+class UnsealPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
+    """Open a partition again that a cancelled hand-over has sealed."""
+
+    partition: GroupId
+    hand_over: int
+
+
+class AdoptPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
+    """Continue a partition that the group `source` has sealed. Each replica takes over the rows on its own disk."""
+
+    partition: GroupId
+    source: GroupId
+    settings: PartitionSettings
+    seal: Seal
+
+
+PartitionChange = OpenPartitions | DropPartitions | SealPartition | UnsealPartition | AdoptPartition
 
 
 class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The content of one log entry. The changes take effect before the shares."""
+    """The content of one log entry. It has shares or changes, never both."""
 
     first_stamp: int
     next_stamp: int
@@ -75,6 +119,11 @@ def encode_entry(entry: GroupEntry) -> bytes:
     return _MARK + _ENCODER.encode(entry)
 
 
+def is_group_entry(payload: bytes) -> bool:
+    """Whether a log entry is a `GroupEntry`, and not the `EntryPayload` of a single partition."""
+    return payload.startswith(_MARK)
+
+
 def decode_entry(payload: bytes) -> GroupEntry:
     """Decode a log entry whose checksum was verified. Raises VersionSkew."""
     if not payload.startswith(_MARK) or format_levels.NEWEST_LEVEL < GROUPS_LEVEL:
@@ -86,8 +135,15 @@ def decode_entry(payload: bytes) -> GroupEntry:
         raise VersionSkew.of_entry(error) from error
 
 
+def shares_of(payload: bytes, group: GroupId) -> tuple[int, list[Share]]:
+    """Return the first stamp and the shares of an entry in the log of either kind of group. Raises VersionSkew."""
+    if is_group_entry(payload):
+        entry = decode_entry(payload)
+        return entry.first_stamp, entry.shares
+    single = decode_payload(payload)
+    return single.first_stamp, [Share(group, single.first_stamp, single.batches)] if single.batches else []
+
+
 def batches_of(payload: bytes) -> Iterable[bytes]:
-    """Return the batches of a log entry of either kind of group. Raises VersionSkew."""
-    if payload.startswith(_MARK):
-        return [batch for share in decode_entry(payload).shares for batch in share.batches]
-    return decode_payload(payload).batches
+    """Return all batches of a log entry. Raises VersionSkew."""
+    return [batch for share in shares_of(payload, GroupId(0))[1] for batch in share.batches]

@@ -1,5 +1,6 @@
 """Forwarding: requests that this node sent on to peers, and requests that peers sent on to this node."""
 
+from collections import OrderedDict
 from typing import NamedTuple
 
 from kvstore.core.errors import NoLeader, OutcomeUnknown
@@ -11,8 +12,11 @@ from kvstore.node.requests import Failure, Request
 from kvstore.node.step_output import StepOutput
 
 DEADLINE_MS_MIN = 1
+NOTIFY_DEADLINE_MS = 1_000
 HOPS_MAX = 3
 """Number of times that a request is forwarded; then its client gets an error that names the presumed leader."""
+RECENT_MAX = 1_024
+"""Number of requests of each peer that are recognized if their frame arrives again."""
 
 
 class Forwarded(NamedTuple):
@@ -35,6 +39,7 @@ class Forwards:
         self._liveness, self._open_requests = liveness, open_requests
         self._open: dict[int, Forwarded] = {}
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
+        self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         self._number = first_number
 
     # ── from this node to peers ──
@@ -53,6 +58,11 @@ class Forwards:
         self._open[self._number] = Forwarded(handle, to, request, hops)
         left = self._open_requests.remaining_ms(handle, tick.now.monotonic)
         tick.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
+
+    def notify(self, tick: StepOutput, request: Request, to: NodeId) -> None:
+        """Send a request of this node whose answer does not matter."""
+        self._number += 1
+        tick.send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
 
     def pop_request(self, number: int) -> Forwarded | None:
         """Remove and return the request with this number; None if it is closed already."""
@@ -74,6 +84,23 @@ class Forwards:
         return -self._number
 
     # ── from peers to this node ──
+
+    def is_repeated(self, peer: NodeId, number: int) -> bool:
+        """Record a peer's request, and return whether it has arrived before.
+
+        The peer takes the first answer. If that refused one copy, and the other one was executed, a client would be
+        sure that its write did not happen.
+        """
+        recent = self._recent.setdefault(peer, OrderedDict())
+        if number in recent:
+            return True
+        recent[number] = None
+        if len(recent) > RECENT_MAX:
+            recent.popitem(last=False)
+        return False
+
+    def on_peer_restarted(self, peer: NodeId) -> None:
+        self._recent.pop(peer, None)
 
     def add_peer_request(self, peer: NodeId, number: int) -> int:
         """Return a handle for a peer's request. It is negative, so that it differs from the handles of clients."""

@@ -8,7 +8,7 @@ from kvstore.core.errors import (
     KvError,
 )
 from kvstore.core.hybrid_clock import HybridClock
-from kvstore.core.ids import GroupId, Instant, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.transaction_messages import check_client_batch
 from kvstore.node.config import NodeConfig
@@ -35,11 +35,14 @@ from kvstore.node.effects import (
 )
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.forwarding import HOPS_MAX, Forwarded, Forwards
+from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.transaction_coordinator import Coordination
 from kvstore.node.liveness import Identity, Liveness, PeerChange
 from kvstore.node.metadata.group import EpochWaiters
+from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, brings_data
 from kvstore.node.pending_writes import PendingWrites
@@ -49,6 +52,7 @@ from kvstore.node.request_router import route_request
 from kvstore.node.requests import (
     Answer,
     Failure,
+    HandOverReport,
     Request,
     WriteRequest,
 )
@@ -95,6 +99,8 @@ class Node:
             config, self.me, engine, self.clock, rng, self.forwards.forward, self.liveness, self.functions
         )
         self.transaction_coordinators = Coordination(self._start_internal_request)
+        self.hand_over_coordinator = HandOverCoordinator(self.liveness)
+        self._hand_over_member = HandOverMember(self, self._report_hand_over)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.clock_rejections = ClockRefusals()
@@ -133,9 +139,13 @@ class Node:
             if self.identity.founded:
                 if heartbeats:
                     self.level_raise.on_heartbeat(tick)
+                    if self.hand_over_coordinator.on_heartbeat(tick, self.groups.metadata_group):
+                        self.groups.touch(METADATA_GROUP)
                     self.transaction_coordinators.on_heartbeat(
                         tick, self.groups.on_heartbeat(tick, self.open_requests.is_open)
                     )
+                if self.groups.hand_over is not None:
+                    self._hand_over_member.step(tick, self.groups.hand_over, repeat=heartbeats)
                 self._complete_internal_requests(tick)
                 self.groups.finish(tick, disk_is_busy=len(self._pending_writes) >= BUSY_BATCHES_MIN)
                 self.feeds.finish(tick, self.groups)
@@ -231,6 +241,15 @@ class Node:
         self._try_to_serve(tick, handle, request, forwarded=False)
         return handle
 
+    def _report_hand_over(self, tick: StepOutput, report: HandOverReport) -> None:
+        """Send a report to the leader of group 0. No request waits for the answer: the report is repeated."""
+        group = self.groups.metadata_group
+        if group.raft.is_leader:
+            self.groups.touch(METADATA_GROUP)
+            self.hand_over_coordinator.on_report(tick, group, report)
+        elif group.raft.leader is not None:
+            self.forwards.notify(tick, report, group.raft.leader)
+
     def _complete_internal_requests(self, tick: StepOutput) -> None:
         """Pass answers to the transaction coordinator in this step, so that its next writes share the log entries."""
         if self.transaction_coordinators.is_idle:
@@ -283,6 +302,7 @@ class Node:
         if heartbeat.seen is not None and is_rolled_back(self.history, heartbeat.seen):
             tick.effects.rollback_proof = describe_rollback(self.history, sender, heartbeat.seen)
         if self.liveness.on_heartbeat(sender, heartbeat, tick.now) is PeerChange.RESTARTED:
+            self.forwards.on_peer_restarted(sender)
             self.groups.on_peer_up(tick, sender, restarted=True)
         was_founded = self.identity.founded
         founding = self.liveness.founding()
@@ -292,7 +312,7 @@ class Node:
                 self.groups.open(tick.now, wiped=self.identity.wiped, batch=tick.batch)
 
     def _on_node_message(self, tick: StepOutput, sender: NodeId, message: PeerMessage) -> None:
-        if isinstance(message, Forward):
+        if isinstance(message, Forward) and not self.forwards.is_repeated(sender, message.id):
             handle = self.forwards.add_peer_request(sender, message.id)
             deadline = Millis(tick.now.monotonic + message.deadline_ms)
             self._on_client_request(tick, ClientRequest(handle, message.request, deadline), forwarded=True)
@@ -464,4 +484,7 @@ class Node:
         ring = self.ring
         if ring is None or self.groups.metadata.next_keyspace == 1 or self.open_requests.stopping:
             return False
-        return all(host.raft.leader is not None for host in self.groups.raft_groups())
+        return all(
+            host.raft.leader is not None and not (isinstance(host, SharedGroup) and host.waits_for_first_partition)
+            for host in self.groups.raft_groups()
+        )

@@ -11,9 +11,10 @@ from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.leader.partition_group import PartitionGroup
+from kvstore.node.leader.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.raft_group import LogLimits
 from kvstore.node.leader.read_results import AnyRead
+from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -35,6 +36,7 @@ from kvstore.replication.raft.settings import RaftSettings
 from kvstore.storage import entry_log, hard_state
 from kvstore.storage import group_metadata as places
 from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.feed_archive import FeedArchive, Headers
 from kvstore.storage.partition_rows import load_partitions
 
 RaftHost = MetadataGroup | PartitionGroup
@@ -74,6 +76,13 @@ class ReplicaFactory:
         self.throttle = Throttle(self._exchanges)
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
+        self._archive_headers: Headers = {}
+        self._context = GroupContext(images, self._limits, clock, config.raft.lease_reads, self.archive_of)
+
+    def archive_of(self, group: GroupId) -> FeedArchive:
+        """Return the feed archive of a group's partitions."""
+        limits, headers = self._limits, self._archive_headers
+        return FeedArchive(self._engine, group, headers, rows_max=limits.entries_max, bytes_max=limits.bytes_max)
 
     def create_metadata_group(
         self, batch: Batch, place: places.GroupMetadata, now: Instant, on_change: Callable[[StepOutput, Index], None]
@@ -115,33 +124,21 @@ class ReplicaFactory:
             is_alone, value_bytes_max = len(replicas) == 1, settings.value_bytes_max
             return PartitionState(self._engine, data, history, alone=is_alone, value_bytes_max=value_bytes_max)
 
-        return PartitionGroup(
-            group,
-            raft,
-            place,
-            self._snapshots,
-            self._limits,
-            clock=self._clock,
-            lease_reads=self._config.raft.lease_reads,
-            open_state=open_state,
-        )
+        return PartitionGroup(group, raft, place, self._context, open_state)
 
     def create_shared_group(
-        self, batch: Batch, group: GroupId, place: places.GroupMetadata, replicas: tuple[NodeId, ...], now: Instant
+        self,
+        batch: Batch,
+        group: GroupId,
+        place: places.GroupMetadata,
+        replicas: tuple[NodeId, ...],
+        now: Instant,
+        sealed_rows: SealedRows,
     ) -> SharedGroup:
         """Create the replica of a group that carries many partitions. Raises Corruption."""
         raft, place = self._create_raft_replica(batch, group, place, replicas, replicas[0], now)
-        return SharedGroup(
-            group,
-            raft,
-            place,
-            self._snapshots,
-            self._limits,
-            clock=self._clock,
-            lease_reads=self._config.raft.lease_reads,
-            engine=self._engine,
-            rows={number: row for number, row in load_partitions(self._engine) if row.group == group},
-        )
+        rows = {number: row for number, row in load_partitions(self._engine) if row.group == group}
+        return SharedGroup(group, raft, place, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows)
 
     def create_leader_partition(self, group: GroupId, carrier: PartitionGroup, where: Place) -> LeaderPartition:
         """Create what serves the requests for a partition of a Raft group."""

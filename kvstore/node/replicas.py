@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
 
-from kvstore.core.errors import NotReady, UnknownKeyspace
+from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
@@ -13,6 +13,7 @@ from kvstore.node.effects import PeerMessage
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.read_results import AnyRead
+from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY, HintStoreHost, HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -31,7 +32,9 @@ from kvstore.node.replica_factory import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.placement.hand_over import HandOver
 from kvstore.placement.ring import Place, Ring
+from kvstore.placement.shared_groups import single_partitions
 from kvstore.replication.leaderless.handoff.hint_store import HintBudget
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.effects import Standing, TransferLeadership
@@ -43,6 +46,8 @@ from kvstore.storage.keys import hard_state_key
 GATHER_COMMANDS = 128
 GATHER_MS = 3
 """Longer than the commits of a few disks one after the other, and short compared with the latency between cities."""
+DROPPED = "the keyspace was dropped"
+MOVED = "the partition has moved to another group"
 
 
 class Replicas:
@@ -84,7 +89,10 @@ class Replicas:
         """Dropped groups, with the index in group 0's log that dropped them. Their rows are deleted when that is
         flushed.
         """
+        self._sealed_rows = SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
         self.ring: Ring | None = None
+        self.hand_over: HandOver | None = None
+        """The hand-over in the metadata, if this node has a replica of its partition."""
         self.offline_leader_message_at: dict[NodeId, Millis] = {}
         """Time of each offline leader's last message, by the wall clock."""
         self._floor: Index | None = None
@@ -104,6 +112,8 @@ class Replicas:
             group: found.pop(group) for group, place in list(found.items()) if int(place.standing) == HINTS_ONLY
         }
         self._kept = {group: found.pop(group) for group, place in list(found.items()) if place.standing == places.KEPT}
+        for group in [group for group, place in found.items() if place.standing == places.EMPTIED]:
+            self._sealed_rows.emptied[group] = found.pop(group).data
         self._floor = load_floor(self._engine)
         for group, place in found.items():
             if place.staging:  # the replica restarts an interrupted snapshot
@@ -120,7 +130,9 @@ class Replicas:
             self.ring = host.metadata.ring()
             wanted = self._groups_here(host.metadata, self.ring)
             for group in [group for group in found if group not in wanted and group < host.metadata.next_group]:
-                if group != METADATA_GROUP:
+                if self._was_emptied(host.metadata, group):
+                    self._sealed_rows.add_emptied(batch, group, found[group], is_complete=True)
+                elif group != METADATA_GROUP:
                     self._remove_rows(batch, group, found[group])
             for group, replicas in wanted.items():
                 if group not in found:  # crashed after a snapshot that has the group, before the group's own rows
@@ -136,7 +148,8 @@ class Replicas:
         found = {
             partition: where.partition.replicas
             for partition in ring.groups_on(self._me)
-            if partition not in carried and (where := ring.place_of(partition)) is not None
+            if partition not in carried and partition not in self._sealed_rows.emptied
+            if (where := ring.place_of(partition)) is not None
         }
         return found | {group.id: group.replicas for group in metadata.groups if self._me in group.replicas}
 
@@ -151,7 +164,8 @@ class Replicas:
     ) -> None:
         where = ring.place_of(group)
         if where is None:
-            self._add(group, self._factory.create_shared_group(batch, group, place, replicas, now), replicas)
+            shared = self._factory.create_shared_group(batch, group, place, replicas, now, self._sealed_rows)
+            self._add(group, shared, replicas)
             return
         host = self._factory.create_partition(batch, group, place, where, now, ring)
         self._add(group, host, replicas)
@@ -160,23 +174,29 @@ class Replicas:
 
     def _assign_partitions(self, tick: StepOutput | None, metadata: Metadata, ring: Ring) -> None:
         """Let the groups that carry many partitions serve those that the metadata assigns to them."""
-        for group in metadata.groups:
-            host = self._hosts.get(group.id)
-            if not isinstance(host, SharedGroup):
-                continue
-            wanted = set(group.numbers())
-            for partition in [partition for partition in host.partitions if partition not in wanted]:
-                del host.partitions[partition]
-                dropped = self._leader_partitions.pop(partition)
+        shared = [
+            (host, set(group.numbers()))
+            for group in metadata.groups
+            if isinstance(host := self._hosts.get(group.id), SharedGroup)
+        ]
+        for host, wanted in shared:
+            for partition in sorted(host.partitions.keys() - wanted):
                 assert tick is not None, "a node that starts has no partitions yet"
-                dropped.fail_open_requests(tick, UnknownKeyspace("the keyspace was dropped"))
+                error = UnknownKeyspace(DROPPED) if ring.place_of(partition) is None else NoLeader(MOVED)
+                host.partitions.pop(partition).fail_open_requests(tick, error)
+                del self._leader_partitions[partition]
+        for host, wanted in shared:
             for partition in sorted(wanted - host.partitions.keys()):
                 where = ring.place_of(partition)
                 assert where is not None, "the metadata has a keyspace for each carried partition"
                 made = self._factory.create_leader_partition(partition, host, where)
                 host.partitions[partition] = self._leader_partitions[partition] = made
-            host.on_assigned(metadata.next_group)
-            self._touched[group.id] = host
+        hand_over, view = metadata.hand_over, metadata.view()
+        self.hand_over = hand_over if hand_over is not None and self._me in hand_over.replicas else None
+        for each in self._hosts.values() if metadata.groups else ():
+            if isinstance(each, PartitionGroup):
+                each.follow(view)
+                self._touched[each.group] = each
 
     def _add(self, group: GroupId, host: Host, voters: tuple[NodeId, ...]) -> None:
         host.voters = voters
@@ -202,12 +222,16 @@ class Replicas:
                 where = ring.place_of(group)
                 assert where is not None, "the ring names the partition"
                 known.update_offline_leaders(where)
-        self._assign_partitions(tick, metadata, ring)
         kept = {METADATA_GROUP, *wanted}
-        state = self._metadata_group.state
+        state = self.metadata_group.state
         assert state is not None, "the ring was just read from it"
-        for group in [group for group in self._hosts if group not in kept]:
-            self._drop(tick, group, state.applied.index)
+        for host in [host for group, host in self._hosts.items() if group not in kept]:
+            if isinstance(host, PartitionGroup) and self._was_emptied(metadata, host.group):
+                self._close_emptied(tick, host)
+            else:
+                self._close(tick, host, UnknownKeyspace(DROPPED))
+                self._dropped.append((state.applied.index, host.group, host.place))
+        self._assign_partitions(tick, metadata, ring)
         for group in self.hint_stores.remove_dropped(tick.batch, ring):
             self._touched.pop(group, None)
 
@@ -216,7 +240,7 @@ class Replicas:
 
         If the disk was lost, the replica may have been on it, unless its group is certainly younger.
         """
-        recovering = int(self._metadata_group.place.standing) == Standing.RECOVERING
+        recovering = int(self.metadata_group.place.standing) == Standing.RECOVERING
         may_be_old = self._floor is not None and (notified_up_to is None or notified_up_to < self._floor)
         return Standing.RECOVERING if recovering or may_be_old else Standing.VOTER
 
@@ -225,23 +249,50 @@ class Replicas:
         host = self._hosts.get(group)
         if host is not None:
             return not host.place.standing
-        return not self._metadata_group.place.standing and self.ring is not None and self.ring.place_of(group) is None
+        return not self.metadata_group.place.standing and self.ring is not None and self.ring.place_of(group) is None
 
-    def _drop(self, tick: StepOutput, group: GroupId, decided_at: Index) -> None:
-        host = self._hosts.pop(group)
+    def _close(self, tick: StepOutput, host: Host, error: KvError) -> None:
+        """Close a replica, and answer its open requests with this error."""
+        group = host.group
         partition = self._leader_partitions.pop(group, host)
         assert isinstance(partition, AnyPartition), "group 0 is never dropped"
-        partition.fail_open_requests(tick, UnknownKeyspace("the keyspace was dropped"))
+        partition.fail_open_requests(tick, error)
         self._snapshots.close_all(group)
-        self._dropped.append((decided_at, group, host.place))
-        self._touched.pop(group, None)
-        self._gathering.pop(group, None)
+        for hosts in (self._hosts, self._touched, self._gathering):
+            hosts.pop(group, None)
+        self._proposed = deque(each for each in self._proposed if each is not host)
+
+    @staticmethod
+    def _was_emptied(metadata: Metadata, group: GroupId) -> bool:
+        """Whether a group that the metadata no longer has lost its partition in a hand-over."""
+        if metadata.hand_over is not None and metadata.hand_over.source == group:
+            return True
+        return any(each.carries(group) for each in metadata.groups)
+
+    def _close_emptied(self, tick: StepOutput, host: PartitionGroup) -> None:
+        is_complete = host.flushed_seal(host.group) is not None
+        self._close(tick, host, NoLeader(MOVED))
+        self._sealed_rows.add_emptied(tick.batch, host.group, host.place, is_complete=is_complete)
+
+    def _remove_emptied(self, tick: StepOutput) -> None:
+        """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
+        state, ring = self.metadata_group.state, self.ring
+        if state is None or state.flushed != state.applied or ring is None:
+            return
+        metadata = state.now
+        needed = {each.group for _, each in single_partitions(metadata.keyspaces, metadata.groups)}
+        needed |= {group for group in self._sealed_rows.emptied if group >= metadata.next_group}
+        if metadata.hand_over is not None:
+            needed.add(metadata.hand_over.source)
+        for group in [group for group in self._sealed_rows.emptied if group not in needed]:
+            self._sealed_rows.remove_emptied(tick.batch, group)
+            self._factory.archive_of(group).discard(tick.batch, group)
 
     def _remove_dropped(self, tick: StepOutput) -> None:
         """Delete the rows of dropped groups, once the ring on disk is without them. Otherwise a restart would open
         them again, without their votes.
         """
-        state = self._metadata_group.state
+        state = self.metadata_group.state
         while self._dropped and state is not None and self._dropped[0][0] <= state.flushed.index:
             _, group, place = self._dropped.popleft()
             self._remove_rows(tick.batch, group, place)
@@ -252,12 +303,13 @@ class Replicas:
             self._snapshots.schedule_deletion(batch, place.staging)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
+        self._factory.archive_of(group).discard(batch, group)
         places.delete_metadata(batch, group)
 
     # ── access ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
-    def _metadata_group(self) -> MetadataGroup:
+    def metadata_group(self) -> MetadataGroup:
         host = self._hosts[METADATA_GROUP]
         assert isinstance(host, MetadataGroup), "group 0 holds the metadata"
         return host
@@ -274,6 +326,10 @@ class Replicas:
     def host(self, group: GroupId) -> Host | None:
         """Return the Raft group with this number, or the partition of another mode."""
         return self._hosts.get(group)
+
+    def _partition_group(self, group: GroupId) -> PartitionGroup | None:
+        host = self._hosts.get(group)
+        return host if isinstance(host, PartitionGroup) else None
 
     def all(self) -> Iterator[Host]:
         return iter(self._hosts.values())
@@ -358,11 +414,19 @@ class Replicas:
         return place
 
     def touch(self, group: GroupId) -> Host | None:
-        """Return what replicates a group or partition for changes: `finish` will complete the step for it."""
-        host = self._log_host(group)
+        """Return the replica of a group for changes: `finish` will complete the step for it."""
+        host = self._hosts.get(group)
         if host is not None:
-            self._touched[host.group] = host
+            self._touched[group] = host
         return host
+
+    def touch_partition(self, partition: GroupId) -> Host | None:
+        """Return what replicates a partition, or group 0, in the same way.
+
+        After a hand-over, the partition's number still appears in late messages of its former group.
+        """
+        host = self._log_host(partition)
+        return None if host is None else self.touch(host.group)
 
     def touch_hint_store(self, group: GroupId) -> HintStoreHost | None:
         """Return the hint store for a group's replicas, in the same way."""
@@ -430,7 +494,7 @@ class Replicas:
             if not isinstance(host, HintStoreHost) and host.dirty_since is not None:
                 self._dirtied.append(host)
         if METADATA_GROUP in self._touched:
-            self._store_floor(tick, self._metadata_group)
+            self._store_floor(tick, self.metadata_group)
             self._remove_dropped(tick)
 
     def _may_propose(self, tick: StepOutput, disk_is_busy: bool) -> bool:
@@ -500,6 +564,8 @@ class Replicas:
             begins_after = self._kept[group].log_start.index
             if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(tick, group, begins_after)):
                 self._remove_rows(tick.batch, group, self._kept.pop(group))
+        if self._sealed_rows.emptied:
+            self._remove_emptied(tick)
         self.hint_stores.update_disk_full()
         for group in self.hint_stores.remove_done(tick.batch):
             self._touched.pop(group, None)

@@ -28,6 +28,8 @@ from kvstore.node.requests import (
     ConflictsRequest,
     CreateKeyspaceRequest,
     FeedRequest,
+    HandOverReport,
+    HandOverRequest,
     HistoryRequest,
     HoldLevelRequest,
     OutcomeRequest,
@@ -130,7 +132,7 @@ def _write(node: "Node", tick: StepOutput, handle: int, request: WriteRequest, f
         host.write(tick, handle, request.commands, batch, request.acks)
     node.groups.gathered_commands += len(batch)
     node.operations["write"] += len(batch)
-    node.groups.touch(request.group)
+    node.groups.touch_partition(request.group)
 
 
 def _on_transaction(
@@ -144,7 +146,7 @@ def _on_transaction(
         node.transaction_coordinators.begin(tick, handle, host.group, batch, node.open_requests.deadline_of(handle))
         return
     host.release(tick, TransactionId(batch.client, batch.sequence))
-    node.groups.touch(host.group)
+    node.groups.touch_partition(host.group)
     tick.reply(handle, Written(msgspec.msgpack.encode([]), host.receipt()))
 
 
@@ -182,7 +184,7 @@ def _read(node: "Node", tick: StepOutput, handle: int, request: AnyRead, forward
         return
     if not forwarded and _forward_if_recovering(node, tick, handle, request, host):
         return
-    node.groups.touch(request.group)
+    node.groups.touch_partition(request.group)
     match request:
         case ReadRequest(keys=keys):
             node.operations["read"] += len(keys)
@@ -262,11 +264,15 @@ def _forward(node: "Node", tick: StepOutput, handle: int, request: Request, to: 
 
 
 def _change(
-    node: "Node", tick: StepOutput, handle: int, request: ChangeRequest | TransferRequest, forwarded: bool
+    node: "Node",
+    tick: StepOutput,
+    handle: int,
+    request: ChangeRequest | TransferRequest | HandOverRequest | HandOverReport,
+    forwarded: bool,
 ) -> None:
     if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
         node.functions.check(request.settings.function, node.me)
-    host = node.groups.touch(request.group)
+    host = node.groups.touch_partition(request.group)
     if host is None and request.group != METADATA_GROUP:
         replicas = node.groups.place_of(request.group).partition.replicas
         _forward(node, tick, handle, request, _preferred_replica(node, tick, replicas), forwarded)
@@ -282,4 +288,10 @@ def _change(
         tick.reply(handle, Told())
     else:
         assert isinstance(host, MetadataGroup), "changes of the cluster go to group 0"
-        host.change(tick, handle, request)
+        if isinstance(request, HandOverRequest):
+            node.hand_over_coordinator.on_request(tick, handle, host, request)
+        elif isinstance(request, HandOverReport):
+            node.hand_over_coordinator.on_report(tick, host, request)
+            tick.reply(handle, Told())
+        else:
+            host.change(tick, handle, request)

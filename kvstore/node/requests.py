@@ -10,6 +10,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
+from kvstore.core.group_entries import Seal
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.text_format import shortened
 from kvstore.placement.keyspaces import Settings
@@ -198,6 +199,24 @@ class TransferRequest(msgspec.Struct, frozen=True, gc=False):
     to: str = ""
 
 
+class HandOverRequest(msgspec.Struct, frozen=True, gc=False):
+    """Hand a partition over to the group on the same nodes whose preferred leader is `to`."""
+
+    partition: GroupId
+    to: str
+    group: GroupId = METADATA_GROUP
+
+
+class HandOverReport(msgspec.Struct, frozen=True, gc=False):
+    """`node` has done its part of a stage of a hand-over (`placement/hand_over.py`). It ignores the answer."""
+
+    node: str
+    hand_over: int
+    stage: int
+    seal: Seal | None = None
+    group: GroupId = METADATA_GROUP
+
+
 class RepairRequest(msgspec.Struct, frozen=True, gc=False):
     """Leaderless: compare the replica of a group on `node` with those of `peers` now.
 
@@ -276,6 +295,8 @@ ChangeRequest = CreateKeyspaceRequest | DropKeyspaceRequest | AdmitRequest | For
 AdminRequest = (
     ChangeRequest
     | TransferRequest
+    | HandOverRequest
+    | HandOverReport
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest

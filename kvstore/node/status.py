@@ -99,6 +99,8 @@ class GroupStatus(msgspec.Struct, frozen=True):
     """Multileader: which leaders send their writes to which others."""
     hub: str | None = None
     """The hub of a star topology at present, as known to this leader."""
+    raft_group: int | None = None
+    """Leader mode: the group that carries the partition. Term, indexes and followers are those of its log."""
 
 
 class HintsStatus(msgspec.Struct, frozen=True):
@@ -331,6 +333,7 @@ def _group_status(node: "Node", host: RaftGroup) -> GroupStatus:
         standing="recovering" if host.place.standing else "voter",
         quiesced=host.raft.quiesced,
         unflushed_rows=state.dirty_rows if isinstance(state, PartitionState) else 0,
+        raft_group=host.group,
         followers=[PeerProgress(*progress) for progress in host.raft.followers()],
         expired_rows=state.expired_rows if isinstance(state, PartitionState) else 0,
     )

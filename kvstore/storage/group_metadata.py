@@ -22,7 +22,7 @@ from kvstore.storage.partition_rows import load_partitions
 FIRST_DATA_ID = 1
 BEHIND = "behind"
 """Stored instead of a disk's name: the rows are older than those that this node had."""
-KEPT = 3
+KEPT, EMPTIED = 3, 4
 KEPT_BIT = 1 << 31
 
 
@@ -36,6 +36,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     standing: int = 0
     """0: a voter. 1: recovering: its vote or part of its log may be lost. 2: no replica, but a store of hints for
     others. 3: kept under another number until the replica of the group is complete (see `node/storage/rollback.py`).
+    4: no replica any more, because its partition was handed over (see `node/leader/sealed_rows.py`).
     """
     staging: int = 0
     staging_mark: LogPosition = LOG_START

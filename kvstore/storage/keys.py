@@ -4,9 +4,11 @@ are adjacent.
     b group                      the group's hard state: term and vote
     g group                      the group's metadata: data id, log start, standing (see `group_metadata.py`)
     l group index                one log entry
-    s partition                  a partition that its group carries together with others (see `partition_rows.py`)
+    s partition group            a partition that its group carries together with others (see `partition_rows.py`)
+    w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m data                       a state's applied index, and the data that must change with it
     m data r                     the log rounds of a leaderless state (see `node/leaderless/log.py`)
+    m data s                     the seal of a partition that is being handed over (see `partition_rows.py`)
     v data key                   the current version of a key; leaderless: all its siblings and their context
     h data stamp                 a version that the write with this stamp replaced
     e data instant key           empty: the current version of the key expires then (milliseconds since 1970)
@@ -43,12 +45,13 @@ HARD_STATE, GROUP_METADATA, LOG, META, VALUE, HISTORY, OUTCOME, DELETING = (
 FLOOR, JOURNAL_POSITION, EXPIRY, TRANSACTION = b"f", b"j", b"e", b"x"
 POSITION, STARTS, PEER_DISKS = b"p", b"ps", b"pp"
 LEVEL_HOLD = b"u"
-PARTITION = b"s"
+PARTITION, ARCHIVE = b"s", b"w"
 CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS = CONFLICT_TABLES = (b"c", b"i", b"t")
 STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION)
 """The tables of a state, in the order in which a snapshot sends them."""
 
 _U32 = Struct(">cI")
+_U32_U32 = Struct(">cII")
 _U8_U64_U64_U64 = Struct(">cBQQQ")
 _U8_U64_U64 = Struct(">cBQQ")
 _U32_U64 = Struct(">cIQ")
@@ -63,8 +66,13 @@ def group_metadata_key(group: GroupId) -> bytes:
     return _U32.pack(GROUP_METADATA, group)
 
 
-def partition_key(partition: GroupId) -> bytes:
-    return _U32.pack(PARTITION, partition)
+def partition_key(partition: GroupId, group: GroupId) -> bytes:
+    return _U32_U32.pack(PARTITION, partition, group)
+
+
+def archive_key(partition: GroupId, position: int = 0) -> bytes:
+    """Return the key of an archived entry; without a position, that of the archive's header."""
+    return _U32_U64.pack(ARCHIVE, partition, position)
 
 
 def log_key(group: GroupId, index: Index) -> bytes:
@@ -82,6 +90,10 @@ def meta_key(data: int) -> bytes:
 
 def rounds_key(data: int) -> bytes:
     return meta_key(data) + b"r"
+
+
+def seal_key(data: int) -> bytes:
+    return meta_key(data) + b"s"
 
 
 def deletion_key(data: int) -> bytes:

@@ -24,6 +24,8 @@ from kvstore.node.requests import (
     DropKeyspaceRequest,
     FeedRequest,
     ForgetRequest,
+    HandOverReport,
+    HandOverRequest,
     HistoryRequest,
     HoldLevelRequest,
     OutcomeRequest,
@@ -58,6 +60,8 @@ _ADMIN: tuple[type[AdminRequest], ...] = (
     StatusRequest,
     RingRequest,
     HoldLevelRequest,
+    HandOverRequest,
+    HandOverReport,
 )
 _DATA = (WriteRequest, ReadRequest, PageRequest, HistoryRequest, OutcomeRequest, FeedRequest)
 _UINT32_LIMIT = 1 << 32

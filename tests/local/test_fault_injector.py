@@ -57,6 +57,13 @@ class Trial:
     def status(self, node: NodeId) -> dict[str, object]:
         return status_of(self.cluster.node(node).http, PATIENCE_S) or {}
 
+    def has_flushed(self, node: NodeId) -> bool:
+        """Whether the node has applied writes of every partition, and all of them are in its data file."""
+        with urlopen(f"http://{self.cluster.node(node).http}/metrics") as reply:
+            lags = [line for line in reply.read().decode().splitlines() if line.startswith("kvstore_flush_lag{")]
+        applied = [group["applied"] for group in self.status(node).get("groups", ())]
+        return min(applied, default=0) > 2 and all(line.endswith(" 0.0") for line in lags)
+
     def hears(self, node: NodeId, peer: NodeId) -> bool:
         return bool(self.status(node)["peers"][peer]["up"])  # type: ignore[index]
 
@@ -247,7 +254,9 @@ def copy_and_restore_disk(trial: Trial) -> None:
 def bit_rot(trial: Trial) -> None:
     with pytest.raises(InvalidRequest, match="running"):
         trial.inject(words.BitRot(N1, b"v"))
-    assert trial.cluster.stop(N1)  # what it has applied is in the data file then
+    trial.work()
+    assert wait_until(lambda: trial.has_flushed(N1), PATIENCE_S)
+    assert trial.cluster.stop(N1)
     assert not verify_directory(trial.cluster.data_path(N1)).findings
     trial.inject(words.BitRot(N1, b"v"))
     assert len(verify_directory(trial.cluster.data_path(N1)).findings) == 1

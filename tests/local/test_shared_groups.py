@@ -1,6 +1,5 @@
-"""Real nodes of a release that reads format level 2: one group carries a keyspace, through kills and restarts."""
+"""Real nodes: one group carries a keyspace, through kills and restarts."""
 
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,16 +13,11 @@ from kvstore.local.topology import Topology
 pytestmark = pytest.mark.cluster
 
 PATIENCE_S = 60.0
-NEWER_RELEASE = (
-    "import sys; from kvstore.core import format_levels; format_levels.NEWEST_LEVEL = 2; "
-    "from kvstore.cli import main; sys.exit(main())"
-)
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    command = (sys.executable, "-P", "-c", NEWER_RELEASE, "node", "run", "--config")
-    with LocalCluster.create(Topology.plain(3, name="groups"), folder=tmp_path / "groups", command=command) as made:
+    with LocalCluster.create(Topology.plain(3, name="groups"), folder=tmp_path / "groups") as made:
         yield made
 
 

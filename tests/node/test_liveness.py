@@ -108,7 +108,9 @@ def test_a_peers_new_incarnation_is_noted_once_it_says_that_it_was_founded_as_su
 
 def test_our_pulse_says_who_we_are_and_whom_we_take_them_for() -> None:
     node = alive({"n1": 11, "n2": 22})
-    assert node.heartbeat_for(N2, at(7)) == NodeHeartbeat(Incarnation(11), 5, Millis(1_000_007), True, Incarnation(22))
+    assert node.heartbeat_for(N2, at(7)) == NodeHeartbeat(
+        Incarnation(11), 5, Millis(1_000_007), True, Incarnation(22), newest_level=2
+    )
     assert node.heartbeat_for(N3, at(7)).recorded == 0
 
 

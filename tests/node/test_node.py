@@ -66,7 +66,7 @@ def get(nodes: Trio, name: str, key: bytes, level: ReadLevel = ReadLevel.DEFAULT
 def test_three_fresh_nodes_found_a_cluster_with_a_default_keyspace(trio: Trio) -> None:
     for node in trio.nodes.values():
         assert node.identity.founded and not node.identity.wiped
-        assert node.ring is not None and node.ring.epoch == 2
+        assert node.ring is not None and (node.ring.epoch, node.ring.level) == (3, 2)
         assert [keyspace.name for keyspace in node.ring.keyspaces] == ["default"]
         assert node.is_ready
 
@@ -288,7 +288,7 @@ def test_a_follower_far_behind_gets_an_image() -> None:
     trio.crash(follower)
     for number in range(60):
         trio.answer(leader, trio.put(b"key", b"%d" % number * 50))
-    trio.run(500)
+    trio.run(2_000)  # the log is kept until the follower counts as down
     group = trio.group_of(b"key")
     host = trio.nodes[leader].groups.get(group)  # type: ignore[arg-type]
     assert host is not None and host.raft.log_start.index > 20
@@ -503,3 +503,16 @@ def test_the_end_of_a_connection_of_another_life_is_not_the_end_of_the_peer(trio
     assert statuses(trio.answers[write]) == [Status.WRITTEN]
     trio.step(peer, [LinkLost(leader, trio.incarnations[leader])])
     assert not trio.nodes[peer].liveness.peers[leader].up
+
+
+def test_a_forwarded_write_whose_frame_is_repeated_is_answered_once(trio: Trio) -> None:
+    """The node could refuse one copy and execute the other."""
+    leader = trio.leader_of(b"key")
+    follower = next(name for name in trio.names if name != leader)
+    handle = trio.ask(follower, trio.put(b"key", b"value"))
+    [(_, frame)] = [(to, event) for to, event in trio.inbox if to == leader]
+    trio.inbox.clear()
+    trio.step(leader, [frame, frame])
+    assert trio.nodes[leader].open_requests.requests_open == 1
+    trio.run(100)
+    assert isinstance(trio.answers[handle], Written)

@@ -43,7 +43,7 @@ def test_a_node_that_dies_right_after_an_image_told_it_of_its_groups_opens_them_
         "raft": RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
         "storage": StorageConfig(flush_rows_max=4, flush_interval_ms=20),
     }
-    trio = Trio(**parts)  # type: ignore[arg-type]
+    trio = Trio(single_groups=True, **parts)  # type: ignore[arg-type]
     trio.run(FOUNDED_MS)
     for _ in range(12):
         assert trio.answer("n1", CreateKeyspaceRequest(Settings("come-and-go", partitions=1))) == Told()
@@ -72,7 +72,7 @@ def test_a_node_that_dies_right_after_an_image_told_it_of_its_groups_opens_them_
 
 def test_a_group_that_may_be_older_than_a_loss_recovers_even_if_younger_news_come_with_it() -> None:
     """The change that created it, and one after the floor, are heard of at once."""
-    trio = Trio()
+    trio = Trio(single_groups=True)
     trio.run(FOUNDED_MS)
     name, other, _ = trio.names
     host = trio.nodes[name].groups.get(METADATA_GROUP)
@@ -95,7 +95,7 @@ def test_a_group_that_may_be_older_than_a_loss_recovers_even_if_younger_news_com
 
 
 def test_a_replica_whose_ballot_is_damaged_forgets_its_log_and_remembers_that_it_has_to_recover() -> None:
-    trio = Trio()
+    trio = Trio(single_groups=True)
     trio.run(FOUNDED_MS)
     trio.answer("n1", trio.put(b"key", b"v"))
     trio.run(6_000)  # a flush: the ring is among the rows
@@ -127,7 +127,7 @@ def dropped(trio: Trio) -> GroupId:
 
 def test_a_group_whose_drop_is_not_on_disk_yet_is_opened_again_with_all_its_promises() -> None:
     """Otherwise it would vote again in a term in which it has voted, before it hears that it is gone."""
-    trio = Trio(storage=StorageConfig(flush_interval_ms=60_000, flush_rows_max=2))
+    trio = Trio(single_groups=True, storage=StorageConfig(flush_interval_ms=60_000, flush_rows_max=2))
     trio.run(FOUNDED_MS)
     group, name = dropped(trio), trio.names[1]
     trio.crash(name)
@@ -141,7 +141,7 @@ def test_a_group_whose_drop_is_not_on_disk_yet_is_opened_again_with_all_its_prom
 
 
 def test_rows_of_a_group_go_when_its_drop_is_on_disk_even_if_the_node_dies_in_between() -> None:
-    trio = Trio(storage=StorageConfig(flush_interval_ms=500))
+    trio = Trio(single_groups=True, storage=StorageConfig(flush_interval_ms=500))
     trio.run(FOUNDED_MS)
     group, name = dropped(trio), trio.names[1]
 

@@ -1,11 +1,10 @@
-"""Groups that carry many partitions, in whole nodes of a release that reads format level 2."""
+"""Groups that carry many partitions, in whole nodes."""
 
-from collections.abc import Callable
+from collections import Counter
 
 import msgspec
 import pytest
 
-from kvstore.core import format_levels
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.group_entries import decode_entry
 from kvstore.core.ids import GroupId, NodeId
@@ -26,6 +25,7 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
+from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.keys import STATE_TABLES
 from kvstore.storage.partition_rows import load_partitions
 from tests.node.three_nodes import Trio
@@ -35,13 +35,7 @@ FOUNDED_MS = 3_000
 
 
 @pytest.fixture
-def release(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
-    return lambda: monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 2)
-
-
-@pytest.fixture
-def trio(release: Callable[[], None]) -> Trio:
-    release()
+def trio() -> Trio:
     nodes = Trio(
         raft=RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
         storage=StorageConfig(flush_rows_max=20, flush_interval_ms=100),
@@ -152,6 +146,45 @@ def test_a_replica_that_was_away_gets_all_partitions_in_a_snapshot(trio: Trio) -
     assert partitions[away] == partitions[trio.leader_of(KEYS[0])]
 
 
+def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(trio: Trio) -> None:
+    leader = trio.leader_of(KEYS[0])
+    away = next(name for name in trio.names if name != leader)
+    trio.crash(away)
+    trio.run(2_000)
+    for _ in range(3):
+        put_all(trio, b"old" * 10)
+    trio.run(1_000)
+    engine, views = trio.engines[leader], []
+    take_view = engine.snapshot
+    engine.snapshot = lambda: views.append(take_view()) or views[-1]
+    send, chunks, held = trio._send, [], []
+
+    def slowly(name, peer, messages):
+        if any(isinstance(message, SnapshotChunk) for _, message in messages):
+            held.append((name, peer, messages))
+        else:
+            send(name, peer, messages)
+
+    trio._send = slowly
+    trio.start(away)
+    for turn in range(200):
+        trio.run(20)
+        if held:
+            chunks += [message for _, message in held[0][2] if isinstance(message, SnapshotChunk)]
+            if len(chunks) % 4 == 0:
+                views[-1].close()
+                put_all(trio, b"%30d" % turn)
+                trio.run(110)
+                last = b"%30d" % turn
+            send(*held.pop(0))
+        if chunks and chunks[-1].done:
+            break
+    trio.run(1_000)
+    assert len(views) > 2 and len({chunk.mark for chunk in chunks}) == 1 and not held
+    assert [read(trio, away, key) for key in KEYS] == [last] * len(KEYS)
+    assert trio.nodes[away].groups.raft_group(trio.group_of(KEYS[0])).state.applied == group_of(trio).state.applied
+
+
 def test_everything_is_there_after_a_restart_of_all_nodes(trio: Trio) -> None:
     put_all(trio, b"kept")
     for name in trio.names:
@@ -175,11 +208,10 @@ def test_a_cursor_of_an_idle_partition_outlives_the_log_of_its_group(trio: Trio)
     nothing = trio.answer(leader, FeedRequest(partition, begun.position, b""))
     assert isinstance(nothing, FeedFound) and not list(decode_changes(nothing.feed))
     trio.answer(leader, trio.put(idle, b"second"))
-    found = trio.answer(leader, FeedRequest(partition, begun.position, b""))
-    assert isinstance(found, Failure | FeedFound)
-    later = trio.answer(leader, FeedRequest(partition, nothing.position, b""))
-    assert isinstance(later, FeedFound)
-    assert [change.value for _, changes in decode_changes(later.feed) for change in changes] == [b"second"]
+    for position in (begun.position, nothing.position):
+        later = trio.answer(leader, FeedRequest(partition, position, b""))
+        assert isinstance(later, FeedFound)
+        assert [change.value for _, changes in decode_changes(later.feed) for change in changes] == [b"second"]
 
 
 def test_partitions_are_scrubbed(trio: Trio) -> None:
@@ -189,21 +221,15 @@ def test_partitions_are_scrubbed(trio: Trio) -> None:
     assert isinstance(done, Told) and msgspec.json.decode(done.json)["rows"] > len(KEYS)
 
 
-def test_keyspaces_of_an_older_release_keep_their_groups(release: Callable[[], None]) -> None:
-    nodes = Trio()
-    nodes.run(FOUNDED_MS)
-    put_all(nodes, b"before")
-    release()
-    nodes.run(1_000)
-    assert create(nodes, "new") == Told()
-    nodes.run(2_000)
-    assert isinstance(group_of(nodes, KEYS[0], "new"), SharedGroup)
-    old = nodes.nodes[nodes.names[0]].groups.partition(GroupId(nodes.group_of(KEYS[0])))
-    assert old is not None and not isinstance(old.carrier, SharedGroup)  # type: ignore[union-attr]
-    put_all(nodes, b"after")
-    for name in nodes.names:
-        nodes.crash(name)
-    for name in nodes.names:
-        nodes.start(name)
-    nodes.run(FOUNDED_MS)
-    assert [read(nodes, nodes.names[0], key) for key in KEYS] == [b"after"] * len(KEYS)
+@pytest.mark.parametrize(("nodes", "replicas", "groups"), [(3, 3, 1), (3, 1, 3), (5, 3, 5), (9, 3, 8)])
+def test_every_node_stores_a_part_of_a_keyspace(nodes: int, replicas: int, groups: int) -> None:
+    cluster = Trio(nodes)
+    cluster.run(FOUNDED_MS)
+    assert cluster.answer(cluster.names[0], CreateKeyspaceRequest(Settings("wide", replicas=replicas))) == Told()
+    metadata = cluster.nodes[cluster.names[0]].groups.metadata
+    partitions = metadata.ring().keyspace("wide").partitions
+    assert sum(any(group.carries(each.group) for each in partitions) for group in metadata.groups) == groups
+    load = Counter(node for partition in partitions for node in partition.replicas)
+    assert set(load) == set(cluster.names)
+    for first, second in zip(cluster.names, cluster.names[3:], strict=False):  # of one zone
+        assert abs(load[first] - load[second]) <= 2

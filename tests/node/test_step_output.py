@@ -11,6 +11,7 @@ from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import load_all_metadata
 from kvstore.storage.journal import Destination, PendingRows, route_of, split
 from kvstore.storage.keys import (
+    ARCHIVE,
     DELETING,
     EXPIRY,
     FLOOR,
@@ -21,6 +22,7 @@ from kvstore.storage.keys import (
     LOG,
     META,
     OUTCOME,
+    PARTITION,
     POSITION,
     TRANSACTION,
     VALUE,
@@ -141,4 +143,4 @@ def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_bat
     assert not [tables for tables in ways[Destination.BOTH] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]
     everything = {table for kinds in ways.values() for tables in kinds for table in tables}
     states = {META, VALUE, HISTORY, OUTCOME, DELETING, EXPIRY, TRANSACTION}
-    assert everything == {HARD_STATE, GROUP_METADATA, LOG, FLOOR, POSITION, *states}
+    assert everything == {HARD_STATE, GROUP_METADATA, LOG, FLOOR, POSITION, PARTITION, ARCHIVE, *states}

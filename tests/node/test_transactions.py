@@ -46,7 +46,7 @@ SNAPSHOT = int(ReadLevel.SNAPSHOT)
 
 @pytest.fixture
 def trio() -> Trio:
-    trio = Trio()
+    trio = Trio(single_groups=True)
     trio.run(3_000)
     return trio
 

@@ -48,7 +48,9 @@ def config_of(node: str, count: int, **parts: object) -> NodeConfig:
 class Trio:
     """A few nodes with perfect links and disks, in lock step: `run(ms)` lets time pass."""
 
-    def __init__(self, count: int = 3, **parts: object) -> None:
+    def __init__(self, count: int = 3, *, single_groups: bool = False, **parts: object) -> None:
+        """`single_groups`: the format level is held back, so that each partition has a group of its own."""
+        self.single_groups = single_groups
         self.now = 1_000
         self.names = [NodeId(f"n{i}") for i in range(1, count + 1)]
         self.parts, self.count = parts, count
@@ -82,6 +84,12 @@ class Trio:
         config = config_of(name, self.count, **self.parts)
         recover_if_older(self.engines[name], self.incarnations[name])
         self.nodes[name] = Node(config, identity, self.engines[name], self.instant(), Random(f"{name}{self.boots}"))
+        self.nodes[name].liveness.holds_level |= self.single_groups
+
+    def raise_level(self) -> None:
+        self.single_groups = False
+        for node in self.nodes.values():
+            node.liveness.holds_level = False
 
     def crash(self, name: NodeId) -> None:
         del self.nodes[name]

@@ -52,9 +52,7 @@ def state_of(stage: Stage, name: str):  # type: ignore[no-untyped-def]
 
 
 def data_of(stage: Stage, name: str) -> int:
-    host = stage.runtimes[name].node.groups.get(stage.group_of(b"key"))
-    assert host is not None
-    return host.place.data
+    return state_of(stage, name).data
 
 
 def rot(folder: Path, start: bytes, end: bytes) -> bytes:
@@ -172,7 +170,7 @@ def has_it(stage: Stage, name: str) -> bool:
 
 @pytest.mark.parametrize("what", ["its log", "its ballot"])
 async def test_a_node_whose_promises_are_rotten_recovers_from_the_others(stage: Stage, what: str) -> None:
-    group = stage.group_of(b"key")
+    group = stage.one.node.groups.raft_group(stage.group_of(b"key")).group
     await stage.stop("n2")
     start, end = log_range(group) if what == "its log" else (hard_state_key(group), hard_state_key(group) + b"\0")
     rot(stage.folder / "n2", start, end)

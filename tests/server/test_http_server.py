@@ -88,7 +88,12 @@ async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
             for family in families.values()
             for sample in family.samples
         }
-        group = str(stage.group_of(b"key"))
+        partition = str(stage.group_of(b"key"))
+        [group] = [
+            sample.labels["group"]
+            for sample in families["kvstore_partition_group"].samples
+            if sample.labels["partition"] == partition
+        ]
         assert samples["kvstore_raft_is_leader", group] == 1
         assert samples["kvstore_raft_term", group] >= 1
         assert samples["kvstore_raft_leader_changes_total", group] >= 1

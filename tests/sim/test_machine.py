@@ -106,7 +106,7 @@ def test_a_crash_forgets_the_process_and_keeps_the_disk() -> None:
     node = machine.node
     assert node is not None and node.identity.founded and not node.identity.wiped
     assert machine.incarnation == incarnation and node.identity.boot != boot
-    assert cluster.ring is not None and cluster.ring.epoch == 2
+    assert cluster.ring is not None and cluster.ring.epoch == 3
 
 
 def test_a_process_that_is_asked_to_end_hands_over_and_ends() -> None:

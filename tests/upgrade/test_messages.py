@@ -2,7 +2,7 @@
 
 import msgspec
 
-from kvstore.core.commands import decode_payload
+from kvstore.core.group_entries import batches_of
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import Forward
 from kvstore.node.requests import WriteRequest, Written
@@ -23,6 +23,7 @@ def test_a_batch_with_more_fields_than_we_know_reaches_every_log_as_it_was_sent(
     follower = next(name for name in trio.names if name != trio.leader_of(b"key"))
     assert isinstance(trio.answer(NodeId(follower), forward.request), Written)
     trio.run(1_000)
+    group = trio.nodes[follower].groups.raft_group(request.group).group
     for engine in trio.engines.values():
-        payloads = [decode_payload(entry.payload) for entry in load(engine, request.group, 0) if entry.payload]
-        assert newer in [batch for payload in payloads for batch in payload.batches]
+        entries = load(engine, group, 0)
+        assert newer in [batch for entry in entries if entry.payload for batch in batches_of(entry.payload)]

@@ -28,12 +28,21 @@ def level(context: Context, parsed: Parsed) -> Result:
     if waits_for:
         blocks += [Line(), Line("the cluster does not rise to the newest level yet:")]
         blocks += [Line(f"  {why}") for why in waits_for]
+    known = [report["format_level"] for report in reports if "format_level" in report]
+    single_groups = max((each.get("single_groups", 0) for each in known), default=0)
+    hand_over = next((each["hand_over"] for each in known if each.get("hand_over")), "")
+    if single_groups:
+        blocks += [Line(), Line(f"partitions of level 1 that still have a Raft group of their own: {single_groups}")]
+    if hand_over:
+        blocks.append(Line(f"handing over {hand_over}"))
     if silent:
         effect = "the hold of the other nodes is enough" if action == HOLD else "they may still hold the level back"
         blocks += [Line(), Line(f"no answer from {', '.join(silent)}: {effect}", "warn")]
     document = {
         "nodes": [dict(zip((column.name for column in COLUMNS), row, strict=True)) for row in rows],
         "waits_for": waits_for,
+        "single_groups": single_groups,
+        "hand_over": hand_over,
         "silent": silent,
     }
     return Report(blocks=blocks, document=document, exit_code=NOT_ALL if silent else 0)

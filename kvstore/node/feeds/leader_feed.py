@@ -1,4 +1,5 @@
-"""Change feed of a partition in leader mode, read from the log of its leader.
+"""Change feed of a partition in leader mode, read from the log of its leader and from its archive
+(`storage/feed_archive.py`).
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
 (`kvstore/node/leader/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
@@ -38,8 +39,7 @@ from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import Receipt
 from kvstore.placement.ring import Place
-
-ENTRIES_AT_ONCE = 64
+from kvstore.storage.feed_archive import LoggedWrites
 
 _WRITTEN = Status.WRITTEN.value
 
@@ -103,39 +103,38 @@ class LogFeed:
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted, InvalidRequest, NoLeader or Corruption."""
         index, delivered = Index(position.get(LOG, 0)), position.get(COMMANDS_OF_NEXT, 0)
-        log, end = self.host.raft.log, self.end
-        if index > end:
+        if index > self.end:
             if self._has_lease:
                 raise InvalidRequest(UNKNOWN_WRITES)
             raise NoLeader("this leader may be outdated: its log ends before the cursor")
         last = self._state.last_change  # later entries have nothing of this partition
         if index >= last:
             return
-        if index < log.start.index:
-            raise FeedCompacted(f"the log begins after entry {log.start.index}; the cursor is at {index}")
-        while index < last:
-            upto = Index(min(last, index + ENTRIES_AT_ONCE))
-            for entry in log.between(index, upto):
-                for count, together in self._changes_in(entry):
-                    if count > delivered:
-                        yield together
-                delivered = 0
-            index = upto
+        for logged in self.host.carrier.writes_after(self.host.group, index, last):
+            at, changes = self._changes_in(logged)
+            for count, together in changes:
+                if at > index + 1 or count > delivered:
+                    yield together
 
-    def _changes_in(self, entry: Entry) -> list[CountedChanges]:
-        if not entry.payload:
-            return []
-        known = self._cache.get(entry.index)
-        return self._cache.put(entry.index, list(self._read(entry)), len(entry.payload)) if known is None else known
+    def _changes_in(self, logged: LoggedWrites | Entry) -> tuple[int, list[CountedChanges]]:
+        """Return the position of an entry, and its changes."""
+        if isinstance(logged, LoggedWrites):
+            return logged.position, list(self._read(logged))
+        carrier, partition = self.host.carrier, self.host.group
+        known = self._cache.get(logged.index) if logged.payload else []
+        if known is None:
+            known = list(self._read(carrier.writes_in(partition, logged)))
+            self._cache.put(logged.index, known, len(logged.payload))
+        return logged.index + carrier.offset_of(partition), known
 
-    def _read(self, entry: Entry) -> Iterator[CountedChanges]:
-        first, lists = self.host.carrier.batches_of(entry, self.host.group)
-        for stamp, batches in lists:
-            wall = wall_of(Stamp(stamp))
-            for data in batches:
+    def _read(self, logged: LoggedWrites) -> Iterator[CountedChanges]:
+        first = logged.first_stamp
+        for share in logged.shares:
+            stamp, wall = share.first_stamp, wall_of(Stamp(share.first_stamp))
+            for data in share.batches:
                 for count, changes in self._changes_of_batch(decode_logged(data), stamp, wall):
                     stamp += count
-                    position = encode_context(log_position(entry.index - 1, stamp - first))
+                    position = encode_context(log_position(logged.position - 1, stamp - first))
                     yield (
                         stamp - first,
                         ChangeBatch(position, stamp - 1, [(each.key, encode_row(each)) for each in changes]),

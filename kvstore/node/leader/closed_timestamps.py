@@ -61,7 +61,11 @@ class ClosedTimestamps:
 
     def wait_ms(self, term: Term, closed_timestamp: int, wall: Millis) -> int:
         """Return how long the leader of this term has to wait before its first entry."""
-        if term == self._term or closed_timestamp <= self._clock.latest:
+        return 0 if term == self._term else self.ms_until(closed_timestamp, wall)
+
+    def ms_until(self, closed_timestamp: int, wall: Millis) -> int:
+        """Return how long to wait until the clock has passed a timestamp that another leader has closed."""
+        if closed_timestamp <= self._clock.latest:
             return 0
         ahead_ms = wall_of(Stamp(closed_timestamp)) + 1 - wall
         return ahead_ms if 0 < ahead_ms <= WAIT_MS_MAX else 0

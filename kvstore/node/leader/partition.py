@@ -28,6 +28,7 @@ from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.requests import Acks, Receipt
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.ring import Place
 from kvstore.txn.locks import TransactionId
 
@@ -67,7 +68,8 @@ class LeaderPartition(LeaderPartitionReads):
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
     ) -> None:
         super().__init__(group, carrier, me=me, where=where, clock=clock, forward=forward)
-        self.settings = settings = where.keyspace.settings
+        settings = where.keyspace.settings
+        self.settings = partition_settings(where.keyspace)
         self.history = History(settings.history_versions, settings.history_seconds)
         self._default_acks = Acks[settings.acks.upper()]
         self._is_single_replica = len(where.partition.replicas) == 1
@@ -112,6 +114,9 @@ class LeaderPartition(LeaderPartitionReads):
         """
         wall = stamp_at(tick.now.wall)
         writes, self._collected_writes = self._collected_writes, []
+        if not self.carrier.accepts_writes(self.group):
+            self.fail(tick, [write.handle for write in writes], self.not_leader())
+            return []
         return [self._with_writes(write) for write in writes if not self._is_expired(tick, write, wall)]
 
     def _is_expired(self, tick: StepOutput, write: QueuedWrite, wall: Stamp) -> bool:
@@ -243,7 +248,7 @@ class LeaderPartition(LeaderPartitionReads):
     # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def receipt(self, index: Index = Index(0)) -> Receipt:  # noqa: B008
-        """Return the receipt for the entry at this index."""
+        """Return the receipt for the entry at this index; 0: for a request that is not logged."""
         count = self.raft.replicas_with(index)
         return Receipt(
             mode="leader",
@@ -253,7 +258,7 @@ class LeaderPartition(LeaderPartitionReads):
             node=self._me,
             acknowledged=count,
             on_disk=count,
-            index=index,
+            index=index and index + self.carrier.offset_of(self.group),
             stamp=self._clock.latest,
         )
 
@@ -271,7 +276,7 @@ class LeaderPartition(LeaderPartitionReads):
         self._reads, self._blocked_reads = [], []
 
     def fail_open_requests(self, tick: StepOutput, error: KvError) -> None:
-        """Answer all open requests, because the partition was dropped."""
+        """Answer all open requests, because the partition was dropped or has left its group."""
         self._is_dropped = True
         self.fail_waiting(tick, error)
         self.carrier.forget(tick, self, error)

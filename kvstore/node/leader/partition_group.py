@@ -1,6 +1,8 @@
 """A Raft group of partitions in leader mode: proposes their writes, applies committed entries, and confirms reads.
 
 `PartitionGroup` replicates a single partition, as every group at format level 1. `shared_group.py` extends it to many.
+Both can hand a partition over (`placement/hand_over.py`): the leader proposes no writes for it after the seal, and a
+replica that has applied the seal serves no reads.
 
 Values expire by the log's time (`state_machine.py`), which stands still without writes. So a leader proposes an entry
 without commands when a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a
@@ -9,14 +11,22 @@ leader's clock, and none gets the answer that it has expired before all replicas
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from msgspec.msgpack import encode
 
-from kvstore.core.commands import EntryPayload, StampRun, decode_payload
+from kvstore.core.commands import EntryPayload, StampRun
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, Overloaded
-from kvstore.core.group_entries import PartitionChange
+from kvstore.core.group_entries import (
+    GroupEntry,
+    PartitionChange,
+    Seal,
+    SealPartition,
+    UnsealPartition,
+    encode_entry,
+    shares_of,
+)
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
 from kvstore.core.log_entries import Entry, LogPosition
@@ -30,6 +40,7 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.joint_commit import JointCommit
+from kvstore.node.leader.log_retention import ENTRIES_AT_ONCE, next_piece, writes_by_partition
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite
 from kvstore.node.leader.raft_group import LogLimits, RaftGroup
@@ -40,10 +51,12 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.placement.hand_over import MetadataView, Stage
 from kvstore.replication.raft.effects import Damaged, Effects, Propose, ReadRequested, Received
 from kvstore.replication.raft.messages import Message
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch
+from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
 from kvstore.storage.group_metadata import GroupMetadata
 
 PAYLOAD_BYTES_MAX = 4 << 20
@@ -84,6 +97,16 @@ class ReadIndexRound(NamedTuple):
 NO_ROUND = ReadIndexRound(Millis(0), [])
 
 
+class GroupContext(NamedTuple):
+    """What all groups of partitions on a node share."""
+
+    images: Images
+    limits: LogLimits
+    clock: HybridClock
+    lease_reads: bool
+    archive_of: Callable[[GroupId], FeedArchive]
+
+
 class PartitionGroup(RaftGroup):
     """The Raft group of one partition. Both have the same number."""
 
@@ -92,16 +115,13 @@ class PartitionGroup(RaftGroup):
         group: GroupId,
         raft: RaftReplica,
         place: GroupMetadata,
-        images: Images,
-        limits: LogLimits,
-        *,
-        clock: HybridClock,
-        lease_reads: bool,
+        context: GroupContext,
         open_state: Callable[[int], PartitionState | SharedState],
     ) -> None:
         """`open_state` opens the state with the rows of a data id."""
-        super().__init__(group, raft, place, images, limits)
-        self._clock, self.lease_reads, self._open_state_of = clock, lease_reads, open_state
+        super().__init__(group, raft, place, context.images, context.limits)
+        self._clock, self.lease_reads, self._archive = context.clock, context.lease_reads, context.archive_of(group)
+        self._open_state_of = open_state
         self._is_single_replica = len(raft.voters) == 1
         """Whether no other replica could repair this one."""
         self.writing: dict[GroupId, LeaderPartition] = {}
@@ -111,7 +131,14 @@ class PartitionGroup(RaftGroup):
         """Partitions with writes for the next entry, with reads for the end of the step, with requests that wait for
         others, and all that had a request since the last heartbeat or are not idle.
         """
-        self.closed_timestamps = ClosedTimestamps(clock)
+        self.closed_timestamps = ClosedTimestamps(context.clock)
+        self._metadata = MetadataView()
+        self._is_outdated = True
+        """Whether the log may lack changes that the metadata requires."""
+        self._changes_end = Index(0)
+        """The index of this leader's last entry with changes."""
+        self._sealing: GroupId | None = None
+        """The partition that this entry seals."""
         self._proposed: dict[Index, ProposedEntry] = {}
         self._awaiting_all_replicas: deque[tuple[Index, QueuedWrite, Answers]] = deque()
         self._proposed_time = Millis(0)
@@ -128,13 +155,36 @@ class PartitionGroup(RaftGroup):
         return self._state
 
     def state_of(self, partition: GroupId) -> PartitionState | None:
-        """Return the state of a partition; None while it is not open."""
+        """Return the state of a partition; None while it is not open, or sealed."""
         state = self._state
-        return state.partition(partition) if isinstance(state, SharedState) else state
+        found = state.partition(partition) if isinstance(state, SharedState) else state
+        return None if found is None or found.seal is not None else found
 
     def has_opened(self, partition: GroupId) -> bool:
-        """Whether the log has opened the partition, so that its leader accepts writes."""
+        """Whether the log has opened the partition, so that clients should use its leader."""
         return True
+
+    def accepts_writes(self, partition: GroupId) -> bool:
+        """Whether this leader, which has applied its log, may propose writes for a partition."""
+        if partition == self._sealing and self._has_unapplied_changes:
+            return False
+        return self.state_of(partition) is not None
+
+    def offset_of(self, partition: GroupId) -> int:
+        """Return the difference between the positions of a partition and the indexes of this log."""
+        return 0
+
+    def index_of(self, partition: GroupId, position: int) -> Index:
+        return Index(position - self.offset_of(partition))
+
+    def log_start_of(self, partition: GroupId) -> Index:
+        """Return the index after which this log has all writes of a partition."""
+        return self.raft.log_start.index
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether this replica votes, has a leader, and has a state without known damage."""
+        return self._state is not None and self.raft.leader is not None and not self.place.standing
 
     def data_of(self, partition: GroupId) -> int | None:
         """Return the data id of a partition's rows; None while its state is not open."""
@@ -180,8 +230,8 @@ class PartitionGroup(RaftGroup):
         if self.raft.is_leader and self._state is not None and not is_catching_up:
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, tick.now.wall)
         proposes = self.has_collected_writes and may_propose and not wait_ms and not is_catching_up
-        if self.raft.is_leader and not wait_ms and not is_catching_up and not self._propose_changes(tick):
-            proposes = False
+        if self._is_outdated and self.raft.is_leader and not wait_ms and not is_catching_up:
+            proposes = self._propose_changes(tick) and proposes
         if proposes:
             self._propose(tick)
         if self.reading:
@@ -196,12 +246,6 @@ class PartitionGroup(RaftGroup):
         elif self._alarm is not None:
             self._set_alarm(None)
         return proposes
-
-    def _propose_changes(self, tick: StepOutput) -> bool:
-        """Propose changes of the partitions that the group carries. Return whether the log has them, so that writes may
-        follow. A group of a single partition has no changes.
-        """
-        return True
 
     def _propose_time(self, tick: StepOutput, state: PartitionState | SharedState) -> None:
         """Propose an entry without writes if a value expires now; otherwise set an alarm for the next one."""
@@ -265,15 +309,105 @@ class PartitionGroup(RaftGroup):
         closed_timestamp: int,
         changes: Sequence[PartitionChange],
     ) -> bytes:
-        assert not changes, "the group has one partition for ever"
+        if changes:
+            return encode_entry(GroupEntry(first_stamp, first_stamp, closed_timestamp, [], list(changes)))
         return encode(EntryPayload(first_stamp, [write.data for write in writes], closed_timestamp))
 
-    def batches_of(self, entry: Entry, partition: GroupId) -> tuple[int, list[tuple[int, list[bytes]]]]:
-        """Return the first stamp of an entry with a payload, and the batches of a partition in it: lists of them, each
-        with its first stamp. Raises VersionSkew.
+    # ── changes that the metadata requires ───────────────────────────────────────────────────────────────────────
+
+    def follow(self, metadata: MetadataView) -> None:
+        """Handle new metadata."""
+        self._metadata, self._is_outdated = metadata, True
+
+    @property
+    def _has_unapplied_changes(self) -> bool:
+        return self._state is None or self._state.applied.index < self._changes_end
+
+    def _propose_changes(self, tick: StepOutput) -> bool:
+        """Propose the changes that the log lacks. Return whether it has them, so that writes may follow.
+
+        The state shows what is missing, so the previous entry with changes has to be applied first.
         """
-        payload = decode_payload(entry.payload)
-        return payload.first_stamp, [(payload.first_stamp, payload.batches)]
+        if self._has_unapplied_changes:
+            return False
+        self._is_outdated = False
+        changes = self._missing_changes(tick)
+        if not changes:
+            return True
+        if not self._propose_entry(tick, [], changes):
+            self._is_outdated = True
+            return False
+        self._changes_end = self.raft.last.index
+        self._sealing = next((change.partition for change in changes if isinstance(change, SealPartition)), None)
+        if self._sealing in self.active:
+            self.active[self._sealing].on_leadership_lost(tick)
+        return True
+
+    def _missing_changes(self, tick: StepOutput) -> list[PartitionChange]:
+        """Return the changes that unseal the partitions of cancelled hand-overs, and seal that of the present one."""
+        seals, hand_over = self.seals(), self._metadata.hand_over
+        cancelled = [
+            each for each, seal in seals.items() if self._metadata.is_over(seal.hand_over) and self._owns(each)
+        ]
+        changes: list[PartitionChange] = [UnsealPartition(each, seals[each].hand_over) for each in cancelled]
+        if hand_over is not None and hand_over.source == self.group and hand_over.stage == Stage.SEALING:
+            partition = hand_over.partition
+            if partition in cancelled or self.state_of(partition) is not None:
+                changes.append(SealPartition(partition, hand_over.number))
+        return changes
+
+    def _owns(self, partition: GroupId) -> bool:
+        """Whether the metadata assigns a partition to this group."""
+        return True  # otherwise the node would have closed this replica
+
+    def seals(self) -> dict[GroupId, Seal]:
+        """Return the sealed partitions."""
+        state = self._state
+        if isinstance(state, SharedState):
+            return state.seals()
+        return {} if state is None or state.seal is None else {self.group: state.seal}
+
+    def flushed_seal(self, partition: GroupId) -> Seal | None:
+        """Return the seal of a partition if its rows are complete, so that another group can take them over."""
+        state = self._state
+        if isinstance(state, SharedState):
+            return state.flushed_seal(partition)
+        return state.seal if state is not None and state.is_frozen else None
+
+    def give_away(self, tick: StepOutput, partition: GroupId) -> None:
+        """Handle that another group has taken over the sealed rows of a partition."""
+        raise AssertionError("a group is closed when it loses its only partition")
+
+    # ── writes for change feeds ──────────────────────────────────────────────────────────────────────────────────
+
+    def writes_after(self, partition: GroupId, position: int, upto: int) -> Iterator[LoggedWrites | Entry]:
+        """Yield what the archive has between two positions of a partition, and then the entries of the log.
+
+        Raises FeedCompacted or NotReady.
+        """
+        offset, start = self.offset_of(partition), self.log_start_of(partition)
+        if position < start + offset:
+            yield from self._archive.read(partition, position, start + offset)
+        for index in range(max(start, position - offset), upto - offset, ENTRIES_AT_ONCE):
+            yield from self.raft.log.between(Index(index), Index(min(upto - offset, index + ENTRIES_AT_ONCE)))
+
+    def writes_in(self, partition: GroupId, entry: Entry) -> LoggedWrites:
+        """Return what an entry with a payload has for a partition. Raises VersionSkew."""
+        first_stamp, shares = shares_of(entry.payload, self.group)
+        own = [share for share in shares if share.partition == partition]
+        return LoggedWrites(entry.index + self.offset_of(partition), first_stamp, own)
+
+    def archive(self, tick: StepOutput, partition: GroupId, upto: Index) -> bool:
+        """Add the next writes of a partition to its archive. Return whether it has all up to an applied index."""
+        offset, start = self.offset_of(partition), self.log_start_of(partition)
+        if not self.carries_partitions:  # such a group cuts its log without regard to the archive
+            self._archive.discard(tick.batch, partition, unless_upto=start)
+        after = Index(max(start, self._archive.upto(partition) - offset))
+        entries = next_piece(self.raft.log.between(after, Index(max(after, upto))))
+        end = entries[-1].index if entries else after
+        found = writes_by_partition(self.group, entries, lambda each, at: at + offset if each == partition else None)
+        self._archive.add(tick.batch, partition, start + offset, end + offset, found.get(partition, ()))
+        return end >= upto
 
     # ── committed entries ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -301,6 +435,9 @@ class PartitionGroup(RaftGroup):
                 self._answer_writes(tick, entry.index, proposed, answers)
             if self.dirty_since is None:
                 self.dirty_since = tick.now.monotonic
+        if self._changes_end and not self._has_unapplied_changes:
+            self._changes_end = Index(0)
+            self.announce_commit(tick)  # a hand-over waits for every replica
         self.resume_blocked()
 
     def resume_blocked(self) -> None:
@@ -439,13 +576,15 @@ class PartitionGroup(RaftGroup):
         """Handle a damaged row. Other replicas repair the state with a snapshot; without them, reads of the row
         fail.
         """
-        tick.damaged.append((self.group, str(error)))
+        if not error.facts.get("is_missing"):
+            tick.damaged.append((self.group, str(error)))
         if self._is_single_replica:
             return
         self._drop_state()
         self.step_replica(tick, Damaged())
 
     def _on_role_changed(self, tick: StepOutput) -> None:
+        self._is_outdated, self._changes_end = True, Index(0)
         if self.raft.is_leader:
             return
         lost = OutcomeUnknown("leadership moved while the write was in progress")

@@ -29,6 +29,9 @@ from kvstore.storage import entry_log, hard_state
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
 
+NEEDED_LOG_FACTOR = 4
+"""For followers that are catching up, a log may exceed its limit of bytes by this factor."""
+
 
 class State(Protocol):
     """Interface of both kinds of state machines."""
@@ -78,6 +81,8 @@ class RaftGroup:
         """Whether the replica has just recovered from the loss of its disk."""
         self._pending_snapshots = 0
         """Batches that install a snapshot and are not on disk yet."""
+        self._is_log_needed = False
+        """Whether the last compaction left more than the limits allow, for a follower."""
         self._appended_bytes = 0
         self._sizes: list[tuple[Index, int]] = []
         """(flushed index, bytes appended until then): where the log may be cut, and how much would remain."""
@@ -230,16 +235,31 @@ class RaftGroup:
     def _log_bytes_max(self) -> int:
         return self._limits.bytes_max
 
+    def _needed_after(self) -> Index | None:
+        """Return the index after which followers that are catching up need the log; None: the limits alone count."""
+        return None
+
     def _compact(self, tick: StepOutput, *, whole: bool = False) -> None:
         """Cut the log, but leave as much as the limits allow; `whole`: leave only what is not flushed."""
         assert self.state is not None, "there is a state: it was just flushed"
         flushed = self.state.flushed.index
         cut = flushed if whole else min(flushed, self.raft.last.index - self._limits.entries_max)
-        while self._sizes and self._appended_bytes - self._sizes[0][1] > self._log_bytes_max:
+        needed = None if whole else self._needed_after()
+        self._is_log_needed = needed is not None and needed < cut
+        if needed is not None:
+            cut = min(cut, needed)
+        while self._sizes:
+            index, appended = self._sizes[0]
+            factor = NEEDED_LOG_FACTOR if needed is not None and index > needed else 1
+            if index > cut and self._appended_bytes - appended <= factor * self._log_bytes_max:
+                break
             cut = max(cut, self._sizes.pop(0)[0])
+        self._cut_log(tick, Index(cut), whole=whole)
+
+    def _cut_log(self, tick: StepOutput, cut: Index, *, whole: bool = False) -> None:
         if cut <= self.raft.log_start.index:
             return
-        self.step_replica(tick, Compact(Index(cut)))
+        self.step_replica(tick, Compact(cut))
         if self.raft.log_start != self.place.log_start:
             entry_log.compact(tick.batch, self.group, self.raft.log_start.index)
             self.place = self.place.with_log_start(self.raft.log_start)
@@ -247,8 +267,8 @@ class RaftGroup:
 
     def reclaim(self, tick: StepOutput, *, full: bool) -> None:
         """Free space: on a full disk, cut the log as far as possible. Subclasses also delete outdated rows."""
-        if full and self.state is not None and not self.state.is_flushing:
-            self._compact(tick, whole=True)
+        if (full or self._is_log_needed) and self.state is not None and not self.state.is_flushing:
+            self._compact(tick, whole=full)
 
     # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

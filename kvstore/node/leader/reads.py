@@ -146,7 +146,7 @@ class LeaderPartitionReads:
         if self.raft.is_leader and self.raft.has_lease(now):
             return 0
         fresh, state = self.raft.fresh, self.state
-        if fresh is None or state is None or state.applied.index < fresh[1]:
+        if fresh is None or state is None or not state.has_applied(fresh[1]):
             return UNPROVEN_MS
         return min(now - fresh[0], UNPROVEN_MS)
 

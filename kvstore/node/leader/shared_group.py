@@ -1,42 +1,47 @@
 """A Raft group that carries many partitions, also of different keyspaces. One log entry has the writes of all of them.
 
-The metadata assigns partitions to the group. The leader compares that with its log, and proposes entries that open the
-missing partitions and drop those of dropped keyspaces; a new leader continues. Writes to a new partition follow in the
-log.
+The metadata assigns partitions to the group. The leader compares that with its log, and proposes entries that open or
+adopt the missing partitions and drop the others; a new leader continues. Writes to a new partition follow in the log.
+The leader's metadata may be older than its log, so it drops only what its metadata knows to have left.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from kvstore.core.errors import KvError
+from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.core.group_entries import (
+    AdoptPartition,
     DropPartitions,
     GroupEntry,
     OpenPartitions,
     PartitionChange,
     Share,
-    decode_entry,
     encode_entry,
 )
-from kvstore.core.hybrid_clock import HybridClock, Stamp
-from kvstore.core.ids import GroupId
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.node.leader.joint_commit import JointCommit
+from kvstore.node.leader.log_retention import LOG_SHARES_MAX, LogUsage, next_piece, writes_by_partition
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite
-from kvstore.node.leader.partition_group import PAYLOAD_BYTES_MAX, PartitionGroup
-from kvstore.node.leader.raft_group import LogLimits
+from kvstore.node.leader.partition_group import PAYLOAD_BYTES_MAX, GroupContext, PartitionGroup
+from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_state import SharedState
+from kvstore.node.leader.transactions import KEY_IS_LOCKED
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import PARTITION_KEY_BYTES, Images
+from kvstore.node.storage.snapshot_transfer import PARTITION_KEY_BYTES
+from kvstore.placement.hand_over import Stage
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.storage.keys import PARTITION
-from kvstore.storage.partition_rows import PartitionRow, decode_row, delete_partition, put_partition
+from kvstore.storage.partition_rows import NO_DATA, PartitionRow, decode_row, delete_partition, put_partition
+from kvstore.txn.locks import TransactionId
 
-LOG_SHARES_MAX = 8
-"""A group with several partitions keeps the log of as many groups, but not of more than this."""
+CUT_INTERVAL_MS = 10
+"""Pause between two steps that archive entries, while no other events arrive."""
 
 
 class SharedGroup(PartitionGroup):
@@ -49,94 +54,138 @@ class SharedGroup(PartitionGroup):
         group: GroupId,
         raft: RaftReplica,
         place: GroupMetadata,
-        images: Images,
-        limits: LogLimits,
+        context: GroupContext,
         *,
-        clock: HybridClock,
-        lease_reads: bool,
         engine: Engine,
         rows: dict[GroupId, PartitionRow],
+        sealed_rows: SealedRows,
     ) -> None:
         """`rows` are those of the group's partitions on disk."""
-        self._rows = rows
+        self._rows, self._sealed_rows = rows, sealed_rows
         self.partitions: dict[GroupId, LeaderPartition] = {}
         """The partitions that the metadata assigns to the group."""
-        self._known_until = 0
-        """Smaller numbers that the metadata does not mention are those of dropped partitions."""
         self._received: dict[GroupId, PartitionRow] = {}
         """The partitions of the snapshot that is being received."""
-        self._is_outdated = True
-        """Whether the partitions in the log may differ from those of the metadata."""
+        self._opening: set[GroupId] = set()
+        """The partitions that this leader's last entry with changes opens."""
         self._joints: list[JointCommit] = []
         self._blocked_joints: list[JointCommit] = []
         """Transactions over several partitions: for the next entry, and those that wait for others."""
-        self._proposed_up_to = 0
-        self._proposed_drops: set[GroupId] = set()
+        self._adopt_at: Millis | None = None
+        """When the clock of this leader has passed the closed timestamp of the partition that it has to adopt."""
+        self._cut_wanted = Index(0)
+        """Where the log is cut as soon as the archive has the entries."""
 
         def open_state(data: int) -> SharedState:
-            return SharedState(group, engine, data, rows, images, alone=len(raft.voters) == 1)
+            alone = len(raft.voters) == 1
+            state = SharedState(group, engine, data, rows, context.images, alone=alone, sealed_rows=sealed_rows.find)
+            self._usage = LogUsage(context.limits, state.applied.index)
+            return state
 
-        super().__init__(
-            group, raft, place, images, limits, clock=clock, lease_reads=lease_reads, open_state=open_state
-        )
+        super().__init__(group, raft, place, context, open_state)
 
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
-    def on_assigned(self, known_until: int) -> None:
-        """Handle that `partitions` has changed: the metadata knows all numbers below `known_until`."""
-        self._known_until, self._is_outdated = known_until, True
+    @property
+    def shared_state(self) -> SharedState | None:
+        return self._state if isinstance(self._state, SharedState) else None
 
-    def has_opened(self, partition: GroupId) -> bool:
+    @property
+    def waits_for_first_partition(self) -> bool:
+        """Whether the metadata assigns partitions to the group, and its log has not opened any yet."""
+        return bool(self.partitions) and not self._rows and self._metadata.hand_over is None
+
+    def has_row(self, partition: GroupId) -> bool:
         return partition in self._rows
+
+    has_opened = has_row
+
+    def accepts_writes(self, partition: GroupId) -> bool:
+        """A new partition accepts writes as soon as the entry that opens it is proposed, an adopted one when its entry
+        is applied: the leader has to check them against its state.
+        """
+        if partition in self._rows:
+            return super().accepts_writes(partition)
+        return partition in self._opening and self._has_unapplied_changes
+
+    def offset_of(self, partition: GroupId) -> int:
+        row = self._rows.get(partition)
+        return 0 if row is None else row.offset
+
+    def log_start_of(self, partition: GroupId) -> Index:
+        return Index(max(self.raft.log_start.index, self._rows[partition].adopted_at - 1))
+
+    def _owns(self, partition: GroupId) -> bool:
+        return partition in self.partitions
+
+    def give_away(self, tick: StepOutput, partition: GroupId) -> None:
+        """Handle that another group has taken over the sealed rows of a partition."""
+        assert self.shared_state is not None, "the seal was just read from it"
+        put_partition(tick.batch, partition, self.shared_state.give_away(partition))
 
     def data_of(self, partition: GroupId) -> int | None:
         row = self._rows.get(partition)
-        return None if row is None or self._state is None else row.data
+        return None if row is None or self._state is None else row.data or None
 
     def open_partitions(self) -> Iterator[LeaderPartition]:
         """Return the partitions with open transactions."""
         for partition in self._state.with_open_transactions() if isinstance(self._state, SharedState) else ():
-            if partition in self.partitions:
+            if partition in self.partitions and self.state_of(partition) is not None:
                 yield self.partitions[partition]
 
-    def _propose_changes(self, tick: StepOutput) -> bool:
-        """Propose to open and drop partitions, so that the log has those of the metadata."""
-        if not self._is_outdated:
-            return True
-        assert isinstance(self._state, SharedState), "the leader has applied its log"
-        opened = max(self._state.opened, self._proposed_up_to)
-        missing = sorted(partition for partition in self.partitions if partition > opened)
-        dropped = [
-            partition
-            for partition, row in self._rows.items()
-            if partition < self._known_until and partition not in self.partitions and not row.dropped_at
-            if partition not in self._proposed_drops
+    def _missing_changes(self, tick: StepOutput) -> list[PartitionChange]:
+        """Return the changes that give the log the partitions of the metadata."""
+        state, hand_over = self.shared_state, self._metadata.hand_over
+        assert state is not None, "the leader has applied its log"
+        arriving = hand_over.partition if hand_over is not None and hand_over.target == self.group else None
+        self._opening = {each for each in self.partitions if each > state.opened and each != arriving}
+        new = _ranges(sorted(self._opening), lambda each: self.partitions[each].settings)
+        gone = sorted(each for each, row in self._rows.items() if self._has_left(each, row))
+        return [
+            *(OpenPartitions(first, count, self.partitions[GroupId(first)].settings) for first, count in new),
+            *(DropPartitions(first, count) for first, count in _ranges(gone)),
+            *super()._missing_changes(tick),
+            *self._missing_adoption(tick, state),
         ]
-        changes: list[PartitionChange] = [
-            *(self._opening(first, count) for first, count in _ranges(missing, self._settings_of)),
-            *(DropPartitions(first, count) for first, count in _ranges(dropped)),
-        ]
-        if changes and not self._propose_entry(tick, [], changes):
+
+    def _has_left(self, partition: GroupId, row: PartitionRow) -> bool:
+        """Whether a partition that the log has is known to be dropped, or to be safe in another group."""
+        metadata, hand_over = self._metadata, self._metadata.hand_over
+        if partition in self.partitions or row.dropped_at or partition >= metadata.next_group:
             return False
-        self._is_outdated = False
-        self._proposed_up_to = max([self._proposed_up_to, *missing])
-        self._proposed_drops.update(dropped)
-        return True
+        is_leaving = hand_over is not None and (hand_over.partition, hand_over.source) == (partition, self.group)
+        return not is_leaving and metadata.is_over(row.hand_over)
 
-    def _settings_of(self, partition: GroupId) -> tuple[int, int, int]:
-        settings = self.partitions[partition].settings
-        return settings.history_versions, settings.history_seconds, settings.value_bytes_max
+    def _missing_adoption(self, tick: StepOutput, state: SharedState) -> list[AdoptPartition]:
+        """Return the adoption that is due. Its stamp must be beyond all that the source has used or closed."""
+        hand_over = self._metadata.hand_over
+        if hand_over is None or hand_over.target != self.group or hand_over.stage != Stage.ADOPTING:
+            return []
+        seal = hand_over.seal
+        if seal is None or state.adopted >= hand_over.number:
+            return []
+        if wait_ms := self.closed_timestamps.ms_until(seal.closed_timestamp, tick.now.wall):
+            self._adopt_at = Millis(tick.now.monotonic + wait_ms)
+            return []
+        self._clock.observe(Stamp(max(seal.stamp, seal.closed_timestamp)))
+        return [AdoptPartition(hand_over.partition, hand_over.source, hand_over.settings, seal)]
 
-    def _opening(self, first: int, count: int) -> OpenPartitions:
-        return OpenPartitions(first, count, *self._settings_of(GroupId(first)))
+    def finish(self, tick: StepOutput, *, may_propose: bool) -> bool:
+        if self._adopt_at is not None and self._adopt_at <= tick.now.monotonic:
+            self._adopt_at, self._is_outdated = None, True
+        if self._cut_wanted:
+            self._cut_log(tick, self._cut_wanted)
+        proposes = super().finish(tick, may_propose=may_propose)
+        soon = Millis(tick.now.monotonic + CUT_INTERVAL_MS) if self._cut_wanted else self._adopt_at
+        if soon is not None and (self._alarm is None or soon < self._alarm):
+            self._set_alarm(soon)
+        return proposes
 
     def _on_role_changed(self, tick: StepOutput) -> None:
         super()._on_role_changed(tick)
         if not self.raft.is_leader:
             self._refuse(tick, [joint.writes[0] for joint in (*self._joints, *self._blocked_joints)])
             self._joints, self._blocked_joints = [], []
-        self._is_outdated, self._proposed_up_to = True, 0
-        self._proposed_drops.clear()
 
     # ── log entries ──────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -162,11 +211,6 @@ class SharedGroup(PartitionGroup):
             stamp += len(write.batch)
         return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
 
-    def batches_of(self, entry: Entry, partition: GroupId) -> tuple[int, list[tuple[int, list[bytes]]]]:
-        content = decode_entry(entry.payload)
-        found = [(share.first_stamp, share.batches) for share in content.shares if share.partition == partition]
-        return content.first_stamp, found
-
     # ── transactions over several of its partitions ──────────────────────────────────────────────────────────────
 
     def commit_together(
@@ -174,10 +218,20 @@ class SharedGroup(PartitionGroup):
     ) -> None:
         """Queue a transaction for the next log entry. Its shares are checked.
 
+        As with two-phase commit, it is refused if a running transaction has locked a key that it writes: that one may
+        need a lock of this one in another partition. A refused transaction loses its locks.
+
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
-        for partition, share in shares:
-            partition.admit_transaction(tick, share)
+        try:
+            for partition, share in shares:
+                if partition.admission.is_locked_by_others(share):
+                    raise TransactionConflict(KEY_IS_LOCKED)
+                partition.admit_transaction(tick, share)
+        except KvError:
+            for partition, share in shares:
+                partition.release(tick, TransactionId(share.client, share.sequence))
+            raise
         joint = JointCommit(handle, shares)
         (self._blocked_joints if joint.must_wait() else self._joints).append(joint)
 
@@ -188,7 +242,13 @@ class SharedGroup(PartitionGroup):
     def _propose(self, tick: StepOutput) -> None:
         """Propose the collected writes, and then the transactions, with as many in each entry as fit."""
         super()._propose(tick)
-        joints, self._joints = self._joints, []
+        collected, self._joints = self._joints, []
+        joints = []
+        for joint in collected:
+            if all(self.accepts_writes(write.partition.group) for write in joint.writes):
+                joints.append(joint)
+            else:
+                self._refuse(tick, joint.writes[:1])
         while joints:
             size = taken = 0
             while taken < len(joints) and (not taken or size + joints[taken].size_bytes <= PAYLOAD_BYTES_MAX):
@@ -221,34 +281,90 @@ class SharedGroup(PartitionGroup):
         self._joints = [joint for joint in self._joints if not _concerns(joint, partition)]
         self._blocked_joints = [joint for joint in self._blocked_joints if not _concerns(joint, partition)]
 
+    # ── rows of partitions ───────────────────────────────────────────────────────────────────────────────────────
+
     def _on_committed(self, tick: StepOutput, entries: list[Entry]) -> None:
+        state = self.shared_state  # damage in a later entry drops it, but the earlier ones count
         super()._on_committed(tick, entries)
-        state = self._state
-        if isinstance(state, SharedState) and state.changed_rows:
-            for partition, row in state.changed_rows.items():
-                put_partition(tick.batch, partition, row)
-            state.changed_rows.clear()
-            tick.effects.ring_changed = True  # clients learn that the partitions have a leader
-            self.announce_commit(tick)
+        if state is None or not state.changed_rows:
+            return
+        for adoption, adopted in state.adoptions:
+            self._sealed_rows.take(tick, adoption)
+            adopted.put_adopted(tick.batch)
+            self._archive.take_over(tick.batch, adoption.partition, adoption.source, adoption.seal.position)
+        for partition, row in state.changed_rows.items():
+            put_partition(tick.batch, partition, row)
+            if not row.dropped_at and not row.adopted_at:
+                self._archive.add(tick.batch, partition, 0, 0)
+        state.adoptions, state.changed_rows = [], {}
+        tick.effects.ring_changed = True  # clients learn that the partitions have a leader
 
     def on_slice_done(self, tick: StepOutput) -> None:
         super().on_slice_done(tick)
-        if isinstance(self._state, SharedState):
-            for partition, row in self._state.pop_removable().items():
-                delete_partition(tick.batch, partition)
-                self._snapshots.schedule_deletion(tick.batch, row.data)
+        for partition, row in (self.shared_state.pop_removable() if self.shared_state is not None else {}).items():
+            self._remove(tick.batch, partition, row)
+
+    def _remove(self, batch: Batch, partition: GroupId, row: PartitionRow) -> None:
+        """Delete a partition's row, data and archive."""
+        delete_partition(batch, partition, row)
+        self._archive.discard(batch, partition)
+        if row.data != NO_DATA:
+            self._snapshots.schedule_deletion(batch, row.data)
+
+    # ── compaction ───────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def _log_bytes_max(self) -> int:
         """The log is kept for change feeds and followers, so more partitions need more of it."""
         return self._limits.bytes_max * max(1, min(len(self._rows), LOG_SHARES_MAX))
 
+    def _needed_after(self) -> Index | None:
+        """A snapshot of all partitions takes long, and is of no use if the log is cut beyond it meanwhile."""
+        marks = [mark.index for mark in self._snapshots.marks(self.group)]
+        start = self.raft.log_start.index
+        matches = [each.match for each in self.raft.followers() if not each.down and each.match >= start]
+        return min(marks + matches, default=None)
+
+    def _cut_log(self, tick: StepOutput, cut: Index, *, whole: bool = False) -> None:
+        """Cut the log, as far as one step can archive the writes of quiet keyspaces. A full disk gets no archives."""
+        state, start = self.shared_state, self.raft.log_start.index
+        cut, self._cut_wanted = min(max(cut, self._cut_wanted), self.raft.commit, self.raft.persisted), Index(0)
+        if state is None or cut <= start:
+            return
+        if state.logged_shares:
+            self._usage.add(state.applied.index, state.logged_shares, state.logged_bytes)
+            state.logged_shares, state.logged_bytes = Counter(), Counter()
+        rows = {each: row for each, row in self._rows.items() if row.data != NO_DATA}
+        keyspaces = Counter(row.settings.keyspace for row in rows.values())
+        busy, has_quiet = (set(keyspaces), False) if whole else self._usage.before_cut(start, cut, keyspaces)
+        if has_quiet:
+            entries = next_piece(self.raft.log.between(start, cut))
+            if entries[-1].index < cut:
+                cut, self._cut_wanted = entries[-1].index, cut
+            self._archive_quiet(tick.batch, entries, busy)
+        for partition, row in rows.items():
+            if row.settings.keyspace in busy:
+                self._archive.discard(tick.batch, partition, unless_upto=None if whole else cut + row.offset)
+        super()._cut_log(tick, cut)
+
+    def _archive_quiet(self, batch: Batch, entries: list[Entry], busy: set[int]) -> None:
+        def position_of(partition: GroupId, index: Index) -> int | None:
+            row = self._rows.get(partition)
+            if row is None or row.data == NO_DATA or row.settings.keyspace in busy or index < row.adopted_at:
+                return None
+            return index + row.offset
+
+        for partition, writes in writes_by_partition(self.group, entries, position_of).items():
+            after = self.log_start_of(partition) + self.offset_of(partition)
+            self._archive.add(batch, partition, after, writes[-1].position, writes)
+
     # ── snapshots ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _store_chunk(self, tick: StepOutput, chunk: SnapshotChunk) -> None:
         if not chunk.cursor or not self.place.staging:
             for row in self._received.values():
-                self._snapshots.schedule_deletion(tick.batch, row.data)
+                if row.data != NO_DATA:
+                    self._snapshots.schedule_deletion(tick.batch, row.data)
             self._received = {}
         super()._store_chunk(tick, chunk)
 
@@ -259,18 +375,22 @@ class SharedGroup(PartitionGroup):
             partition, name = GroupId(int.from_bytes(key[1:PARTITION_KEY_BYTES], "big")), key[PARTITION_KEY_BYTES:]
             if name:
                 self._snapshots.store(batch, self._received[partition].data, [(name, value)])
-            elif partition not in self._received:
-                row = decode_row(partition, value)
-                self._received[partition] = row.with_data(self._snapshots.reserve(batch))
+                continue
+            earlier, row = self._received.get(partition), decode_row(partition, value)
+            if earlier is not None and earlier.data != NO_DATA:  # the sender has begun this partition again
+                self._snapshots.schedule_deletion(batch, earlier.data)
+            self._received[partition] = row.with_data(row.data and self._snapshots.reserve(batch))
 
     def _install(self, tick: StepOutput, mark: LogPosition) -> None:
         for partition, row in self._rows.items():
-            self._snapshots.schedule_deletion(tick.batch, row.data)
-            if partition not in self._received:
-                delete_partition(tick.batch, partition)
+            self._remove(tick.batch, partition, row)
         for partition, row in self._received.items():
             put_partition(tick.batch, partition, row)
-            self._snapshots.keep(tick.batch, row.data)
+            if row.data != NO_DATA:
+                self._snapshots.keep(tick.batch, row.data)
+                start = max(mark.index, row.adopted_at - 1) + row.offset
+                self._archive.add(tick.batch, partition, start, start)
+        self._cut_wanted = Index(0)
         self._rows.clear()
         self._rows.update(self._received)
         self._received = {}

@@ -6,7 +6,7 @@ use.
 
 A flush writes the partitions that were changed, one after the other, and finally the group's own row:
 
-    row m(data of the group) := record(term, index, stamp, closed timestamp, last opened partition)
+    row m(data of the group) := record(term, index, stamp, closed timestamp, last opened partition, last adoption)
 
 It says that all partitions are on disk up to this index. The log may be cut there, and a restart applies the entries
 from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries that its
@@ -14,14 +14,26 @@ rows contain. The stamp in the row is that of its index, not the latest one, bec
 find the time as it was.
 """
 
-from collections import deque
-from collections.abc import Iterator, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby, islice
 from struct import Struct
 from typing import NamedTuple
 
 from kvstore.core.checksummed import seal, unseal
-from kvstore.core.group_entries import DropPartitions, OpenPartitions, PartitionChange, Share, decode_entry
+from kvstore.core.errors import Corruption
+from kvstore.core.group_entries import (
+    AdoptPartition,
+    DropPartitions,
+    GroupEntry,
+    OpenPartitions,
+    PartitionChange,
+    Seal,
+    SealPartition,
+    Share,
+    UnsealPartition,
+    decode_entry,
+)
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
@@ -36,11 +48,11 @@ from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.snapshot_transfer import Images
 from kvstore.storage.engine import Batch, Engine, Reader
 from kvstore.storage.keys import EXPIRY, HISTORY, TRANSACTION, meta_key, table_range
-from kvstore.storage.partition_rows import PartitionRow
+from kvstore.storage.partition_rows import NO_DATA, PartitionRow, load_seal
 
 RECLAIMED_AT_ONCE = 8
 """Partitions whose outdated rows one call of `reclaim` removes."""
-_META = Struct(">QQQQQ")
+_META = Struct(">QQQQQQ")
 
 
 def _joint_of(share: Share) -> int:
@@ -52,6 +64,11 @@ def _decoded(share: Share, known: Iterator[LogBatch] | None) -> list[LogBatch]:
     return list(map(decode_logged, share.batches)) if known is None else list(islice(known, len(share.batches)))
 
 
+def rows_missing(partition: GroupId) -> Corruption:
+    """Return the error for a partition that cannot be adopted. A snapshot repairs that, as it does damage."""
+    return Corruption(f"partition {partition} was handed over, and this node lacks its rows", is_missing=True)
+
+
 class GroupMeta(NamedTuple):
     """The group's own row."""
 
@@ -60,7 +77,9 @@ class GroupMeta(NamedTuple):
     """The stamp after all writes up to there."""
     closed_timestamp: int = 0
     opened: int = 0
-    """The largest number of a partition that was opened up to there."""
+    """The largest number of a partition that was opened or adopted up to there."""
+    adopted: int = 0
+    """The number of the last hand-over to this group."""
 
     def put(self, batch: Batch, data: int) -> None:
         batch.put(meta_key(data), seal(_META.pack(*self.applied, *self[1:])))
@@ -87,15 +106,23 @@ class SharedState:
         images: Images,
         *,
         alone: bool,
+        sealed_rows: Callable[[AdoptPartition], int],
     ) -> None:
-        """Raises Corruption."""
+        """`sealed_rows` returns the data id of a partition to adopt. Raises Corruption."""
+        self._sealed_rows = sealed_rows
         self._group, self._engine, self.data, self.rows, self._images = group, engine, data, rows, images
         self._is_single_replica = alone
         self._flushed = load_group_meta(engine, data)
-        self.applied, self.stamp, self.closed_timestamp, self.opened = self._flushed
+        self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted = self._flushed
         self.log_time = wall_of(Stamp(self.stamp))
         self.changed_rows: dict[GroupId, PartitionRow] = {}
-        """Rows of partitions that were opened or dropped, and that the caller has to store."""
+        """Rows of partitions that were opened, adopted or dropped, and that the caller has to store."""
+        self.adoptions: list[tuple[AdoptPartition, PartitionState]] = []
+        """Partitions whose rows the caller has to take from their former group, in the same batch."""
+        self.logged_shares: Counter[int] = Counter()
+        self.logged_bytes: Counter[int] = Counter()
+        """What was applied for each keyspace, since the caller last replaced these."""
+        self._sealed: dict[GroupId, PartitionState] = {}
         self.deferred_free = DeferredFree()
         self.dirty_rows = 0
         """Writes that are in no flush yet."""
@@ -116,16 +143,22 @@ class SharedState:
         self._open_unfinished()
 
     def _open_unfinished(self) -> None:
-        """Open the states that have to redo an interrupted flush, or that have values that expire or transactions."""
+        """Find interrupted flushes, and open the states that have values that expire, transactions or a seal."""
         for partition, row in self.rows.items():
-            if 0 < row.dropped_at <= self.applied.index:
+            if not self._is_here(row):
                 continue
             redo_until = load_meta(self._engine, row.data).redo_until
-            self._redo_until = max(self._redo_until, redo_until)
-            if self._has_rows(EXPIRY, row.data) or self._has_rows(TRANSACTION, row.data):
+            if redo_until:
+                self._redo_until = max(self._redo_until, Index(redo_until - row.offset))
+            data = row.data
+            if self._has_rows(EXPIRY, data) or self._has_rows(TRANSACTION, data) or load_seal(self._engine, data):
                 state = self.partition(partition)
                 assert state is not None, "its row was just read"
                 self._register(partition, state)
+
+    def _is_here(self, row: PartitionRow) -> bool:
+        """Whether the group has the partition's rows."""
+        return row.data != NO_DATA and not 0 < row.dropped_at <= self.applied.index
 
     def _has_rows(self, table: bytes, data: int) -> bool:
         return any(True for _ in self._engine.scan(*table_range(table, data)))
@@ -140,32 +173,57 @@ class SharedState:
         state = self._states.get(partition)
         if state is None:
             row = self.rows.get(partition)
-            if row is None or 0 < row.dropped_at <= self.applied.index:
+            if row is None or not self._is_here(row):
                 return None
             state = self._states[partition] = self._open(row)
-        if state.applied.index < self.applied.index:
+        if state.applied.index < self.applied.index + state.offset:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
         return state
 
     def _open(self, row: PartitionRow) -> PartitionState:
+        settings = row.settings
         state = PartitionState(
             self._engine,
             row.data,
-            History(row.history_versions, row.history_seconds),
+            History(settings.history_versions, settings.history_seconds),
             alone=self._is_single_replica,
-            value_bytes_max=row.value_bytes_max,
+            value_bytes_max=settings.value_bytes_max,
+            offset=row.offset,
         )
         state.deferred_free = self.deferred_free
         state.advance_flushed(*self._flushed[:3])
         return state
 
     def _register(self, partition: GroupId, state: PartitionState) -> None:
-        """Remember a state that has values that expire, or open transactions."""
+        """Remember a state that has values that expire, open transactions or a seal."""
+        if state.seal is not None:
+            self._sealed[partition] = state
         if state.is_expiring:
             self._expiring[partition] = state
             self._next_expiry = min(self._next_expiry, state.next_expiry())
         if state.open:
             self._with_transactions[partition] = state
+
+    def _close(self, partition: GroupId) -> None:
+        for states in (self._states, self._dirty, self._expiring, self._with_transactions, self._sealed):
+            states.pop(partition, None)
+
+    def seals(self) -> dict[GroupId, Seal]:
+        """Return the sealed partitions."""
+        return {partition: state.seal for partition, state in self._sealed.items() if state.seal is not None}
+
+    def flushed_seal(self, partition: GroupId) -> Seal | None:
+        """Return the seal of a partition if no restart applies an entry before it again."""
+        state = self._sealed.get(partition)
+        if state is None or state.seal is None or not state.is_frozen:
+            return None
+        return state.seal if self.flushed.index + state.offset >= state.seal.position else None
+
+    def give_away(self, partition: GroupId) -> PartitionRow:
+        """Handle that another group has taken the rows of a partition. Return its row, which the caller stores."""
+        self._close(partition)
+        row = self.rows[partition] = self.rows[partition].with_data(NO_DATA)
+        return row
 
     def with_open_transactions(self) -> list[GroupId]:
         """Return the partitions that have open transactions."""
@@ -198,10 +256,10 @@ class SharedState:
         position = LogPosition(entry.term, entry.index)
         if entry.payload:
             content = decode_entry(entry.payload)
-            for change in content.changes:
-                self._apply_change(entry.index, change)
-            known = iter(batches) if batches is not None else None
             touched: dict[GroupId, PartitionState] = {}
+            for change in content.changes:
+                self._apply_change(position, content, change, touched)
+            known = iter(batches) if batches is not None else None
             for joint, shares in groupby(content.shares, key=_joint_of):
                 if joint:
                     answers += self._apply_joint(entry.index, list(shares), known, touched)
@@ -212,7 +270,7 @@ class SharedState:
             self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
             for partition, state in touched.items():
                 state.advance(position, self.stamp, self.closed_timestamp)
-                if state.is_expiring or state.open:
+                if state.is_expiring or state.seal or state.open:
                     self._register(partition, state)
         self.applied = position
         return answers
@@ -220,15 +278,23 @@ class SharedState:
     def _apply_share(
         self, index: Index, share: Share, known: Iterator[LogBatch] | None, touched: dict[GroupId, PartitionState]
     ) -> list[Answers | None]:
-        partition, batches = GroupId(share.partition), _decoded(share, known)
+        partition, batches = share.partition, _decoded(share, known)
         state = self.partition(partition)
-        if state is None or (state.applied.index >= index and partition not in touched):
+        self._count(share)
+        if state is None or (state.has_applied(index) and partition not in touched):
             return [None] * len(share.batches)
         rows = state.dirty_rows
         answers = state.apply_batches(index, share.first_stamp, batches)
         self._on_changed(partition, state, rows)
         touched[partition] = state
         return answers
+
+    def _count(self, share: Share) -> None:
+        row = self.rows.get(share.partition)
+        if row is not None:
+            keyspace = row.settings.keyspace
+            self.logged_shares[keyspace] += 1
+            self.logged_bytes[keyspace] += sum(map(len, share.batches))
 
     def _apply_joint(
         self,
@@ -240,13 +306,15 @@ class SharedState:
         """Apply the shares of a transaction, all or none."""
         parts: list[JointShare] = []
         rows: list[int] = []
+        batches = [_decoded(share, known)[0] for share in shares]
         for share in shares:
-            (batch,) = _decoded(share, known)
-            state = self.partition(GroupId(share.partition))
+            self._count(share)
+        for share, batch in zip(shares, batches, strict=True):
+            state = self.partition(share.partition)
             assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
             if state is None:  # the group was never sent this partition, because it was dropped before
                 return [None] * len(shares)
-            is_ahead = state.applied.index >= index and GroupId(share.partition) not in touched
+            is_ahead = state.has_applied(index) and share.partition not in touched
             if not is_ahead:
                 state.begin_entry(index, share.first_stamp)
             parts.append(JointShare(state, batch, share.first_stamp, is_ahead))
@@ -255,32 +323,65 @@ class SharedState:
         for share, part, before in zip(shares, parts, rows, strict=True):
             if not part.is_ahead:
                 part.state.end_entry(share.first_stamp + len(part.share))
-                self._on_changed(GroupId(share.partition), part.state, before)
-                touched[GroupId(share.partition)] = part.state
+                self._on_changed(share.partition, part.state, before)
+                touched[share.partition] = part.state
         return [None if answer is None else [answer] for answer in answers]
 
     def _on_changed(self, partition: GroupId, state: PartitionState, rows_before: int) -> None:
         self.dirty_rows += state.dirty_rows - rows_before
         self._dirty[partition] = state
 
-    def _apply_change(self, index: Index, change: PartitionChange) -> None:
-        partitions = (GroupId(change.first + offset) for offset in range(change.count))
+    def _apply_change(
+        self, position: LogPosition, entry: GroupEntry, change: PartitionChange, touched: dict[GroupId, PartitionState]
+    ) -> None:
         match change:
             case OpenPartitions():
-                settings = (change.history_versions, change.history_seconds, change.value_bytes_max)
-                for partition in partitions:
-                    if partition > self.opened and partition not in self.rows:
-                        row = PartitionRow(self._group, self._images.new_data_id(), *settings)
-                        self.rows[partition] = self.changed_rows[partition] = row
-                self.opened = max(self.opened, change.first + change.count - 1)
+                self._open_partitions(change)
             case DropPartitions():
-                for partition in partitions:
-                    known = self.rows.get(partition)
-                    if known is not None and not known.dropped_at:
-                        self.rows[partition] = self.changed_rows[partition] = known.as_dropped(index)
-                        self._dropped[partition] = index
-                    for states in (self._states, self._dirty, self._expiring, self._with_transactions):
-                        states.pop(partition, None)
+                for partition in map(GroupId, range(change.first, change.first + change.count)):
+                    self._drop(position.index, partition)
+            case SealPartition() | UnsealPartition():
+                state = self.partition(change.partition)
+                if state is None or (state.has_applied(position.index) and change.partition not in touched):
+                    return
+                if state.apply_seal(position.index, entry.first_stamp, change):
+                    touched[change.partition] = self._dirty[change.partition] = state
+            case AdoptPartition() if change.seal.hand_over > self.adopted:
+                self._adopt(position, entry, change)
+
+    def _open_partitions(self, change: OpenPartitions) -> None:
+        for partition in map(GroupId, range(max(change.first, self.opened + 1), change.first + change.count)):
+            if partition not in self.rows:
+                row = PartitionRow(self._group, self._images.new_data_id(), change.settings)
+                self.rows[partition] = self.changed_rows[partition] = row
+        self.opened = max(self.opened, change.first + change.count - 1)
+
+    def _drop(self, index: Index, partition: GroupId) -> None:
+        row = self.rows.get(partition)
+        if row is not None and row.adopted_at > index:
+            return  # after a restart: the partition has come back since
+        if row is not None and not row.dropped_at:
+            self.rows[partition] = self.changed_rows[partition] = row.as_dropped(index)
+            self._dropped[partition] = index
+        self._close(partition)
+
+    def _adopt(self, position: LogPosition, entry: GroupEntry, change: AdoptPartition) -> None:
+        """Take over the sealed rows of a partition. Raises Corruption if this node does not have them."""
+        partition, seal = change.partition, change.seal
+        row = self.rows.get(partition)
+        if row is None:
+            offset = seal.position + 1 - position.index
+            data = self._sealed_rows(change)
+            row = PartitionRow(self._group, data, change.settings, 0, position.index, offset, seal.hand_over)
+            state = self._open(row)
+            state.adopt(position, entry.next_stamp, max(self.closed_timestamp, entry.closed_timestamp))
+            self._states[partition] = state
+            self.rows[partition] = self.changed_rows[partition] = row
+            self.adoptions.append((change, state))
+            self._register(partition, state)
+        elif row.adopted_at < position.index:
+            raise rows_missing(partition)  # this replica is so far behind that it has the partition of an earlier time
+        self.opened, self.adopted = max(self.opened, partition), seal.hand_over
 
     def pop_removable(self) -> dict[GroupId, PartitionRow]:
         """Remove and return the dropped partitions that no restart needs any more."""
@@ -295,6 +396,11 @@ class SharedState:
     def flushed(self) -> LogPosition:
         """The log position up to which the rows of all partitions are complete."""
         return self._flushed.applied
+
+    @property
+    def flushed_adopted(self) -> int:
+        """The last hand-over to this group that no restart applies again."""
+        return self._flushed.adopted
 
     @property
     def is_flushing(self) -> bool:
@@ -324,7 +430,7 @@ class SharedState:
     def begin_flush(self) -> None:
         """Begin a flush of everything applied so far."""
         assert not self.is_flushing, "one flush at a time"
-        self._flush_end = GroupMeta(self.applied, self.stamp, self.closed_timestamp, self.opened)
+        self._flush_end = GroupMeta(self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted)
         self._flushing, self._dirty, self.dirty_rows = list(self._dirty.values()), {}, 0
         for state in self._flushing:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
@@ -371,7 +477,7 @@ class SharedState:
             self._to_reclaim = deque(self.rows)
         for _ in range(len(self._to_reclaim) if everything else min(RECLAIMED_AT_ONCE, len(self._to_reclaim))):
             partition = self._to_reclaim.popleft()
-            if partition not in self.rows:
+            if partition not in self.rows or not self._is_here(self.rows[partition]):
                 continue
             if partition not in self._states and not self._has_rows(HISTORY, self.rows[partition].data):
                 continue

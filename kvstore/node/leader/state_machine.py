@@ -8,6 +8,9 @@ Time is that of the log: the largest stamp applied. A value expires at the stamp
 for every command and reader from the entry on whose stamp has reached that, whatever clocks show. Its row stays as long
 as a deleted version would, and until the state on disk has reached that time, too: entries that a restart applies again
 must find it as it was.
+
+The state counts in *positions*: the index of an entry plus `offset`, which is not 0 only after a hand-over. Methods
+take indexes of the log. Once a seal is flushed, nothing changes the rows, so that another group can take them over.
 """
 
 from collections.abc import Iterable, Sequence
@@ -24,6 +27,7 @@ from kvstore.core.commands import (
 )
 from kvstore.core.crdt.apply import Refusal
 from kvstore.core.errors import Corruption
+from kvstore.core.group_entries import Seal, SealPartition, UnsealPartition, decode_entry, is_group_entry
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
@@ -63,6 +67,7 @@ from kvstore.node.leader.transactions import (
 )
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.partition_rows import load_seal, put_seal
 
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
@@ -87,8 +92,12 @@ class PartitionState(PartitionRows):
         *,
         alone: bool = False,
         value_bytes_max: int = VALUE_BYTES_DEFAULT,
+        offset: int = 0,
     ) -> None:
         super().__init__(engine, data, history)
+        self.offset = offset
+        self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
+        """Set while the partition is being handed over. It then serves no requests."""
         self._is_single_replica, self._value_bytes_max = alone, value_bytes_max
         self._client_table = Outcomes(engine, data, alone=alone)
         self.open = OpenTransactions(engine, data)
@@ -114,7 +123,14 @@ class PartitionState(PartitionRows):
         """
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         answers: list[Answers | None] = []
-        if entry.payload:
+        if is_group_entry(entry.payload):
+            content = decode_entry(entry.payload)
+            for change in content.changes:
+                assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
+                self.apply_seal(entry.index, content.first_stamp, change)
+            self.end_entry(content.next_stamp)
+            self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
+        elif entry.payload:
             payload = decode_payload(entry.payload)
             answers = self.apply_batches(
                 entry.index,
@@ -141,8 +157,8 @@ class PartitionState(PartitionRows):
 
     def begin_entry(self, index: Index, stamp: int) -> None:
         """Prepare for what the entry at `index` has for this partition, from this stamp on."""
-        self.log_time, self.last_change = wall_of(Stamp(stamp)), index
-        self.is_redoing = index <= self._meta.redo_until
+        self.log_time, self.last_change = wall_of(Stamp(stamp)), Index(index + self.offset)
+        self.is_redoing = self.last_change <= self._meta.redo_until
 
     def end_entry(self, stamp: int) -> None:
         """Handle that this was applied. `stamp` is the next one."""
@@ -152,13 +168,46 @@ class PartitionState(PartitionRows):
 
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
-        self.applied, self.stamp, self.log_time = applied, stamp, wall_of(Stamp(stamp))
-        self.closed_timestamp = closed_timestamp
+        self.applied = LogPosition(applied.term, Index(applied.index + self.offset)) if self.offset else applied
+        self.stamp, self.log_time, self.closed_timestamp = stamp, wall_of(Stamp(stamp)), closed_timestamp
 
     def advance_flushed(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Handle that the rows on disk are complete up to there, because the group was flushed."""
-        if applied.index > self._meta.applied.index:
-            self._meta = self._meta._replace(applied=applied, stamp=stamp, closed_timestamp=closed_timestamp)
+        position = LogPosition(applied.term, Index(applied.index + self.offset))
+        if position.index > self._meta.applied.index:
+            self._meta = self._meta._replace(applied=position, stamp=stamp, closed_timestamp=closed_timestamp)
+
+    def has_applied(self, index: int) -> bool:
+        return self.applied.index >= index + self.offset
+
+    # ── hand-overs ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def apply_seal(self, index: Index, stamp: int, change: SealPartition | UnsealPartition) -> bool:
+        """Seal or unseal the partition by the entry at `index`. Return whether that had an effect."""
+        before = self.seal
+        if isinstance(change, SealPartition):
+            self.seal = before or Seal(change.hand_over, index + self.offset, stamp, self.closed_timestamp)
+        elif before is not None and before.hand_over == change.hand_over:
+            self.seal = None
+        return self.seal is not before
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether the partition is sealed, and its rows are complete up to the seal."""
+        return self.seal is not None and self.seal == self._stored_seal and not self.is_flushing
+
+    def adopt(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
+        """Continue frozen rows at this entry of another group. The caller has to store that with `put_adopted`."""
+        self.advance(applied, stamp, closed_timestamp)
+        self._meta = self._meta._replace(applied=self.applied, stamp=stamp, closed_timestamp=closed_timestamp)
+        self.seal = self._stored_seal = None
+        self.last_change = self.applied.index
+
+    def put_adopted(self, batch: Batch) -> None:
+        self._meta.put(batch, self.data)
+        put_seal(batch, self.data, None)
+
+    # ── commands ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _apply_transaction(self, batch: TransactionBatch, stamp: int) -> Answer | None:
         match batch:
@@ -391,8 +440,9 @@ class PartitionState(PartitionRows):
 
     def reclaim(self, batch: Batch, *, everything: bool) -> None:
         """Remove some outdated rows; `everything`: also history that is not outdated."""
-        self.collect(batch, everything=everything)
-        self.remove_expired(batch, everything=everything)
+        if self.seal is None:
+            self.collect(batch, everything=everything)
+            self.remove_expired(batch, everything=everything)
 
     @property
     def dirty_rows(self) -> int:
@@ -420,7 +470,7 @@ class PartitionState(PartitionRows):
     @property
     def needs_flush(self) -> bool:
         """Whether there is something to flush. An interrupted flush has to be redone first."""
-        return self.applied != self.flushed and not self.is_flushing and self.is_consistent
+        return self.applied != self.flushed and not self.is_flushing and self.is_consistent and not self.is_frozen
 
     def begin_flush(self) -> None:
         """Begin a flush of everything applied so far."""
@@ -440,6 +490,7 @@ class PartitionState(PartitionRows):
             expiring=self.is_expiring,
         )
         self._expiries.freeze()
+        self._flushing_seal = self.seal
         self._flushing = self._dirty
         self._dirty, self._sorted_keys = MemoryTable(), SortedRuns()
         self._client_table.freeze()
@@ -478,6 +529,8 @@ class PartitionState(PartitionRows):
             self._meta = self._meta._replace(past_from=self._flush.after.past_from)
         if self._flush.is_done:
             self.open.put_frozen(batch)
+            if self._flushing_seal != self._stored_seal:
+                put_seal(batch, self.data, self._flushing_seal)
         return rows
 
     def end_slice(self) -> bool:
@@ -488,7 +541,7 @@ class PartitionState(PartitionRows):
         if not self._flush.is_done:
             return False
         flush = self._flush
-        self._meta, self._flush = flush.after, None
+        self._meta, self._flush, self._stored_seal = flush.after, None, self._flushing_seal
         self._flushing = MemoryTable()
         self.deferred_free.add(flush.keys)
         flush.table.free_memory(self.deferred_free)

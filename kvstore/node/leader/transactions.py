@@ -55,6 +55,7 @@ if TYPE_CHECKING:
     from kvstore.node.leader.state_machine import PartitionState
 
 NO_PREPARED_LOCKS: Final = PreparedLocks()
+KEY_IS_LOCKED: Final = "another transaction has locked a key that this one writes; nothing was written: run it again"
 
 _WRITTEN, _ABORTED = Status.WRITTEN.value, Status.ABORTED.value
 
@@ -321,12 +322,13 @@ class Admission:
         """
         self.is_transactional = True
         me = _id_of(share)
-        if self.locks.is_wounded(me) or (
-            not share.is_single_partition and self.locks.blocks_write(keys_written(share), me)
-        ):
-            message = "another transaction has locked a key that this one writes; nothing was written: run it again"
-            raise TransactionConflict(message)
+        if self.locks.is_wounded(me) or (not share.is_single_partition and self.is_locked_by_others(share)):
+            raise TransactionConflict(KEY_IS_LOCKED)
         self.locks.commit(me)
+
+    def is_locked_by_others(self, share: PrepareRequest) -> bool:
+        """Whether a running transaction has locked a key that this share writes."""
+        return bool(self.locks.owners) and self.locks.blocks_write(keys_written(share), _id_of(share))
 
     def must_wait(self, batch: LogBatch, holds: PreparedLocks) -> bool:
         """Whether a batch has to wait until a transaction releases its keys."""
@@ -336,7 +338,7 @@ class Admission:
             return holds.blocks_any_write(batch.keys) or self.locks.blocks_write(batch.keys)
         if not isinstance(batch, PrepareRequest) or not batch.is_single_partition:
             return False  # other nodes wait for it
-        return holds.conflicts_with(batch) or self.locks.blocks_write(keys_written(batch), _id_of(batch))
+        return holds.conflicts_with(batch) or self.is_locked_by_others(batch)
 
     def on_validated(self, share: PrepareRequest, answers: Answers, now: Millis, *, is_counted: bool = True) -> None:
         """Release the locks of a validated share: its transaction is finished here, or prepared in the log."""

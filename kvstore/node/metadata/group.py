@@ -25,7 +25,6 @@ from kvstore.node.metadata.state import (
     AdmitLeader,
     Change,
     ChangeHome,
-    CreateInGroup,
     CreateKeyspace,
     DropKeyspace,
     ForgetLeader,
@@ -36,6 +35,7 @@ from kvstore.node.metadata.state import (
     check_partition_limits,
     encode_change,
     level_of_row,
+    plan_in_groups,
     with_defaults,
 )
 from kvstore.node.open_requests import OpenRequests
@@ -54,7 +54,6 @@ from kvstore.node.storage.snapshot_transfer import Images, decode_part
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring_plan import NodeLoad, plan_rows
-from kvstore.placement.shared_groups import choose_group, plan_groups
 from kvstore.replication.raft.effects import Effects, Propose, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -140,15 +139,22 @@ class MetadataGroup(RaftGroup):
 
     def change(self, tick: StepOutput, handle: int, request: ChangeRequest) -> None:
         """Propose a requested change. The request is answered when it is applied."""
+        try:
+            self._check_idle()
+            self.propose(tick, handle, self._plan(request))
+        except KvError as error:
+            tick.reply(handle, Failure.of(error))
+
+    def _check_idle(self) -> None:
+        """Raise the reason why no change can be proposed now."""
         if not self.raft.is_leader:
-            tick.reply(handle, Failure.of(self._not_leader()))
-        elif self._is_busy:
-            tick.reply(handle, Failure.of(Unavailable("another change of the cluster is in progress: try again")))
-        else:
-            try:
-                self._propose(tick, handle, self._plan(request))
-            except KvError as error:
-                tick.reply(handle, Failure.of(error))
+            raise self._not_leader()
+        if self._is_busy:
+            raise Unavailable("another change of the cluster is in progress: try again")
+
+    @property
+    def can_propose(self) -> bool:
+        return self.raft.is_leader and not self._is_busy
 
     @property
     def _is_busy(self) -> bool:
@@ -178,9 +184,7 @@ class MetadataGroup(RaftGroup):
         if request.home is None and all(keyspace.name != settings.name for keyspace in now.keyspaces):
             check_partition_limits(settings, now.keyspaces, self._partition_limits)
         if now.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:
-            group = choose_group(now.groups, settings.replicas)
-            new_groups = plan_groups(now.nodes, settings.replicas) if group is None else ()
-            return CreateInGroup(settings, group, new_groups, request.if_absent)
+            return plan_in_groups(now, settings, if_absent=request.if_absent)
         rows = [row for keyspace in now.keyspaces for row in keyspace.rows()]
         plan = plan_rows(
             now.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=NodeLoad(rows)
@@ -194,8 +198,15 @@ class MetadataGroup(RaftGroup):
 
     def raise_level(self, tick: StepOutput, level: int) -> None:
         """Propose a newer format level. Does nothing while another change is in progress."""
-        if not self._is_busy:
+        if self.can_propose:
             self._propose(tick, 0, RaiseLevel(level))
+
+    def propose(self, tick: StepOutput, handle: int, change: Change) -> None:
+        """Propose a change that was planned from the present metadata, and answer `handle` (0: none) when it is
+        applied. Raises NotLeader, NoLeader or Unavailable.
+        """
+        self._check_idle()
+        self._propose(tick, handle, change)
 
     def _propose(self, tick: StepOutput, handle: int, change: Change) -> None:
         effects = self.step_replica(tick, Propose((encode_change(change),)))

@@ -13,12 +13,14 @@ import msgspec
 
 from kvstore.core import format_levels
 from kvstore.core.checksummed import seal
+from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas import Replicas
 from kvstore.node.requests import Told
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.shared_groups import single_partitions
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import LEVEL_HOLD
 
@@ -33,6 +35,10 @@ class LevelStatus(msgspec.Struct, frozen=True):
     """Whether the level is held back at this node."""
     waits_for: list[str]
     """Why the cluster is not raised to `newest`; empty if it has this level."""
+    single_groups: int = 0
+    """From level 2 on: partitions in leader mode that still have a Raft group of their own."""
+    hand_over: str = ""
+    """The hand-over in progress, if any."""
 
 
 class LevelRaise:
@@ -81,5 +87,13 @@ class LevelRaise:
 
     @property
     def status(self) -> LevelStatus:
-        level, held = self._groups.metadata.level, self._liveness.holds_level
-        return LevelStatus(level, format_levels.NEWEST_LEVEL, held, self._obstacles() if self._is_behind else [])
+        metadata = self._groups.metadata
+        singles = single_partitions(metadata.keyspaces, metadata.groups) if metadata.level >= GROUPS_LEVEL else ()
+        return LevelStatus(
+            metadata.level,
+            format_levels.NEWEST_LEVEL,
+            self._liveness.holds_level,
+            self._obstacles() if self._is_behind else [],
+            sum(1 for _ in singles),
+            str(metadata.hand_over or ""),
+        )

@@ -12,17 +12,18 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace, VersionSkew, WrongMode
-from kvstore.core.group_entries import GROUPS_LEVEL
+from kvstore.core.group_entries import GROUPS_LEVEL, Seal
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import REPLICAS_DEFAULT
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.text_format import quoted
 from kvstore.node.config import LimitsConfig
+from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.offline_leaders import JOIN_FROM_EMPTY_FOLDER, REJOIN, Home, OutsideLeader, with_session
 from kvstore.placement.ring import Ring
-from kvstore.placement.shared_groups import CarrierGroup
+from kvstore.placement.shared_groups import CarrierGroup, choose_groups, plan_groups
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.keys import meta_key
 
@@ -44,6 +45,11 @@ class Metadata(msgspec.Struct, frozen=True):
     """The format level of the cluster. Nodes may write what needs this level or an earlier one."""
     groups: tuple[CarrierGroup, ...] = ()
     """The groups that carry many partitions. A partition in none of them has a group with its own number."""
+    hand_over: HandOver | None = None
+    next_hand_over: int = 1
+
+    def view(self) -> MetadataView:
+        return MetadataView(self.hand_over, self.next_hand_over, self.next_group)
 
     def ring(self) -> Ring:
         """Return the same as a ring, which routes requests."""
@@ -74,15 +80,42 @@ class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):
     home: Home | None = None
 
 
-class CreateInGroup(msgspec.Struct, frozen=True, tag="create in group"):
-    """Create a keyspace in leader mode. One group carries all its partitions."""
+class CreateGroups(msgspec.Struct, frozen=True, tag="groups"):
+    """Create groups that carry many partitions, on these nodes."""
+
+    plan: tuple[tuple[NodeId, ...], ...]
+
+
+class CreateInGroups(msgspec.Struct, frozen=True, tag="create in groups"):
+    """Create a keyspace in leader mode, in groups that carry many partitions."""
 
     settings: Settings
-    group: GroupId | None
-    """None: the first of the new groups."""
+    shares: tuple[tuple[GroupId, int], ...]
+    """The groups, and how many partitions each one gets."""
     new_groups: tuple[tuple[NodeId, ...], ...] = ()
-    """The nodes of groups to create."""
+    """The nodes of groups to create. They get the numbers after those of the partitions."""
     if_absent: bool = False
+
+
+class BeginHandOver(msgspec.Struct, frozen=True, tag="hand over"):
+    """Begin to hand a partition over to a group on the same nodes. No other hand-over is in progress."""
+
+    partition: GroupId
+    target: GroupId
+
+
+class AdvanceHandOver(msgspec.Struct, frozen=True, tag="advance"):
+    """End a stage of a hand-over. It has no effect if the hand-over is in another stage, or over."""
+
+    number: int
+    stage: Stage
+    seal: Seal | None = None
+
+
+class CancelHandOver(msgspec.Struct, frozen=True, tag="cancel"):
+    """Cancel a hand-over. It has no effect after the decision."""
+
+    number: int
 
 
 class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
@@ -118,8 +151,10 @@ class RaiseLevel(msgspec.Struct, frozen=True, tag="raise"):
     level: int
 
 
+GroupChange = CreateGroups | CreateInGroups | BeginHandOver | AdvanceHandOver | CancelHandOver
+"""Changes that need format level 2."""
 Change = (
-    FormCluster | CreateKeyspace | CreateInGroup | DropKeyspace | AdmitLeader | ForgetLeader | ChangeHome | RaiseLevel
+    FormCluster | CreateKeyspace | DropKeyspace | AdmitLeader | ForgetLeader | ChangeHome | RaiseLevel | GroupChange
 )
 _ENCODER = msgspec.msgpack.Encoder()
 _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
@@ -128,7 +163,7 @@ _STATES = msgspec.msgpack.Decoder(Metadata)
 
 def encode_change(change: Change) -> bytes:
     body = _ENCODER.encode(change)
-    if isinstance(change, CreateInGroup):
+    if isinstance(change, GroupChange):
         return format_levels.mark(GROUPS_LEVEL, body)
     return format_levels.mark(change.level, body) if isinstance(change, RaiseLevel) else body
 
@@ -186,8 +221,19 @@ def apply_change(state: Metadata, change: Change) -> Metadata:
             return state if state.epoch else _formed(change)
         case CreateKeyspace():
             return _with_keyspace(state, change)
-        case CreateInGroup():
+        case CreateGroups(plan=plan):
+            return msgspec.structs.replace(_with_groups(state, plan), epoch=state.epoch + 1)
+        case CreateInGroups():
             return _with_carried_keyspace(state, change)
+        case BeginHandOver():
+            return _with_hand_over(state, change)
+        case AdvanceHandOver():
+            return _with_next_stage(state, change)
+        case CancelHandOver(number=number):
+            present = state.hand_over
+            if present is None or present.number != number or present.stage == Stage.ADOPTING:
+                return state
+            return msgspec.structs.replace(state, epoch=state.epoch + 1, hand_over=None)
         case DropKeyspace():
             return _without_keyspace(state, change)
         case AdmitLeader():
@@ -217,7 +263,7 @@ def _formed(change: FormCluster) -> Metadata:
     return Metadata(epoch=1, cluster=change.cluster, timeline=change.timeline, nodes=change.nodes)
 
 
-def _is_known(state: Metadata, change: CreateKeyspace | CreateInGroup) -> bool:
+def _is_known(state: Metadata, change: CreateKeyspace | CreateInGroups) -> bool:
     """Whether the keyspace exists and that is no error. Raises KeyspaceExists if it is one."""
     name = change.settings.name
     exists = any(keyspace.name == name for keyspace in state.keyspaces)
@@ -230,22 +276,72 @@ def _with_keyspace(state: Metadata, change: CreateKeyspace) -> Metadata:
     return state if _is_known(state, change) else _add_keyspace(state, change.settings, change.plan, change.home)
 
 
-def _with_carried_keyspace(state: Metadata, change: CreateInGroup) -> Metadata:
-    """Create the partitions, and after them the new groups: both take their numbers from `next_group`."""
+def plan_in_groups(state: Metadata, settings: Settings, *, if_absent: bool) -> CreateInGroups:
+    """Plan a keyspace in leader mode at format level 2. Raises InvalidRequest if there are too few nodes."""
+    groups = [group for group in state.groups if len(group.replicas) == settings.replicas]
+    plan = () if groups else plan_groups(state.nodes, settings.replicas)
+    groups = groups or _new_groups(state.next_group + settings.partitions, plan)
+    chosen = choose_groups(groups, settings.partitions, len(state.nodes))
+    return CreateInGroups(settings, tuple((group.id, count) for group, count in chosen), plan, if_absent)
+
+
+def _new_groups(first: int, plan: tuple[tuple[NodeId, ...], ...]) -> list[CarrierGroup]:
+    return [CarrierGroup(GroupId(number), nodes) for number, nodes in enumerate(plan, first)]
+
+
+def _with_groups(state: Metadata, plan: tuple[tuple[NodeId, ...], ...]) -> Metadata:
+    groups = (*state.groups, *_new_groups(state.next_group, plan))
+    return msgspec.structs.replace(state, groups=groups, next_group=state.next_group + len(plan))
+
+
+def _with_carried_keyspace(state: Metadata, change: CreateInGroups) -> Metadata:
     if _is_known(state, change):
         return state
-    first, count = state.next_group, change.settings.partitions
-    new = [CarrierGroup(GroupId(first + count + place), nodes) for place, nodes in enumerate(change.new_groups)]
-    groups = [*state.groups, *new]
-    chosen = next((group for group in groups if group.id == (change.group or new[0].id)), None)
-    if chosen is None:
-        raise InvalidRequest(f"there is no group {change.group}")
-    state = _add_keyspace(state, change.settings, (chosen.replicas,) * count, None)
-    return msgspec.structs.replace(
-        state,
-        next_group=state.next_group + len(new),
-        groups=tuple(group.with_partitions(first, count) if group is chosen else group for group in groups),
-    )
+    first = state.next_group
+    new = _new_groups(first + change.settings.partitions, change.new_groups)
+    groups = {group.id: group for group in (*state.groups, *new)}
+    plan: list[tuple[NodeId, ...]] = []
+    for group, count in change.shares:
+        groups[group] = groups[group].with_partitions(first + len(plan), count)
+        plan += [groups[group].replicas] * count
+    state = _add_keyspace(state, change.settings, tuple(plan), None)
+    return msgspec.structs.replace(state, next_group=state.next_group + len(new), groups=tuple(groups.values()))
+
+
+def _with_hand_over(state: Metadata, change: BeginHandOver) -> Metadata:
+    partition, place = change.partition, state.ring().place_of(change.partition)
+    assert place is not None and state.hand_over is None, "a change is planned from the state that it changes"
+    source = next((group.id for group in state.groups if group.carries(partition)), partition)
+    if source == change.target:
+        return state
+    number, settings = state.next_hand_over, partition_settings(place.keyspace)
+    hand_over = HandOver(number, partition, source, change.target, place.partition.replicas, settings)
+    return msgspec.structs.replace(state, epoch=state.epoch + 1, hand_over=hand_over, next_hand_over=number + 1)
+
+
+def _with_next_stage(state: Metadata, change: AdvanceHandOver) -> Metadata:
+    present = state.hand_over
+    if present is None or (present.number, present.stage) != (change.number, change.stage):
+        return state
+    if present.stage == Stage.ADOPTING:
+        return msgspec.structs.replace(state, epoch=state.epoch + 1, hand_over=None)
+    present = msgspec.structs.replace(present, stage=Stage(present.stage + 1), seal=change.seal)
+    state = msgspec.structs.replace(state, hand_over=present)
+    if present.stage == Stage.SEALING:
+        return msgspec.structs.replace(state, epoch=state.epoch + 1)
+    return _with_partition_in(state, present.partition, present.target)
+
+
+def _with_partition_in(state: Metadata, partition: GroupId, target: GroupId) -> Metadata:
+    """Return the state in which another group carries a partition. Its preferred leader is that of the group."""
+    groups = {group.id: group.without(partition, 1) for group in state.groups}
+    groups[target] = groups[target].with_partitions(partition, 1)
+    place = state.ring().place_of(partition)
+    assert place is not None, "dropping the keyspace cancels the hand-over"
+    partitions = list(place.keyspace.partitions)
+    partitions[place.number] = Partition(partition, groups[target].replicas)
+    state = _replace_keyspace(state, msgspec.structs.replace(place.keyspace, partitions=tuple(partitions)))
+    return msgspec.structs.replace(state, groups=tuple(groups.values()))
 
 
 def _add_keyspace(
@@ -273,8 +369,11 @@ def _without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
     if len(rest) == len(state.keyspaces):
         raise UnknownKeyspace(f"there is no keyspace {quoted(change.name)}", keyspace=change.name)
     dropped = next(keyspace.partitions for keyspace in state.keyspaces if keyspace.name == change.name)
-    groups = tuple(group.without(dropped) for group in state.groups)
-    return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=rest, groups=groups)
+    first, count, hand_over = dropped[0].group, len(dropped), state.hand_over
+    if hand_over is not None and hand_over.stage != Stage.ADOPTING and first <= hand_over.partition < first + count:
+        hand_over = None
+    groups = tuple(group.without(first, count) for group in state.groups)
+    return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=rest, groups=groups, hand_over=hand_over)
 
 
 def _with_leader(state: Metadata, change: AdmitLeader) -> Metadata:

@@ -91,6 +91,8 @@ class Flusher:
         self._groups_to_free: dict[GroupId, None] = {}
         """Groups that may have flushed rows to free."""
         self._pauses = Pace(config.flush_interval_ms)
+        self._is_hurried = False
+        """Whether this step must not pause."""
         self.is_disk_nearly_full = False
         """Whether groups are flushed before they are due, because the disk is so full that the rows in memory
         matter.
@@ -105,8 +107,16 @@ class Flusher:
             return self._pauses.pause_until if first is None else min(first, self._pauses.pause_until)
         return first
 
+    def flush_now(self, host: Host, *, is_urgent: bool = False) -> None:
+        """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause."""
+        self._is_hurried = is_urgent
+        if host.state is not None and host.state.needs_flush:
+            self._waiting.pop(host.group, None)
+            self._due[host.group] = None
+
     def step(self, tick: StepOutput, groups: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
+        is_hurried, self._is_hurried = self._is_hurried, False
         for dirtied in groups.pop_dirtied():
             self._schedule(dirtied)
         if self._groups_to_free:
@@ -122,7 +132,7 @@ class Flusher:
             if not self._due:
                 self._pauses.on_idle()
                 return
-            if tick.now.monotonic < self._pauses.pause_until and not self._is_urgent(groups):
+            if tick.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(groups)):
                 return
         self._pauses.begin_slice(tick.now.monotonic)
         if self._has_replaced_state(groups) or self._build_piece(tick, groups):

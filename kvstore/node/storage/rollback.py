@@ -82,6 +82,7 @@ from kvstore.storage.disk_history import DiskHistory, claim, owner_of
 from kvstore.storage.engine import Batch, Engine, Reader
 from kvstore.storage.group_metadata import (
     BEHIND,
+    EMPTIED,
     KEPT,
     GroupMetadata,
     delete_metadata,
@@ -128,7 +129,7 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     ring = MetadataState(engine, zero.data).now.ring() if zero is not None else None
     data = next_data_id(engine)
     for group, place in places.items():
-        if place.standing in (HINTS_ONLY, KEPT):
+        if place.standing in (HINTS_ONLY, KEPT, EMPTIED):
             continue
         if _can_continue(engine, group, ring):
             put_metadata(batch, group, place.as_behind())

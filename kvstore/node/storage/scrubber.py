@@ -168,7 +168,7 @@ def _data_of(partition: AnyPartition | None) -> int | None:
 
 def _repair_row(tick: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:
     """Have a damaged row repaired. Return whether that is possible."""
-    groups.touch(group)
+    groups.touch_partition(group)
     partition = groups.partition(group)
     assert partition is not None, "only partitions are scrubbed"
     return partition.on_damaged_row(tick, key[:1], key[1 + DATA_ID_BYTES :], error)

@@ -5,9 +5,11 @@ tables `STATE_TABLES`; the cursor is the last row sent. A snapshot is read from 
 the transfer is over, so that all its parts are of the same time: that of the applied index among its rows. Every row is
 verified before it is sent: damage has to be repaired at the sender, and must not be copied to other replicas.
 
-A group that carries many partitions sends its own rows first, then those of each partition. Before these comes the key
-of the partition's row (`storage/partition_rows.py`): alone with that row, then with each row of the partition. Their
-states may be newer than the group's applied index, as after a crash (`node/leader/shared_state.py`).
+A group that carries many partitions sends its own rows first, then those of each partition. Before these come `s` and
+the partition's number: alone with its row (`storage/partition_rows.py`), then with each row of its state. These
+states may be newer than the group's applied index, as after a crash (`node/leader/shared_state.py`). So if the
+engine closes its snapshot during a long transfer, only the present partition is sent again, from a new one. The cursor
+begins with the number of the engine's snapshot, so that rows of two of them are never mixed in one partition.
 """
 
 from collections import deque
@@ -35,13 +37,12 @@ from kvstore.storage.keys import (
     TRANSACTION,
     VALUE,
     deletion_key,
-    partition_key,
     table_range,
 )
 from kvstore.storage.partition_rows import PartitionRow, encode_row, load_partitions
 
 DATA_ID_BYTES = 4
-PARTITION_KEY_BYTES = len(partition_key(GroupId(0)))
+PARTITION_KEY_BYTES = 5
 DELETED_ROWS_PER_BATCH = 1_000
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
 _ROW_NAMES = {META: "state meta", VALUE: "value", OUTCOME: "outcomes", TRANSACTION: "open transaction"}
@@ -62,6 +63,8 @@ class _Image(NamedTuple):
     snapshot: Snapshot
     data: int
     partitions: list[tuple[GroupId, PartitionRow]]
+    number: bytes
+    """Identifies the engine's snapshot; empty for a group with a single partition."""
 
 
 class Images:
@@ -70,6 +73,7 @@ class Images:
     def __init__(self, engine: Engine, chunk_bytes: int, next_data_id: int) -> None:
         self._engine, self._chunk_bytes = engine, chunk_bytes
         self._next_data_id = next_data_id
+        self._snapshots_taken = 0
         self._open: dict[tuple[GroupId, NodeId], _Image] = {}
         self._to_delete = deque(
             int.from_bytes(key[1:], "big") for key, _ in engine.scan(DELETING, DELETING + b"\xff" * 5)
@@ -92,14 +96,31 @@ class Images:
         image = self._open.get((group, wanted.peer))
         if image is not None and image.mark == wanted.mark:
             try:
-                return self._part(image, wanted.cursor)
-            except Unavailable:  # the watchdog closed it: a new snapshot will do
+                return self._next_part(group, wanted, image)
+            except Unavailable:  # the engine closed its snapshot: begin again
                 pass
             except Corruption:
                 self.close(group, wanted.peer)
                 raise
         self.close(group, wanted.peer)
         return self._first_part(group, wanted, data, with_partitions)
+
+    def _next_part(self, group: GroupId, wanted: SnapshotChunkRequest, image: _Image) -> Part:
+        """Raises Unavailable if the transfer cannot continue."""
+        try:
+            return self._part(image, wanted.cursor)
+        except Unavailable:
+            cursor = wanted.cursor[len(image.number) :]
+            if cursor[:1] != PARTITION:
+                raise
+        image = self._open[group, wanted.peer] = image._replace(snapshot=self._engine.snapshot(), number=self._number())
+        if not set(load_partitions(image.snapshot)).issuperset(image.partitions):
+            raise Unavailable("a partition has left the group")
+        return self._part(image, wanted.cursor)
+
+    def _number(self) -> bytes:
+        self._snapshots_taken += 1
+        return self._snapshots_taken.to_bytes(4, "big")
 
     def _first_part(
         self, group: GroupId, wanted: SnapshotChunkRequest, data: int, with_partitions: bool
@@ -112,7 +133,7 @@ class Images:
                 for number, row in found
                 if row.group == group and not 0 < row.dropped_at <= mark.index  # later entries may need those
             ]
-            image = _Image(mark, snapshot, data, partitions)
+            image = _Image(mark, snapshot, data, partitions, self._number() if with_partitions else b"")
             part = self._part(image, b"") if image.mark.index >= max(1, wanted.mark_min) else None
         except Corruption:
             snapshot.close()
@@ -126,27 +147,34 @@ class Images:
     def _part(self, image: _Image, cursor: bytes) -> Part:
         rows: list[tuple[bytes, bytes]] = []
         size = 0
-        for row, value in self._rows_after(image, cursor):
+        after = cursor[len(image.number) :]
+        is_new = not cursor.startswith(image.number)
+        for row, value in self._rows_after(image, after, repeat_partition=is_new):
             if size >= self._chunk_bytes:
-                return Part(image.mark, cursor, msgspec.msgpack.encode(rows), rows[-1][0], done=False)
+                return Part(image.mark, cursor, msgspec.msgpack.encode(rows), image.number + rows[-1][0], done=False)
             rows.append((row, value))
             size += len(row) + len(value)
-        return Part(image.mark, cursor, msgspec.msgpack.encode(rows), rows[-1][0] if rows else cursor, done=True)
+        end = image.number + rows[-1][0] if rows else cursor
+        return Part(image.mark, cursor, msgspec.msgpack.encode(rows), end, done=True)
 
-    def _rows_after(self, image: _Image, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def _rows_after(self, image: _Image, cursor: bytes, *, repeat_partition: bool) -> Iterator[tuple[bytes, bytes]]:
         if cursor[:1] != PARTITION:
             yield from _rows_of(image.snapshot, image.data, cursor)
         for number, row in image.partitions:
-            key = partition_key(number)
-            if cursor.startswith(key):
-                after = cursor[len(key) :]
-            elif cursor[:1] == PARTITION and cursor > key:
+            key = PARTITION + number.to_bytes(PARTITION_KEY_BYTES - 1, "big")
+            if cursor[:1] == PARTITION and cursor[: len(key)] > key:
                 continue
+            if cursor.startswith(key) and not repeat_partition:
+                after = cursor[len(key) :]
             else:
                 yield key, encode_row(row)
                 after = b""
             for name, value in _rows_of(image.snapshot, row.data, after):
                 yield key + name, value
+
+    def marks(self, group: GroupId) -> list[LogPosition]:
+        """Return the log positions of the snapshots of a group that are being sent."""
+        return [image.mark for (each, _), image in self._open.items() if each == group]
 
     def close(self, group: GroupId, peer: NodeId) -> None:
         image = self._open.pop((group, peer), None)

@@ -11,6 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from kvstore.core.ids import GroupId
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas import Replicas
 from kvstore.node.status import ConflictsStatus, TransactionsStatus
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import Hedged
@@ -146,3 +147,22 @@ def conflict_metrics(status: ConflictsStatus) -> Iterator[Metric]:
     )
     pushed_out = "Lost values removed early because the ledger was full."
     yield CounterMetricFamily("kvstore_conflicts_pushed_out", pushed_out, value=status.pushed_out)
+
+
+def group_metrics(replicas: Replicas) -> Iterator[Metric]:
+    """Which Raft group carries each partition in leader mode, and the hand-overs between groups."""
+    groups = GaugeMetricFamily(
+        "kvstore_partition_group", "1 for the Raft group that carries a partition.", labels=["partition", "group"]
+    )
+    for partition in replicas.leader_partitions():
+        groups.add_metric([str(partition.group), str(partition.carrier.group)], 1)
+    yield groups
+    metadata = replicas.metadata
+    yield CounterMetricFamily(
+        "kvstore_hand_overs", "Hand-overs of partitions that the cluster has begun.", value=metadata.next_hand_over - 1
+    )
+    yield GaugeMetricFamily(
+        "kvstore_hand_over_stage",
+        "Stage of the present hand-over: 0 none, 1 preparing, 2 sealing, 3 adopting.",
+        value=0 if metadata.hand_over is None else metadata.hand_over.stage,
+    )

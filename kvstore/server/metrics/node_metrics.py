@@ -8,11 +8,13 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from kvstore.core.ids import Instant
+from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.status import conflicts_status, hints_status, recovers_from_older_disk, transactions_status
 from kvstore.server.metrics.loop_metrics import Count, Durations
 from kvstore.server.metrics.mode_metrics import (
     conflict_metrics,
+    group_metrics,
     hedging_metrics,
     leaderless_metrics,
     multileader_metrics,
@@ -140,6 +142,7 @@ class NodeCollector(Collector):
         yield from conflict_metrics(conflicts_status(node))
         yield from transaction_metrics(transactions_status(node))
         yield from self._groups()
+        yield from group_metrics(node.groups)
         yield from leaderless_metrics(node.groups.leaderless_partitions())
         yield from hedging_metrics(node.groups.hedging.counts)
         yield from multileader_metrics(node.groups.multileader_partitions())
@@ -194,7 +197,7 @@ class NodeCollector(Collector):
             commit_lag.add_metric(name, host.raft.last.index - host.raft.commit)
             apply_lag.add_metric(name, host.raft.commit - applied)
             flush_lag.add_metric(name, applied - (state.flushed.index if state is not None else 0))
-            expired.add_metric(name, state.expired_rows if isinstance(state, PartitionState) else 0)
+            expired.add_metric(name, state.expired_rows if isinstance(state, PartitionState | SharedState) else 0)
         yield from (term, leader, changes, log_lag, commit_lag, apply_lag, flush_lag, expired)
 
 

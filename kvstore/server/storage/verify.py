@@ -37,6 +37,7 @@ from kvstore.storage import manifest as manifests
 from kvstore.storage.engine import ROW_KEY_BYTES_MAX, Batch, Reader
 from kvstore.storage.journal import PendingRows, load_position, read_records
 from kvstore.storage.keys import (
+    ARCHIVE,
     CONFLICT,
     CONFLICT_INDEX,
     CONFLICT_TOTALS,
@@ -57,6 +58,7 @@ from kvstore.storage.keys import (
     VALUE,
     meta_key,
     rounds_key,
+    seal_key,
 )
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
 from kvstore.storage.manifest import Manifest
@@ -80,6 +82,7 @@ TABLES = {
     CONFLICT_TOTALS: "totals of lost values",
     LEVEL_HOLD: "holds of the format level",
     PARTITION: "partitions of groups",
+    ARCHIVE: "archived writes",
 }
 _KEY_BYTES = {
     HARD_STATE: 5,
@@ -91,13 +94,14 @@ _KEY_BYTES = {
     FLOOR: 1,
     JOURNAL_POSITION: 1,
     LEVEL_HOLD: 1,
-    PARTITION: 5,
+    PARTITION: 9,
+    ARCHIVE: 13,
 }
 _KEY_BYTES |= {TRANSACTION: 21, CONFLICT: 26, CONFLICT_INDEX: 18, CONFLICT_TOTALS: 2}
 _KEY_BYTES_MIN = {VALUE: 6, EXPIRY: 14, POSITION: 1}
 """Minimum length of keys that end with the key of a value."""
 _DATA_KEY_BYTES = len(meta_key(0))
-_META_KEYS = (b"", rounds_key(0)[_DATA_KEY_BYTES:])
+_META_KEYS = (b"", rounds_key(0)[_DATA_KEY_BYTES:], seal_key(0)[_DATA_KEY_BYTES:])
 """The possible endings of a key of `META`, after the data id."""
 FINDINGS_MAX = 1_000
 """Number of findings that are kept; `Report.omitted` counts the rest."""

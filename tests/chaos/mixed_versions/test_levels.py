@@ -2,6 +2,7 @@
 
 import json
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, cast
@@ -13,10 +14,8 @@ import kvstore
 from chaos.mixed_versions.nodes import OtherNode
 from chaos.mixed_versions.package import Package
 from chaos.mixed_versions.revisions import checkout, node_command
-from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, NotReady
 from kvstore.local.cluster import LocalCluster
-from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from kvstore.node.node import Node
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
@@ -26,11 +25,6 @@ from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 
 LEVEL_1 = "2c0d979"
-NEWER_RELEASE = (
-    "import sys; from kvstore.core import format_levels; format_levels.NEWEST_LEVEL = 2; "
-    "from kvstore.cli import main; sys.exit(main())"
-)
-"""Runs the command line of a release that reads level 2."""
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +55,6 @@ def restart(cluster: SimCluster, node: str) -> None:
 
 def test_the_level_rises_after_the_last_old_node(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     releases = Releases(Package(tree), {"n1", "n2", "n3"})
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 2)
     monkeypatch.setattr("kvstore.testing.sim_cluster._with_functions", lambda functions: releases.make_node)
     with SimCluster(nodes=3, seed=11) as cluster:
         db = cluster.client()
@@ -85,13 +78,16 @@ def test_the_level_rises_after_the_last_old_node(tree: Path, monkeypatch: pytest
 
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
-def test_an_old_program_refuses_the_folder_of_a_raised_cluster(tree: Path) -> None:
-    old, newer = node_command(tree), (sys.executable, "-c", NEWER_RELEASE, "node", "run", "--config")
+def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folder(tree: Path) -> None:
+    old, newer = node_command(tree), (sys.executable, "-m", "kvstore", "node", "run", "--config")
     with (
         LocalCluster.create(Topology.plain(3, "levels"), command=old) as cluster,
         kvstore.Client(cluster.url, timeout=30) as db,
     ):
-        db.put("key", b"value")
+        with db.watch(prefix="key") as events, db.session() as session:
+            version = session.put("key", b"value")
+            cursor, token = next(events).cursor, session.token
+        db.put("key:later", b"before the upgrade")
         for node in cluster.nodes:
             cluster.stop(node)
             cluster.start(node, command=newer)
@@ -102,7 +98,18 @@ def test_an_old_program_refuses_the_folder_of_a_raised_cluster(tree: Path) -> No
         cluster.restart(1)
         assert (levels(db), formats(cluster)) == ([1, 1, 1], [1, 1, 1])
         assert db.hold_level(False) == []
-        assert wait_until(lambda: levels(db) == [2, 2, 2], 30)
+        written, deadline = {}, time.monotonic() + 30
+        while not has_migrated(db):
+            assert time.monotonic() < deadline
+            more = {f"load:{len(written) + i}": b"during the migration" for i in range(16)}
+            db.put_many(more)
+            written |= more
+        assert written and db.get_many(list(written)) == written
+        assert len({db.where(key).leader for key in written}) == 1
+        assert db.session(token).get("key", consistency="follower") == b"value"
+        db.put("key", b"value", if_version=version)
+        with db.watch(prefix="key", since=cursor) as events:
+            assert {next(events).value, next(events).value} == {b"before the upgrade", b"value"}
         assert formats(cluster) == [2, 2, 2]
 
         cluster.stop(3)
@@ -113,6 +120,11 @@ def test_an_old_program_refuses_the_folder_of_a_raised_cluster(tree: Path) -> No
         assert rows.read_bytes() == before
         cluster.start(3, command=newer)
         assert db.get("key") == b"value"
+
+
+def has_migrated(db: kvstore.Client) -> bool:
+    known = [report["format_level"] for report in db.status().nodes]
+    return all((each["level"], each["single_groups"], each["hand_over"]) == (2, 0, "") for each in known)
 
 
 def levels(db: kvstore.Client) -> list[int]:

@@ -42,3 +42,12 @@ def test_hold_and_release_name_the_nodes_that_did_not_answer(kvstore: CommandLin
     assert (run.code, run.text.splitlines()[-1]) == (5, "no answer from n3: the hold of the other nodes is enough")
     [document] = json.loads(kvstore("cluster", "level", "release", "-o", "json").out)["silent"]
     assert document == "n3" and kvstore.client.store.holds_level == [True, False]
+
+
+def test_the_progress_of_the_migration(kvstore: CommandLine) -> None:
+    moving = level(level=2, single_groups=7, hand_over="partition 2 from group 2 to 9: sealing")
+    kvstore.client.store.reports = [report("n1", format_level=moving), DOWN]
+    assert kvstore("cluster", "level", "-o", "table").text.splitlines()[-2:] == [
+        "partitions of level 1 that still have a Raft group of their own: 7",
+        "handing over partition 2 from group 2 to 9: sealing",
+    ]

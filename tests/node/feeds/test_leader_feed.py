@@ -7,14 +7,15 @@ import msgspec
 import pytest
 
 from kvstore.core.change_feed import log_position
-from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, batch_of, decode_payload, encode
+from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, batch_of, encode
 from kvstore.core.errors import FeedCompacted
+from kvstore.core.group_entries import shares_of
 from kvstore.core.ids import GroupId, Index, NodeId, Term
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
+from kvstore.core.log_entries import LogPosition
 from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import WINDOW_STAMPS
-from kvstore.replication.raft.log import Log
+from kvstore.storage.feed_archive import LoggedWrites
 
 FIRST, CLIENT = 1_000, 7
 PUT, DELETE = Kind.PUT.value, Kind.DELETE.value
@@ -45,12 +46,11 @@ def told(
 ) -> Told:
     """Keys and stamps, together as they must arrive, of an entry with these batches."""
     payload = encode(EntryPayload(FIRST, [encode(batch) for batch in batches]))
-    log = Log(LOG_START, [Entry(Term(1), Index(1), payload)])
+    logged = LoggedWrites(1, *shares_of(payload, GroupId(1)))
     host = SimpleNamespace(
         group=GroupId(1),
-        raft=SimpleNamespace(log=log),
         state=State(answers or {}, newest or {}, now),
-        carrier=SimpleNamespace(batches_of=lambda entry, _: (FIRST, [(FIRST, decode_payload(entry.payload).batches)])),
+        carrier=SimpleNamespace(writes_after=lambda *_: [logged]),
     )
     feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, None))
     return [

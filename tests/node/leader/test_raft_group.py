@@ -19,6 +19,7 @@ FOUNDED_MS = 3_000
 def trio() -> Trio:
     """Three nodes that keep short logs, so that whoever was away for a while needs an image."""
     nodes = Trio(
+        single_groups=True,
         raft=RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
         storage=StorageConfig(flush_rows_max=4, flush_interval_ms=20),
     )

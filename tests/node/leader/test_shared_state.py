@@ -11,6 +11,7 @@ from kvstore.core.group_entries import (
     GroupEntry,
     OpenPartitions,
     PartitionChange,
+    PartitionSettings,
     Share,
     decode_entry,
     encode_entry,
@@ -33,11 +34,6 @@ KEYS = [b"a", b"b", b"c"]
 SECOND = 1000 << COUNTER_BITS
 
 
-@pytest.fixture(autouse=True)
-def newer_release(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 2)
-
-
 class Replica:
     """A replica on its own disk, as its group uses it."""
 
@@ -51,7 +47,7 @@ class Replica:
     def open(self) -> None:
         self.images = Images(self.engine, 1000, next_data_id(self.engine))
         rows = dict(load_partitions(self.engine))
-        self.state = SharedState(GROUP, self.engine, DATA, rows, self.images, alone=False)
+        self.state = SharedState(GROUP, self.engine, DATA, rows, self.images, alone=False, sealed_rows=pytest.fail)
         self.slice: Batch | None = None
 
     def apply(self, entry: Entry) -> list[object]:
@@ -79,7 +75,7 @@ class Replica:
     def _remove_dropped(self) -> None:
         batch = Batch()
         for partition, row in self.state.pop_removable().items():
-            delete_partition(batch, partition)
+            delete_partition(batch, partition, row)
             self.images.schedule_deletion(batch, row.data)
         self.engine.commit(batch)
 
@@ -172,7 +168,7 @@ class Log:
             first, count = self.opened + 1, self.rng.randint(1, 3)
             self.opened += count
             self.models |= {first + offset: PartitionModel() for offset in range(count)}
-            return [OpenPartitions(first, count, 3, self.rng.choice((0, 600)), 1 << 20)]
+            return [OpenPartitions(first, count, PartitionSettings(1, 3, self.rng.choice((0, 600)), 1 << 20))]
         if len(self.models) > 1 and self.rng.random() < 0.05:
             dropped = self.rng.choice(list(self.models))
             del self.models[dropped]
@@ -238,7 +234,9 @@ def test_the_row_of_a_group_has_the_time_of_its_index() -> None:
     first, later = 1000 * SECOND, 5000 * SECOND
     put = encode(batch_of(7, 0, [Command(1, Kind.PUT, b"a", b"v")]))
     entries = [
-        GroupEntry(first, first + 1, 0, [Share(1, first, [put])], [OpenPartitions(1, 1, 3, 600, 1 << 20)]),
+        GroupEntry(
+            first, first + 1, 0, [Share(1, first, [put])], [OpenPartitions(1, 1, PartitionSettings(1, 3, 600, 1 << 20))]
+        ),
         GroupEntry(later, later, 0, []),
     ]
     replica = Replica()
@@ -255,7 +253,7 @@ def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest
     from kvstore.core.commands import decode_payload
     from kvstore.core.errors import VersionSkew
 
-    entry = GroupEntry(5, 6, 0, [Share(3, 5, [b"batch"])], [OpenPartitions(3, 1, 0, 0, 10)])
+    entry = GroupEntry(5, 6, 0, [Share(3, 5, [b"batch"])], [OpenPartitions(3, 1, PartitionSettings(1, 0, 0, 10))])
     payload = encode_entry(entry)
     assert decode_entry(payload) == entry
     with pytest.raises(VersionSkew):

@@ -247,7 +247,7 @@ def test_rows_wait_until_the_log_that_they_come_from_is_on_disk() -> None:
 
 
 def test_nothing_is_left_of_a_state_that_was_dropped_with_half_a_slice_in_the_making() -> None:
-    nodes = SlowDisks(1, storage=StorageConfig(flush_interval_ms=200, flush_slice_rows=1_000))
+    nodes = SlowDisks(1, single_groups=True, storage=StorageConfig(flush_interval_ms=200, flush_slice_rows=1_000))
     nodes.run(FOUNDED_MS)
     assert nodes.answer(N1, CreateKeyspaceRequest(Settings("brief", replicas=1, partitions=1))) == Told()
     nodes.run(1_000)

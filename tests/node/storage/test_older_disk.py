@@ -11,7 +11,7 @@ N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
-    trio = Trio()
+    trio = Trio(single_groups=True)
     trio.run(3_000)
     assert isinstance(trio.answer(trio.leader_of(b"k"), trio.put(b"k", b"old")), Written)
     trio.run(5_000)  # what it has applied is in its rows

@@ -4,6 +4,7 @@ import msgspec
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import StorageConfig
+from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest, Told
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.storage.engine import Batch
@@ -28,7 +29,8 @@ def flip(trio: Trio, name: NodeId, group: GroupId, table: bytes, end: bytes = b"
     """Flip a bit in a row whose key ends so; its key in the engine."""
     host = trio.nodes[name].groups.get(group)
     assert host is not None
-    rows = [row for row in trio.engines[name].scan(*table_range(table, host.place.data)) if row[0].endswith(end)]
+    data = host.data if isinstance(host, LeaderPartition) else host.place.data
+    rows = [row for row in trio.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
     key, row = rows[0]
     batch = Batch()
     batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
@@ -140,8 +142,10 @@ def test_a_pass_keeps_to_its_pace() -> None:
 
 
 def test_passes_come_by_themselves() -> None:
-    trio = Trio(1, storage=StorageConfig(scrub_interval_s=2))
-    trio.run(9_000)
+    trio = Trio(1, storage=StorageConfig(scrub_interval_s=2, flush_interval_ms=200))
+    trio.run(2_000)
+    trio.answer(N1, trio.put(b"key", b"value"))
+    trio.run(7_000)
     assert 3 <= state(trio, N1).passes <= 4 and state(trio, N1).rows > 0
     idle = Trio(1, storage=StorageConfig(scrub_interval_s=0))
     idle.run(9_000)

@@ -29,7 +29,7 @@ async def test_the_ring_as_the_node_knows_it(stage: Stage) -> None:
     wire = await stage.admin().GetRing(pb.GetRingRequest())
     ring = decode_ring(wire)
     assert (ring.cluster, list(ring.nodes)) == ("stage", ["n1"])
-    assert ring.epoch == 2 and [keyspace.name for keyspace in ring.keyspaces] == ["default"]
+    assert ring.epoch == 3 and [keyspace.name for keyspace in ring.keyspaces] == ["default"]
     assert wire.nodes[0].client_address == stage.members[0].client
 
 
@@ -79,7 +79,7 @@ async def test_keyspaces_that_cannot_be(
     async with refused(kind, status):
         await stage.admin().CreateKeyspace(request_)
     ring = stage.one.node.ring
-    assert ring is not None and ring.epoch == 2
+    assert ring is not None and ring.epoch == 3
 
 
 async def test_leadership_can_be_sent_only_to_nodes_there_are(stage: Stage) -> None:

@@ -1,0 +1,109 @@
+"""Rules of hand-overs between groups, and of the feed archive."""
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from kvstore.core.group_entries import AdoptPartition, Seal
+from kvstore.core.hybrid_clock import HybridClock
+from kvstore.core.ids import GroupId
+from kvstore.node.leader import state_machine
+from kvstore.node.leader.partition_group import PartitionGroup
+from kvstore.node.leader.reads import LeaderPartitionReads
+from kvstore.node.leader.sealed_rows import SealedRows
+from kvstore.node.leader.shared_group import SharedGroup
+from kvstore.node.leader.shared_state import SharedState
+from kvstore.node.leader.state_machine import PartitionState
+from kvstore.placement.hand_over import MetadataView
+from kvstore.storage.engine import Batch
+from kvstore.storage.feed_archive import FeedArchive
+
+
+def _write_while_sealing(self: PartitionGroup, partition: GroupId) -> bool:
+    return self.state_of(partition) is not None
+
+
+def _ignore_seal(self: PartitionGroup, partition: GroupId) -> PartitionState | None:
+    return self._state.partition(partition) if isinstance(self._state, SharedState) else self._state
+
+
+def _unflushed_seal(self: PartitionGroup, partition: GroupId) -> Seal | None:
+    return self.seals().get(partition)
+
+
+def _keep_clock(missing_adoption: Callable[..., list[AdoptPartition]]) -> Callable[..., list[AdoptPartition]]:
+    def broken(self: SharedGroup, *args: Any) -> list[AdoptPartition]:
+        clock, self._clock = self._clock, HybridClock()
+        try:
+            return missing_adoption(self, *args)
+        finally:
+            self._clock = clock
+
+    return broken
+
+
+def _without_offset(open_state: Callable[..., PartitionState]) -> Callable[..., PartitionState]:
+    return lambda self, row: open_state(self, replace(row, offset=0))
+
+
+def _lose_archived_writes(add: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: FeedArchive, batch: Batch, partition: GroupId, after: int, upto: int, writes: Any = ()) -> None:
+        add(self, batch, partition, after, upto, writes[:-1])
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "no-writes-after-the-seal",
+        "A leader proposes no writes for a partition after it has proposed the seal.",
+        replace_with(PartitionGroup, "accepts_writes", _write_while_sealing),
+    ),
+    Rule(
+        "no-reads-after-the-seal",
+        "A replica that has applied a seal serves no reads of the partition.",
+        replace_with(LeaderPartitionReads, "state", property(lambda self: _ignore_seal(self.carrier, self.group))),
+    ),
+    Rule(
+        "seal-on-disk",
+        "A seal is written with the rows, and outlives a restart.",
+        replace_with(state_machine, "put_seal", do_nothing),
+    ),
+    Rule(
+        "adopt-what-is-flushed",
+        "A partition is handed over only after its rows are complete on disk.",
+        replace_with(PartitionGroup, "flushed_seal", _unflushed_seal),
+    ),
+    Rule(
+        "unseal-only-what-is-cancelled",
+        "A leader unseals a partition only if its hand-over is known to be over.",
+        replace_with(MetadataView, "is_over", lambda self, hand_over: True),
+    ),
+    Rule(
+        "adoption-moves-the-clock",
+        "The stamps of an adopted partition continue after those of its former group.",
+        wrap_with(SharedGroup, "_missing_adoption", _keep_clock),
+    ),
+    Rule(
+        "positions-continue",
+        "The positions of an adopted partition continue after its seal.",
+        wrap_with(SharedState, "_open", _without_offset),
+    ),
+    Rule(
+        "adopted-rows-leave-the-source",
+        "The source group of a hand-over loses the data id when the target takes it.",
+        replace_with(SealedRows, "take", do_nothing),
+    ),
+    Rule(
+        "adoption-rewrites-the-index",
+        "The rows of an adopted partition get the position of the adoption, and lose the seal.",
+        replace_with(PartitionState, "put_adopted", do_nothing),
+    ),
+    Rule(
+        "archives-are-whole",
+        "The feed archive has all writes that the log no longer has.",
+        wrap_with(FeedArchive, "add", _lose_archived_writes),
+    ),
+)

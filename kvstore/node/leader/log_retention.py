@@ -1,0 +1,91 @@
+"""Decides which entries go to the feed archive (`storage/feed_archive.py`) when a group cuts its log, and writes them.
+
+A keyspace that still fills a large part of the log needs no archive. So the writes of the busiest keyspaces, which
+cause the cuts, are not written a second time.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterable
+
+from kvstore.core.group_entries import shares_of
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import Entry
+from kvstore.node.leader.raft_group import LogLimits
+from kvstore.storage.feed_archive import LoggedWrites
+
+LOG_SHARES_MAX = 8
+"""A group with several partitions keeps as many bytes of log as that many groups, but not of more than this."""
+ENTRIES_AT_ONCE = 256
+BYTES_AT_ONCE = 1 << 20
+"""Limits for the entries that one step archives, which takes a few milliseconds."""
+
+
+class LogUsage:
+    """The shares and bytes that each keyspace has in the log of one group, by the flush after which they were counted.
+
+    Entries from before the opening of the state are not counted, so their keyspaces only get archives sooner.
+    """
+
+    def __init__(self, limits: LogLimits, applied: Index) -> None:
+        self._limits = limits
+        self._unknown_until = self._counted_after = applied
+        self._flushes: deque[tuple[Index, Counter[int], Counter[int]]] = deque()
+        self._shares: Counter[int] = Counter()
+        self._bytes: Counter[int] = Counter()
+        self._last_cut: set[int] = set()
+
+    def add(self, upto: Index, shares: Counter[int], sizes: Counter[int]) -> None:
+        """Count what was applied since the last call."""
+        self._flushes.append((upto, shares, sizes))
+        self._shares += shares
+        self._bytes += sizes
+
+    def before_cut(self, start: Index, cut: Index, partitions: Counter[int]) -> tuple[set[int], bool]:
+        """Return the keyspaces that keep enough of the log after the cut, and whether any other has entries before it.
+
+        `partitions` has the number of partitions of each keyspace in the group.
+        """
+        cut_from = set(self._last_cut)
+        while self._flushes and self._counted_after < cut:
+            self._counted_after, shares, sizes = self._flushes.popleft()
+            self._shares -= shares
+            self._bytes -= sizes
+            self._last_cut = set(shares)  # the next cut may begin among these entries
+            cut_from |= self._last_cut
+        busy = {keyspace for keyspace in self._shares if self._keeps_enough(keyspace, partitions[keyspace])}
+        return busy, start < self._unknown_until or not cut_from <= busy
+
+    def _keeps_enough(self, keyspace: int, partitions: int) -> bool:
+        """Whether it keeps half of what its partitions would have in logs of their own."""
+        logs = min(partitions, LOG_SHARES_MAX)
+        shares, size = self._shares[keyspace], self._bytes[keyspace]
+        return 2 * shares >= logs * self._limits.entries_max or 2 * size >= logs * self._limits.bytes_max
+
+
+def next_piece(entries: list[Entry]) -> list[Entry]:
+    """Return as many of the first entries as one step may archive."""
+    size = 0
+    for count, entry in enumerate(entries[:ENTRIES_AT_ONCE], 1):
+        size += len(entry.payload)
+        if size >= BYTES_AT_ONCE:
+            return entries[:count]
+    return entries[:ENTRIES_AT_ONCE]
+
+
+def writes_by_partition(
+    group: GroupId, entries: Iterable[Entry], position_of: Callable[[GroupId, Index], int | None]
+) -> dict[GroupId, list[LoggedWrites]]:
+    """Return the writes in entries of a group. `position_of` returns None for partitions that are to be left out."""
+    found: dict[GroupId, list[LoggedWrites]] = {}
+    for entry in entries:
+        first_stamp, shares = shares_of(entry.payload, group) if entry.payload else (0, [])
+        for share in shares:
+            position = position_of(share.partition, entry.index)
+            if position is None:
+                continue
+            writes = found.setdefault(share.partition, [])
+            if writes and writes[-1].position == position:
+                writes[-1].shares.append(share)
+            else:
+                writes.append(LoggedWrites(position, first_stamp, [share]))
+    return found

@@ -1,0 +1,113 @@
+"""The part of group 0's leader in a hand-over (`placement/hand_over.py`): begins, advances and cancels it.
+
+It also empties the groups of single partitions that a cluster has from format level 1: it hands their partitions over
+to groups that carry many, one after the other. Reports and times are in memory only; a new leader gets the reports
+again with the next heartbeats.
+"""
+
+from typing import Final
+
+from kvstore.core.errors import InvalidRequest, Unavailable
+from kvstore.core.group_entries import GROUPS_LEVEL, Seal
+from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.node.liveness import Liveness
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.state import AdvanceHandOver, BeginHandOver, CancelHandOver, Change, CreateGroups, Metadata
+from kvstore.node.requests import HandOverReport, HandOverRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.hand_over import HandOver, Stage
+from kvstore.placement.shared_groups import choose_target, plan_groups, single_partitions
+
+STAGE_MS_MAX: Final = {Stage.PREPARING: 60_000, Stage.SEALING: 2_000}
+"""A hand-over is cancelled if a stage takes longer. After the decision it waits for every replica."""
+REST_MS: Final = 30_000
+"""After a cancelled hand-over, the next one of the same partition waits for this long."""
+
+
+class HandOverCoordinator:
+    """Does nothing unless this node leads group 0."""
+
+    def __init__(self, liveness: Liveness) -> None:
+        self._liveness = liveness
+        self._stage = (0, Stage.PREPARING)
+        self._stage_since = Millis(0)
+        self._reports: dict[str, Seal | None] = {}
+        self._rests_until: dict[GroupId, Millis] = {}
+        self._finished_epoch = 0
+        """An epoch in which no partition was left to migrate."""
+
+    def on_request(self, tick: StepOutput, handle: int, group: MetadataGroup, request: HandOverRequest) -> None:
+        """Begin a hand-over to the group on the same nodes that a node leads. The answer does not wait for its end.
+
+        Raises InvalidRequest or Unavailable.
+        """
+        metadata = group.metadata
+        place = metadata.ring().place_of(request.partition)
+        if place is None or place.keyspace.settings.mode != "leader":
+            raise InvalidRequest(f"there is no partition {request.partition} in leader mode")
+        replicas = place.partition.replicas
+        fitting = (each for each in metadata.groups if set(each.replicas) == set(replicas))
+        target = next((each for each in fitting if each.replicas[0] == request.to), None)
+        if target is None:
+            raise InvalidRequest(f"{request.to} leads no group on the nodes {', '.join(replicas)}")
+        if metadata.hand_over is not None:
+            raise Unavailable(f"another hand-over is in progress ({metadata.hand_over}): try again")
+        if down := self._down(replicas):
+            raise Unavailable(f"a hand-over needs all replicas, and {', '.join(down)} is down")
+        group.propose(tick, handle, BeginHandOver(request.partition, target.id))
+
+    def on_report(self, tick: StepOutput, group: MetadataGroup, report: HandOverReport) -> None:
+        hand_over = group.metadata.hand_over
+        if hand_over is not None and (hand_over.number, hand_over.stage) == (report.hand_over, report.stage):
+            self._follow(tick, hand_over)
+            self._reports[report.node] = report.seal
+            if group.can_propose and self._reports.keys() >= set(hand_over.replicas):
+                group.propose(tick, 0, AdvanceHandOver(hand_over.number, hand_over.stage, report.seal))
+
+    def on_heartbeat(self, tick: StepOutput, group: MetadataGroup) -> bool:
+        """Cancel the present hand-over if necessary, or begin the next one. Return whether a change was proposed."""
+        metadata = group.metadata
+        if metadata.level < GROUPS_LEVEL or not group.can_propose:
+            return False
+        hand_over = metadata.hand_over
+        change = self._next_migration(tick, metadata) if hand_over is None else self._cancellation(tick, hand_over)
+        if change is not None:
+            group.propose(tick, 0, change)
+        return change is not None
+
+    def _follow(self, tick: StepOutput, hand_over: HandOver) -> None:
+        if self._stage != (hand_over.number, hand_over.stage):
+            self._stage, self._stage_since = (hand_over.number, hand_over.stage), tick.now.monotonic
+            self._reports = {}
+
+    def _cancellation(self, tick: StepOutput, hand_over: HandOver) -> Change | None:
+        self._follow(tick, hand_over)
+        if hand_over.stage == Stage.ADOPTING:
+            return None
+        if (
+            not self._down(hand_over.replicas)
+            and tick.now.monotonic - self._stage_since < STAGE_MS_MAX[hand_over.stage]
+        ):
+            return None
+        self._rests_until[hand_over.partition] = Millis(tick.now.monotonic + REST_MS)
+        return CancelHandOver(hand_over.number)
+
+    def _next_migration(self, tick: StepOutput, metadata: Metadata) -> Change | None:
+        if self._finished_epoch == metadata.epoch:
+            return None
+        is_finished = True
+        for keyspace, partition in single_partitions(metadata.keyspaces, metadata.groups):
+            replicas = partition.replicas
+            if all(len(group.replicas) != len(replicas) for group in metadata.groups):
+                return CreateGroups(plan_groups(metadata.nodes, len(replicas)))
+            target = choose_target(metadata.groups, keyspace, partition)
+            if target is None:
+                continue
+            if not self._down(replicas) and self._rests_until.get(partition.group, 0) <= tick.now.monotonic:
+                return BeginHandOver(partition.group, target.id)
+            is_finished = False
+        self._finished_epoch = metadata.epoch if is_finished else 0
+        return None
+
+    def _down(self, nodes: tuple[NodeId, ...]) -> list[NodeId]:
+        return [node for node in nodes if node != self._liveness.identity.me and not self._liveness.is_up(node)]

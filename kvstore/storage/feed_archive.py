@@ -1,0 +1,149 @@
+"""Feed archive: the writes of a partition that its group's log no longer has, kept for change feeds.
+
+    row w(partition)           := record(msgpack [group, after, upto, rows, bytes])
+    row w(partition, position) := record(msgpack [first stamp of the entry, [Share ...]])
+
+A group cuts its log when all its partitions together have written enough. Without the archive, a busy keyspace would
+end the watches of a quiet one, and a hand-over would end those of its partition. The archive is not replicated.
+Each partition has the limits of one group's log.
+
+The header states that the archive has every write after the position `after`, up to where the log of `group` begins. So
+a group that cuts its log must `add` the entries or `discard` the archive, in the same batch. A header that is missing,
+damaged or of another group states nothing, which is always safe.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from kvstore.core.checksummed import seal, unseal
+from kvstore.core.errors import Corruption, FeedCompacted, NotReady
+from kvstore.core.group_entries import Share
+from kvstore.core.ids import GroupId
+from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.keys import ARCHIVE, archive_key, table_range
+
+
+class LoggedWrites(NamedTuple):
+    """What one log entry has for a partition."""
+
+    position: int
+    first_stamp: int
+    """The first stamp of the whole entry. Cursors count commands from there."""
+    shares: list[Share]
+
+
+class _Header(NamedTuple):
+    group: GroupId
+    after: int
+    upto: int
+    """Entries up to this position are not added again."""
+    rows: int = 0
+    size_bytes: int = 0
+
+
+Headers = dict[GroupId, _Header | None]
+"""The headers that a node has read or written, shared by its groups. The disk may not have the latter yet."""
+
+_ENCODER = msgspec.msgpack.Encoder()
+_HEADERS = msgspec.msgpack.Decoder(_Header)
+_ROWS = msgspec.msgpack.Decoder(tuple[int, list[Share]])
+
+
+class FeedArchive:
+    """The archives of the partitions of one group on a node."""
+
+    def __init__(self, engine: Engine, group: GroupId, headers: Headers, *, rows_max: int, bytes_max: int) -> None:
+        self._engine, self._group, self._headers = engine, group, headers
+        self._rows_max, self._bytes_max = rows_max, bytes_max
+
+    def upto(self, partition: GroupId) -> int:
+        """Return the position up to which the entries of a partition were added."""
+        header = self._header(partition)
+        return 0 if header is None else header.upto
+
+    def add(self, batch: Batch, partition: GroupId, after: int, upto: int, writes: Sequence[LoggedWrites] = ()) -> None:
+        """Add all writes between two positions. If the partition has an archive, it must reach up to the first one."""
+        header = self._header(partition)
+        if header is None:
+            batch.delete_range(*table_range(ARCHIVE, partition))
+            header = _Header(self._group, after, after)
+        elif upto <= header.upto:
+            return
+        elif header == self._stored_header(partition):
+            header = self._trimmed(batch, partition, header)
+        rows, size_bytes = header.rows, header.size_bytes
+        for position, first_stamp, shares in writes:
+            if position > header.upto:
+                row = seal(_ENCODER.encode((first_stamp, shares)))
+                batch.put(archive_key(partition, position), row)
+                rows, size_bytes = rows + 1, size_bytes + len(row)
+        self._put_header(batch, partition, _Header(self._group, header.after, upto, rows, size_bytes))
+
+    def take_over(self, batch: Batch, partition: GroupId, source: GroupId, position: int) -> None:
+        """Continue the archive of an adopted partition if it reaches up to its seal; otherwise begin a new one."""
+        header = self._any_header(partition)
+        if header is None or header.group != source or header.upto < position:
+            batch.delete_range(*table_range(ARCHIVE, partition))
+            header = _Header(self._group, position, position)
+        self._put_header(batch, partition, header._replace(group=self._group, upto=position))
+
+    def discard(self, batch: Batch, partition: GroupId, *, unless_upto: int | None = None) -> None:
+        """Delete the archive of a partition; with `unless_upto` only if it ends before that position."""
+        header = self._header(partition)
+        if header is not None and (unless_upto is None or header.upto < unless_upto):
+            batch.delete_range(*table_range(ARCHIVE, partition))
+            self._headers[partition] = None
+
+    def read(self, partition: GroupId, after: int, upto: int) -> Iterator[LoggedWrites]:
+        """Yield the writes between two positions. Raises FeedCompacted, or NotReady while they are being written."""
+        header = self._header(partition)
+        if header is None or after < header.after:
+            begin = upto if header is None else min(upto, header.after)
+            raise FeedCompacted(f"the log begins after entry {begin}; the cursor is at {after}")
+        if header != self._stored_header(partition):
+            raise NotReady("older changes of the partition are being written to disk")
+        for key, row in self._engine.scan(archive_key(partition, after + 1), archive_key(partition, upto + 1)):
+            try:
+                yield LoggedWrites(_position_of(key), *_ROWS.decode(unseal(row, "an archived write")))
+            except Corruption as error:
+                raise FeedCompacted(f"changes after the cursor are lost on this node: {error}") from error
+
+    def _trimmed(self, batch: Batch, partition: GroupId, header: _Header) -> _Header:
+        """Delete the oldest rows as far as the limits are exceeded."""
+        _, after, upto, rows, size_bytes = header
+        if rows <= self._rows_max and size_bytes <= self._bytes_max:
+            return header
+        first = archive_key(partition, after + 1)
+        for key, row in self._engine.scan(first, table_range(ARCHIVE, partition)[1]):
+            if rows <= self._rows_max and size_bytes - len(row) < self._bytes_max:
+                break
+            after, rows, size_bytes = _position_of(key), rows - 1, size_bytes - len(row)
+        if after > header.after:
+            batch.delete_range(first, archive_key(partition, after + 1))
+        return _Header(self._group, after, upto, rows, size_bytes)
+
+    def _put_header(self, batch: Batch, partition: GroupId, header: _Header) -> None:
+        self._headers[partition] = header
+        batch.put(archive_key(partition), seal(_ENCODER.encode(header)))
+
+    def _header(self, partition: GroupId) -> _Header | None:
+        header = self._any_header(partition)
+        return header if header is not None and header.group == self._group else None
+
+    def _any_header(self, partition: GroupId) -> _Header | None:
+        if partition not in self._headers:
+            self._headers[partition] = self._stored_header(partition)
+        return self._headers[partition]
+
+    def _stored_header(self, partition: GroupId) -> _Header | None:
+        row = self._engine.get(archive_key(partition))
+        try:
+            return None if row is None else _HEADERS.decode(unseal(row))
+        except Corruption:
+            return None
+
+
+def _position_of(key: bytes) -> int:
+    return int.from_bytes(key[-8:], "big")
