@@ -7,7 +7,7 @@ from typing import NamedTuple, Self, TypeVar
 from kvstore.client.aio.view import View, check_size, combined_error
 from kvstore.client.keys import Key, Token, WriteCondition, write_condition_of
 from kvstore.client.options import Options, Ttl, ttl_ms_of
-from kvstore.client.rpc.bulk import Bulk, Ended, Write, check_atomic_size, in_slices
+from kvstore.client.rpc.bulk import Bulk, Ended, Write, WriteColumns, check_atomic_size, in_slices
 from kvstore.client.rpc.routing import Route
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind
@@ -143,7 +143,9 @@ class AsyncBatch(View[V]):
                 wishes.append(wish)
                 writes.append(Write(write.kind, write.key, write.value, *terms))
         if writes:
-            ended = await Bulk(self._dispatcher, route, deadline).write(writes, way, atomic=self._atomic)
+            ended = await Bulk(self._dispatcher, route, deadline).write(
+                WriteColumns.of(writes), way, atomic=self._atomic
+            )
             self._store_outcomes(wishes, ended)
 
     async def _read_before_deletes(self, route: Route, deadline: float) -> dict[bytes, Versions]:

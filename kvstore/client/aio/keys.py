@@ -375,7 +375,7 @@ class AsyncKeys(View[V]):
         """
         asks_otherwise = consistency is not None or read is not None or max_staleness is not None
         asks_otherwise = asks_otherwise or resolver is not None or as_of is not None
-        if self._has_direct_node and not asks_otherwise and timeout is None:
+        if self._dispatcher.direct_node is not None and not asks_otherwise and timeout is None:
             with suppress(KvError):  # a request is necessary, or reports the same error
                 value = self._read_directly(key, default)
                 await sleep(0)  # other tasks run as during a request

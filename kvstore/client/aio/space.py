@@ -11,7 +11,7 @@ from kvstore.client.aio.keys import AsyncKeys
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.aio.outcomes import OperationReference, find_outcome
 from kvstore.client.aio.transaction import AsyncTransactionMixin
-from kvstore.client.aio.view import combined_error
+from kvstore.client.aio.view import check_size, combined_error
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
 from kvstore.client.keys import Key, encode_key_part
@@ -30,7 +30,7 @@ from kvstore.client.options import (
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record
 from kvstore.client.results import WhyNotGc
 from kvstore.client.rpc.admin_requests import request_any_node
-from kvstore.client.rpc.bulk import Bulk, Ended, Write, in_slices
+from kvstore.client.rpc.bulk import Bulk, Ended, WriteColumns, in_slices
 from kvstore.client.rpc.read_requests import PageRow, Row
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, Scan
@@ -161,16 +161,22 @@ class AsyncSpace(
         if not wanted:
             return {}
         route = await self._route(deadline)
-        writes = []
+        given, writes = list(wanted), WriteColumns([], [], {}, {})
         try:
-            async for some in in_slices(self._dispatcher, list(wanted.items()), deadline):
-                for key, value in some:
-                    stored = self._stored_key(key)
-                    writes.append(Write(_PUT, stored, self._encode_checked(value, stored, route), ttl_ms=ttl_ms))
+            async for some in in_slices(self._dispatcher, given, deadline):
+                keys = [self._stored_key(key) for key in some]
+                values = [self._encode(wanted[key]) for key in some]
+                if max(map(len, values)) > route.info.value_bytes_max:
+                    for stored, value in zip(keys, values, strict=True):
+                        check_size(route, stored, value)
+                writes.keys.extend(keys)
+                writes.values.extend(values)
         except DeadlineExceeded as error:
             raise combined_error(dict.fromkeys(wanted, error), {}) from None
+        if ttl_ms:
+            writes.special_fields.update(dict.fromkeys(range(len(given)), (_PUT, 0, 0, b"", ttl_ms)))
         ended = await Bulk(self._dispatcher, route, deadline).write(writes, options.write_mode(route.info))
-        return self._versions_or_error(list(wanted), ended)
+        return self._versions_or_error(given, ended)
 
     def _versions_or_error(self, keys: list[K], ended: list[Ended]) -> dict[K, Version]:
         versions = {key: end for key, end in zip(keys, ended, strict=True) if isinstance(end, Version)}

@@ -32,6 +32,7 @@ from kvstore.core.errors import (
     ValueTooLarge,
 )
 from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.versions import Version
 
 V = TypeVar("V")
@@ -47,6 +48,7 @@ class View(Generic[V]):
     ) -> None:
         self._dispatcher, self._keyspace, self._prefix, self._codec = dispatch, keyspace, prefix, codec
         self._options, self._timeout_s = options, options.timeout_s
+        self._key_bytes_max = KEY_BYTES_MAX - len(prefix)
         self._encode, self._decode = codec.encode, _decoder_of(codec)
         self._in_flight_limit, self._clock = dispatch.in_flight_limit, dispatch.clock
         self._default_read_batcher: ReadBatcher | None = None
@@ -63,7 +65,9 @@ class View(Generic[V]):
         """
         self._dispatcher.check_loop()
         now = self._clock()
-        deadline = min(now + (self._timeout_s if timeout is None else seconds_of(timeout)), block_deadline.get())
+        deadline, of_block = now + (self._timeout_s if timeout is None else seconds_of(timeout)), block_deadline.get()
+        if of_block < deadline:
+            deadline = of_block
         if deadline <= now:
             raise DeadlineExceeded("the deadline of the surrounding kvstore.timeout has passed; nothing was sent")
         return deadline
@@ -73,7 +77,8 @@ class View(Generic[V]):
         ClientClosed.
         """
         dispatch = self._dispatcher
-        await dispatch.ready(deadline)
+        if dispatch.closed or not dispatch.cluster_map.is_known:
+            await dispatch.ready(deadline)
         try:
             route = dispatch.cluster_map.route(self._keyspace)
         except UnknownKeyspace:
@@ -143,6 +148,9 @@ class View(Generic[V]):
         return batcher.route, row, receipt
 
     def _stored_key(self, key: Key) -> bytes:
+        data = key.encode() if type(key) is str and key.isascii() else key
+        if type(data) is bytes and 0 < len(data) <= self._key_bytes_max:
+            return self._prefix + data
         return stored_key(self._prefix, key)
 
     def _encode_checked(self, value: V, key: bytes, route: Route) -> bytes:

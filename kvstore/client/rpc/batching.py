@@ -10,13 +10,12 @@ from asyncio import AbstractEventLoop, Future
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import Protocol
+from typing import TYPE_CHECKING, Any
 
 from mmh3 import mmh3_x64_128_utupledigest
 
 from kvstore.client.options import ReadMode, WriteMode
 from kvstore.client.records import Written
-from kvstore.client.rpc.operation_ids import OperationIdAllocator
 from kvstore.client.rpc.read_requests import FullRow, Reads, Row
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
@@ -28,63 +27,47 @@ from kvstore.client.rpc.request_batch import (
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_requests import Writes
 from kvstore.core.errors import KvError
+from kvstore.core.ids import GroupId
 from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 
-
-class BatchSink(Protocol):
-    """Takes new batches: the dispatcher."""
-
-    def enqueue(self, batch: RequestBatch) -> None:
-        """Accept a new batch. Operations may still be added to it until it is sent."""
-        ...
-
-    def wake_by(self, deadline: float) -> None:
-        """Make sure that deadlines are checked no later than at this time: an operation with an earlier deadline was
-        added to a batch.
-        """
-        ...
+if TYPE_CHECKING:
+    from kvstore.client.rpc.dispatcher import RequestDispatcher
 
 
 LATEST = ReadMode(pb.READ_LEVEL_LINEARIZABLE)
 
 
-class WriteBatcher:
+class Batcher:
+    """Has the open batch of each partition of a keyspace: the one to which operations are added until it is sent."""
+
+    __slots__ = ("_create_future", "_dispatcher", "_full", "_groups", "_open_batches", "_shift", "route")
+
+    def __init__(self, dispatcher: "RequestDispatcher", route: Route, full: bool) -> None:
+        self._dispatcher, self._create_future = dispatcher, dispatcher.loop.create_future
+        self.route, self._groups, self._shift = route, route.groups, route.shift
+        self._full = full
+        self._open_batches: dict[GroupId, Any] = {}
+
+    def _open(self, batch: RequestBatch) -> None:
+        batch.open_batches = self._open_batches
+        self._open_batches[batch.group] = batch
+        self._dispatcher.enqueue(batch)
+
+
+class WriteBatcher(Batcher):
     """Batches single writes to one keyspace that use the same mode."""
 
-    __slots__ = (
-        "_batch_type",
-        "_dispatcher",
-        "_full",
-        "_loop",
-        "_open_batches",
-        "_operation_ids",
-        "_shift",
-        "is_plain",
-        "mode",
-        "route",
-        "value_bytes_max"
-    )  # fmt: skip
+    __slots__ = ("_batch_type", "is_plain", "mode", "value_bytes_max")
 
     def __init__(
-        self,
-        route: Route,
-        mode: WriteMode,
-        full: bool,
-        operation_ids: OperationIdAllocator,
-        dispatcher: BatchSink,
-        loop: AbstractEventLoop,
-        batch_type: type[Writes] = Writes,
+        self, dispatcher: "RequestDispatcher", route: Route, mode: WriteMode, full: bool, batch_type: type[Writes]
     ) -> None:
-        self._batch_type = batch_type
-        self.route, self.value_bytes_max = route, route.info.value_bytes_max
-        self.mode = mode
+        super().__init__(dispatcher, route, full)
+        self.mode, self._batch_type = mode, batch_type
+        self.value_bytes_max = route.info.value_bytes_max
         self.is_plain = not route.is_leaderless and mode == WriteMode(mode.acks)
         """Whether its writes have no other options than `acks`."""
-        self._full, self._operation_ids = full, operation_ids
-        self._dispatcher, self._loop = dispatcher, loop
-        self._shift = route.shift
-        self._open_batches: list[Writes | None] = [None] * len(route.groups)
 
     def add(
         self,
@@ -101,17 +84,18 @@ class WriteBatcher:
 
         The future gets a Version, or None if there was nothing to delete; with `full` it gets Written.
         """
-        partition = mmh3_x64_128_utupledigest(key)[0] >> self._shift
-        batch = self._open_batches[partition]
+        group = self._groups[mmh3_x64_128_utupledigest(key)[0] >> self._shift]
+        batch: Writes | None = self._open_batches.get(group)
         if batch is None:
-            batch = self._begin(partition, deadline)
+            batch = self._batch_type(self.route, group, deadline, self.mode, self._dispatcher.operation_ids, self._full)
+            self._open(batch)
         if kind or condition or ttl_ms:
             batch.special_fields[len(batch.keys)] = (kind, condition, stamp, context, ttl_ms)
         elif context:
             batch.contexts[len(batch.keys)] = context
         batch.keys.append(key)
         batch.values.append(value)
-        future: Future[Version | None] = self._loop.create_future()
+        future: Future[Version | None] = self._create_future()
         batch.futures.append(future)
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
@@ -119,7 +103,7 @@ class WriteBatcher:
             self._dispatcher.wake_by(deadline)
         batch.size = size = batch.size + len(key) + len(value) + OPERATION_BYTES
         if size >= CALL_BYTES_MAX or len(batch.keys) >= CALL_OPERATIONS_MAX:
-            self.detach(batch)
+            batch.seal()
         return future
 
     def add_in_full(
@@ -138,48 +122,30 @@ class WriteBatcher:
         answer = self.add(kind, key, value, condition, stamp, deadline, context, ttl_ms)
         return answer  # type: ignore[return-value]  # see Writes.full
 
-    def _begin(self, partition: int, deadline: float) -> Writes:
-        route = self.route
-        batch = self._batch_type(route, route.groups[partition], deadline, self.mode, self._operation_ids, self._full)
-        batch.batcher, batch.partition = self, partition
-        self._open_batches[partition] = batch
-        self._dispatcher.enqueue(batch)
-        return batch
 
-    def detach(self, batch: RequestBatch) -> None:
-        """Add no more operations to this batch."""
-        batch.batcher = None
-        if self._open_batches[batch.partition] is batch:
-            self._open_batches[batch.partition] = None
-
-
-class ReadBatcher:
+class ReadBatcher(Batcher):
     """Batches single reads of one keyspace that use the same mode."""
 
-    __slots__ = ("_dispatcher", "_full", "_loop", "_mode", "_open_batches", "_shift", "reads_latest", "route")
+    __slots__ = ("_mode", "reads_latest")
 
-    def __init__(
-        self, route: Route, mode: ReadMode, full: bool, dispatcher: BatchSink, loop: AbstractEventLoop
-    ) -> None:
-        self.route = route
+    def __init__(self, dispatcher: "RequestDispatcher", route: Route, mode: ReadMode, full: bool) -> None:
+        super().__init__(dispatcher, route, full)
+        self._mode = mode
         self.reads_latest = not route.is_leaderless and mode == LATEST
         """Whether its reads are linearizable and have no other options."""
-        self._mode, self._full = mode, full
-        self._dispatcher, self._loop = dispatcher, loop
-        self._shift = route.shift
-        self._open_batches: list[Reads | None] = [None] * len(route.groups)
 
     def add(self, key: bytes, deadline: float, weight: int) -> "Future[Row | None]":
         """Add a read. The caller has acquired `weight` bytes from the in-flight limit.
 
         The future gets a row, or None if the key does not exist; with `full` it gets a FullRow.
         """
-        partition = mmh3_x64_128_utupledigest(key)[0] >> self._shift
-        batch = self._open_batches[partition]
+        group = self._groups[mmh3_x64_128_utupledigest(key)[0] >> self._shift]
+        batch: Reads | None = self._open_batches.get(group)
         if batch is None:
-            batch = self._begin(partition, deadline)
+            batch = Reads(self.route, group, deadline, self._mode, self._full)
+            self._open(batch)
         batch.keys.append(key)
-        future: Future[Row | None] = self._loop.create_future()
+        future: Future[Row | None] = self._create_future()
         batch.futures.append(future)
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
@@ -187,7 +153,7 @@ class ReadBatcher:
             self._dispatcher.wake_by(deadline)
         batch.size = size = batch.size + weight
         if size >= READ_BYTES_MAX or len(batch.keys) >= CALL_OPERATIONS_MAX:
-            self.detach(batch)
+            batch.seal()
         return future
 
     def add_in_full(self, key: bytes, deadline: float, weight: int) -> "Future[FullRow]":
@@ -195,26 +161,12 @@ class ReadBatcher:
         assert self._full, "only batchers with `full` have full responses"
         return self.add(key, deadline, weight)  # type: ignore[return-value]  # see Reads.full
 
-    def _begin(self, partition: int, deadline: float) -> Reads:
-        route = self.route
-        batch = Reads(route, route.groups[partition], deadline, self._mode, self._full)
-        batch.batcher, batch.partition = self, partition
-        self._open_batches[partition] = batch
-        self._dispatcher.enqueue(batch)
-        return batch
-
-    def detach(self, batch: RequestBatch) -> None:
-        """Add no more operations to this batch."""
-        batch.batcher = None
-        if self._open_batches[batch.partition] is batch:
-            self._open_batches[batch.partition] = None
-
 
 class Batchers:
     """All batchers of a client, created on first use. Those of a session are kept in the session."""
 
-    def __init__(self, operation_ids: OperationIdAllocator, dispatcher: BatchSink, loop: AbstractEventLoop) -> None:
-        self._operation_ids, self._dispatcher, self._loop = operation_ids, dispatcher, loop
+    def __init__(self, dispatcher: "RequestDispatcher") -> None:
+        self._dispatcher = dispatcher
         self._writes: dict[tuple[Route, WriteMode, bool, type[Writes]], WriteBatcher] = {}
         self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher] = {}
 
@@ -222,27 +174,25 @@ class Batchers:
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[Writes] = Writes
     ) -> WriteBatcher:
         if mode.session is not None:
-            make = partial(
-                WriteBatcher, route, mode, full, self._operation_ids, self._dispatcher, self._loop, batch_type
-            )
+            make = partial(WriteBatcher, self._dispatcher, route, mode, full, batch_type)
             return mode.session.batcher((route, mode, full, batch_type), make)
         batcher = self._writes.get((route, mode, full, batch_type))
         if batcher is None:
             self._writes = {key: batcher for key, batcher in self._writes.items() if key[0].is_valid}
-            batcher = WriteBatcher(route, mode, full, self._operation_ids, self._dispatcher, self._loop, batch_type)
+            batcher = WriteBatcher(self._dispatcher, route, mode, full, batch_type)
             self._writes[route, mode, full, batch_type] = batcher
         return batcher
 
     def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher:
         if mode.session is not None:
-            make = partial(ReadBatcher, route, mode, full, self._dispatcher, self._loop)
+            make = partial(ReadBatcher, self._dispatcher, route, mode, full)
             return mode.session.batcher((route, mode, full), make)
         if mode.as_of:  # not kept: there would be one for each instant
-            return ReadBatcher(route, mode, full, self._dispatcher, self._loop)
+            return ReadBatcher(self._dispatcher, route, mode, full)
         batcher = self._reads.get((route, mode, full))
         if batcher is None:
             self._reads = {key: batcher for key, batcher in self._reads.items() if key[0].is_valid}
-            batcher = ReadBatcher(route, mode, full, self._dispatcher, self._loop)
+            batcher = ReadBatcher(self._dispatcher, route, mode, full)
             self._reads[route, mode, full] = batcher
         return batcher
 
@@ -270,9 +220,10 @@ class InFlightLimit:
 
     def try_acquire(self, operations: int, size: int) -> bool:
         """Acquire capacity if it is available without waiting. Returns whether it was."""
-        if self._waiters or not self._fits(operations, size):
+        operations_free, bytes_free = self.operations_free - operations, self.bytes_free - size
+        if self._waiters or ((operations_free < 0 or bytes_free < 0) and not self._fits(operations, size)):
             return False
-        self.acquire_now(operations, size)
+        self.operations_free, self.bytes_free = operations_free, bytes_free
         return True
 
     def acquire_now(self, operations: int, size: int) -> None:

@@ -1,6 +1,7 @@
 """Bulk operations: split many keys by partition into calls of bounded size, which run concurrently."""
 
 from asyncio import Future, gather, sleep
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -9,7 +10,7 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import MultiGetRequest, Row
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.write_requests import BulkWriteRequest
+from kvstore.client.rpc.write_requests import BulkWriteRequest, Oddity, select_fields
 from kvstore.core.commands import Result, StampRun, alternative_to_atomic
 from kvstore.core.errors import (
     ClientClosed,
@@ -42,6 +43,42 @@ class Write(NamedTuple):
     @property
     def weight(self) -> int:
         return len(self.key) + len(self.value) + OPERATION_BYTES
+
+
+class WriteColumns(NamedTuple):
+    """The writes of a bulk operation in the form of a `WriteRequest`: a plain put is only a key and a value."""
+
+    keys: list[bytes]
+    values: list[bytes]
+    special_fields: dict[int, Oddity]
+    contexts: dict[int, bytes]
+
+    @classmethod
+    def of(cls, writes: Sequence[Write]) -> "WriteColumns":
+        special_fields = {
+            position: (write.kind, write.condition, write.stamp, write.context, write.ttl_ms)
+            for position, write in enumerate(writes)
+            if write.kind or write.condition or write.ttl_ms
+        }
+        contexts = {position: write.context for position, write in enumerate(writes) if write.context}
+        return cls([write.key for write in writes], [write.value for write in writes], special_fields, contexts)
+
+    @property
+    def weight(self) -> int:
+        """The size that counts towards the in-flight limit."""
+        return sum(map(len, self.keys)) + sum(map(len, self.values)) + len(self.keys) * OPERATION_BYTES
+
+    def select(self, positions: list[int]) -> "WriteColumns":
+        """Return the writes at these ascending positions."""
+        if len(positions) == len(self.keys):
+            return self
+        keys, values, special_fields, contexts = self
+        return WriteColumns(
+            [keys[position] for position in positions],
+            [values[position] for position in positions],
+            select_fields(special_fields, positions),
+            select_fields(contexts, positions),
+        )
 
 
 Ended = Version | None | KvError
@@ -93,24 +130,24 @@ class Bulk:
     def __init__(self, dispatcher: RequestDispatcher, route: Route, deadline: float) -> None:
         self._dispatcher, self._route, self._deadline = dispatcher, route, deadline
 
-    async def write(self, writes: Sequence[Write], mode: WriteMode, *, atomic: bool = False) -> list[Ended]:
+    async def write(self, writes: WriteColumns, mode: WriteMode, *, atomic: bool = False) -> list[Ended]:
         """Execute the writes and return their outcomes, in order. With `atomic` they are sent as one call and
         succeed or fail together.
         """
         if atomic:
             self._check_atomic(writes)
-        ended: list[Ended] = [None] * len(writes)
+        ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteRequest, Future[Any]]] = []
         try:
             try:
                 async for positions in self._split_into_calls(writes, atomic):
-                    chunk = [writes[position] for position in positions]
-                    size = _weight(chunk)
-                    await acquire_capacity(self._dispatcher, self._route, len(chunk), size, self._deadline)
+                    chunk = writes.select(positions)
+                    size = chunk.weight
+                    await acquire_capacity(self._dispatcher, self._route, len(positions), size, self._deadline)
                     in_flight.append((positions, *self._send_writes(chunk, mode, atomic, size)))
             # the remaining writes are not sent; the outcomes of the sent ones are still reported
             except KvError as error:
-                ended = [error] * len(writes)
+                ended = [error] * len(writes.keys)
             answers = await gather(*(future for _, _, future in in_flight), return_exceptions=True)
         except BaseException:
             _cancel_all(future for _, _, future in in_flight)
@@ -120,62 +157,58 @@ class Bulk:
                 ended[position] = ending
         return ended
 
-    async def _split_into_calls(self, writes: Sequence[Write], atomic: bool) -> AsyncIterator[list[int]]:
+    async def _split_into_calls(self, writes: WriteColumns, atomic: bool) -> AsyncIterator[list[int]]:
         """Yield the positions of the writes for each call. A call has one partition and a bounded size, and is yielded
         when it is full.
 
         Atomic writes are one call. Raises DeadlineExceeded.
         """
-        is_small = len(writes) <= CALL_OPERATIONS_MAX and _weight(writes) < CALL_BYTES_MAX
-        if atomic or (len(self._route.groups) == 1 and is_small):
-            yield list(range(len(writes)))
+        keys, values, route = writes.keys, writes.values, self._route
+        is_small = len(keys) <= CALL_OPERATIONS_MAX and writes.weight < CALL_BYTES_MAX
+        if atomic or (len(route.groups) == 1 and is_small):
+            yield list(range(len(keys)))
             return
-        filling: dict[int, list[int]] = {}
-        sizes: dict[int, int] = {}
-        async for positions in in_slices(self._dispatcher, range(len(writes)), self._deadline):
-            for position in positions:
-                write = writes[position]
-                partition = self._route.partition_of(write.key)
-                call = filling.setdefault(partition, [])
-                call.append(position)
-                size = sizes[partition] = sizes.get(partition, 0) + write.weight
-                if size >= CALL_BYTES_MAX or len(call) >= CALL_OPERATIONS_MAX:
-                    yield filling.pop(partition)
-                    sizes[partition] = 0
+        filling: defaultdict[int, list[int]] = defaultdict(list)
+        if is_small:  # no call can become too large
+            for position, partition in enumerate(route.partitions_of(keys)):
+                filling[partition].append(position)
+        else:
+            sizes: defaultdict[int, int] = defaultdict(int)
+            async for positions in in_slices(self._dispatcher, range(len(keys)), self._deadline):
+                for position in positions:
+                    partition = route.partition_of(keys[position])
+                    filling[partition].append(position)
+                    sizes[partition] += len(keys[position]) + len(values[position]) + OPERATION_BYTES
+                    if sizes[partition] >= CALL_BYTES_MAX or len(filling[partition]) >= CALL_OPERATIONS_MAX:
+                        yield filling.pop(partition)
+                        sizes[partition] = 0
         for call in filling.values():
             yield call
 
-    def _check_atomic(self, writes: Sequence[Write]) -> None:
+    def _check_atomic(self, writes: WriteColumns) -> None:
         """Raise InvalidRequest unless all keys are in one partition, and RequestTooLarge if they do not fit into one
         call.
         """
-        name, first = self._route.info.name, self._route.partition_of(writes[0].key)
-        for write in writes:
-            partition = self._route.partition_of(write.key)
+        name, first = self._route.info.name, self._route.partition_of(writes.keys[0])
+        for key, partition in zip(writes.keys, self._route.partitions_of(writes.keys), strict=True):
             if partition != first:
                 raise InvalidRequest(
-                    f"an atomic batch needs all its keys in one partition, but {writes[0].key!r} lies in p{first:02d} "
-                    f"and {write.key!r} in p{partition:02d} of keyspace {name!r} (see `where(key)`); "
+                    f"an atomic batch needs all its keys in one partition, but {writes.keys[0]!r} lies in p{first:02d} "
+                    f"and {key!r} in p{partition:02d} of keyspace {name!r} (see `where(key)`); "
                     + alternative_to_atomic(self._route.info.mode)
                 )
-        check_atomic_size(len(writes), _weight(writes))
+        check_atomic_size(len(writes.keys), writes.weight)
 
     def _send_writes(
-        self, writes: list[Write], mode: WriteMode, atomic: bool, size: int
+        self, writes: WriteColumns, mode: WriteMode, atomic: bool, size: int
     ) -> tuple[BulkWriteRequest, "Future[Any]"]:
         dispatcher, route = self._dispatcher, self._route
-        keys, values = [write.key for write in writes], [write.value for write in writes]
-        special_fields = {
-            position: (write.kind, write.condition, write.stamp, write.context, write.ttl_ms)
-            for position, write in enumerate(writes)
-            if write.kind or write.condition or write.ttl_ms
-        }
+        keys, values, special_fields, contexts = writes
         group = route.group_of(keys[0])
         batch = BulkWriteRequest(
             route, group, self._deadline, mode, dispatcher.operation_ids, keys, values, special_fields, atomic
         )
-        batch.contexts = {position: write.context for position, write in enumerate(writes) if write.context}
-        batch.size = size
+        batch.contexts, batch.size = contexts, size
         future = batch.create_future(dispatcher.loop)
         dispatcher.enqueue(batch)
         return batch, future
@@ -242,12 +275,6 @@ def _cancel_all(futures: Iterable["Future[Any]"]) -> None:
     for future in futures:
         if not future.cancel() and not future.cancelled():
             future.exception()  # retrieved, so that the event loop does not log it
-
-
-def _weight(writes: Sequence[Write]) -> int:
-    """Return the size that counts towards the in-flight limit."""
-    bodies = sum([len(write.value) for write in writes])
-    return sum([len(write.key) for write in writes]) + bodies + len(writes) * OPERATION_BYTES
 
 
 def _outcomes_of(batch: BulkWriteRequest, answer: list[Result] | StampRun | BaseException) -> Sequence[Ended]:

@@ -18,13 +18,15 @@ from collections.abc import Callable
 from copy import copy
 from enum import Enum
 from math import inf
-from typing import Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.client.rpc.request_batch import RequestBatch
+from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
 from kvstore.client.rpc.transport import Transport, decode_error
 from kvstore.core.errors import KvError, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.v1 import ring_pb2
+
+if TYPE_CHECKING:
+    from kvstore.client.rpc.dispatcher import RequestDispatcher
 
 _REQUEST_BYTES_SENT_MAX: Final = 4 << 20
 """No more batches are added to a request of this size. A single batch may be larger, up to the message limit."""
@@ -49,18 +51,7 @@ class State(Enum):
     DOWN = "down"
 
 
-class ConnectionListener(Protocol):
-    """Receives the events of all connections: the dispatcher."""
-
-    def on_welcome(self, connection: "NodeConnection", welcome: pb.SessionWelcome) -> None: ...
-    def on_ring(self, connection: "NodeConnection", ring: ring_pb2.Ring) -> None: ...
-    def on_response(self, batch: RequestBatch, reply: pb.Reply) -> None: ...
-    def on_late_response(self, batch: RequestBatch, as_sent: RequestBatch, reply: pb.Reply) -> None: ...
-    def on_abandoned(self, batch: RequestBatch) -> None: ...
-    def on_connection_lost(
-        self, connection: "NodeConnection", waiting: list[RequestBatch], in_flight: list[RequestBatch], error: KvError
-    ) -> None: ...
-    def close_in_background(self, transport: Transport) -> None: ...
+OPEN: Final = State.OPEN
 
 
 class _HedgedRequest(NamedTuple):
@@ -77,7 +68,7 @@ class NodeConnection:
     def __init__(
         self,
         address: str,
-        listener: ConnectionListener,
+        dispatcher: "RequestDispatcher",
         connect: Callable[[str], Transport],
         loop: AbstractEventLoop,
         clock: Callable[[], float],
@@ -104,7 +95,7 @@ class NodeConnection:
         """When the last attempt to connect began."""
         self.transport: Transport | None = None
         self._queued: list[RequestBatch] = []
-        self._listener, self._connect, self._loop, self._clock = listener, connect, loop, clock
+        self._dispatcher, self._connect, self._loop, self._clock = dispatcher, connect, loop, clock
         self._next_call = 0
         self._flush_due = False
         self._gather_timer: TimerHandle | None = None
@@ -123,18 +114,22 @@ class NodeConnection:
 
     def put(self, batch: RequestBatch) -> None:
         """Queue a batch; it is sent as soon as the transport is writable."""
+        batch.state, batch.connection = QUEUED, self
         self._queued.append(batch)
-        if self.state is State.OPEN and not self._flush_due:
-            self._flush_due = True
-            self._loop.call_soon(self._flush)
+        if not self._flush_due and self.state is OPEN:
+            self._flush_soon()
+
+    def _flush_soon(self) -> None:
+        self._flush_due = True
+        self._loop.call_soon(self._flush)
 
     def _flush(self) -> None:
         """Send the queued batches if the transport is writable and they should not be delayed."""
         self._flush_due = False
         transport = self.transport
-        if transport is None or not self._queued or self.state is not State.OPEN or not transport.writable:
+        if transport is None or not self._queued or self.state is not OPEN or not transport.writable:
             return  # `on_writable` calls this again
-        if not self._should_gather():
+        if not self.in_flight or not self._should_gather():
             self._send(transport)
         elif self._gather_timer is None:
             self._gather_timer = self._loop.call_later(GATHER_S_MAX, self._on_gather_timeout)
@@ -143,8 +138,6 @@ class NodeConnection:
         """Whether the queued operations are few compared with those in flight, so that waiting for more saves
         messages.
         """
-        if not self.in_flight:
-            return False
         since, unanswered = self._clock() - STUCK_S, 0
         for batch in reversed(self.in_flight.values()):
             if batch.last_sent < since:
@@ -178,32 +171,32 @@ class NodeConnection:
         if request.calls:
             transport.send(request)
         if self._queued and transport.writable and not self._flush_due:  # the request was full, and is written already
-            self._flush_due = True
-            self._loop.call_soon(self._flush)
+            self._flush_soon()
 
     def _add(self, request: pb.SessionRequest, batch: RequestBatch, now: float) -> bool:
-        if batch.batcher is not None:
-            batch.batcher.detach(batch)
-        if batch.finished or not batch.prune():
-            self._listener.on_abandoned(batch)
+        batch.seal()
+        if batch.state is DONE or not batch.prune():
+            self._dispatcher.finish(batch)
             return False
-        self._next_call += 1
+        self._next_call = number = self._next_call + 1
+        left_ms = int((max(batch.deadlines) - now) * 1000)
         call = request.calls.add()
-        call.id, call.group = self._next_call, batch.group
-        call.deadline_ms = min(max(1, int((max(batch.deadlines) - now) * 1000)), _DEADLINE_MS_MAX)
+        call.id, call.group = number, batch.group
+        call.deadline_ms = left_ms if 0 < left_ms < _DEADLINE_MS_MAX else 1 if left_ms <= 0 else _DEADLINE_MS_MAX
         batch.fill(call)
-        batch.call_id, batch.last_sent, batch.node = self._next_call, now, self.node
+        batch.state, batch.call_id = SENT, number
+        batch.last_sent, batch.node = now, self.node
         batch.first_sent = batch.first_sent or now
-        self.in_flight[self._next_call] = batch
+        self.in_flight[number] = batch
         return True
 
     def withdraw(self, batch: RequestBatch) -> None:
         """Remove a batch that is queued or in flight; a late response to it is ignored."""
-        if self.in_flight.get(batch.call_id) is batch:
-            del self.in_flight[batch.call_id]
-            batch.call_id = 0
+        if batch.state is SENT:
+            self.in_flight.pop(batch.call_id, None)
         elif batch in self._queued:
             self._queued.remove(batch)
+        batch.state = UNASSIGNED
 
     def keep_hedged(self, batches: list[RequestBatch]) -> None:
         """Keep overdue requests that are also sent to other nodes: the first response counts."""
@@ -211,7 +204,7 @@ class NodeConnection:
         for batch in batches:
             del self.in_flight[batch.call_id]
             self._hedged[batch.call_id] = _HedgedRequest(batch, copy(batch))
-            batch.call_id = 0
+            _release(batch)
 
     @property
     def has_queued(self) -> bool:
@@ -221,6 +214,8 @@ class NodeConnection:
     def pop_queued(self) -> list[RequestBatch]:
         """Remove and return the queued batches."""
         waiting, self._queued = self._queued, []
+        for batch in waiting:
+            _release(batch)
         return waiting
 
     # --- events of the transport --------------------------------------------------------------------------------------
@@ -237,31 +232,29 @@ class NodeConnection:
         if reply.HasField("welcome"):
             self._on_welcome(reply.welcome)
         if reply.HasField("ring"):
-            self._listener.on_ring(self, reply.ring)
-        in_flight, answered = self.in_flight, self._listener.on_response
-        for answer in reply.replies:
+            self._dispatcher.on_ring(self, reply.ring)
+        in_flight, answered = self.in_flight, self._dispatcher.on_response
+        for answer in reply.replies[:]:
             batch = in_flight.pop(answer.id, None)
             if batch is None:
                 self._on_late_response(answer)
                 continue
             if not batch.call_id % _LATENCY_SAMPLE_INTERVAL and not batch.poll_s:
                 self.latency.add_sample(self.last_message_at - batch.last_sent)
-            batch.call_id = 0
             answered(batch, answer)
         if self._queued and not self._flush_due:  # after the awaiters have queued their next operations
-            self._flush_due = True
-            self._loop.call_soon(self._flush)
+            self._flush_soon()
 
     def _on_late_response(self, answer: pb.Reply) -> None:
         late = self._hedged.pop(answer.id, None)
         if late is not None:
             self.latency.add_sample(self.last_message_at - late.as_sent.last_sent)
-            self._listener.on_late_response(late.batch, late.as_sent, answer)
+            self._dispatcher.on_late_response(late.batch, late.as_sent, answer)
 
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
         self.node, self.state = welcome.node, State.OPEN
         self.failures, self.error, self.is_refused = 0, None, False
-        self._listener.on_welcome(self, welcome)
+        self._dispatcher.on_welcome(self, welcome)
         self.on_writable()
 
     def on_writable(self) -> None:
@@ -277,19 +270,19 @@ class NodeConnection:
         transport = self.transport
         self._on_end(error)
         if transport is not None:
-            self._listener.close_in_background(transport)
+            self._dispatcher.close_in_background(transport)
 
     def _on_end(self, error: KvError) -> None:
         self._stop_gathering()
-        waiting, self._queued = self._queued, []
+        waiting = self.pop_queued()
         in_flight, self.in_flight, self._hedged = list(self.in_flight.values()), {}, {}
         foreign = isinstance(error, WrongCluster | WrongTimeline)
         self.is_refused = foreign or (self.state is State.CONNECTING and not error.retryable)
         self.transport, self.state, self.error, self.is_silent = None, State.DOWN, error, False
         self.failures += 1
         for batch in in_flight:
-            batch.call_id = 0
-        self._listener.on_connection_lost(self, waiting, in_flight, error)
+            _release(batch)
+        self._dispatcher.on_connection_lost(self, waiting, in_flight, error)
 
     async def close(self) -> None:
         """Close the transport. The caller must fail the pending batches."""
@@ -306,6 +299,12 @@ class NodeConnection:
             f"<NodeConnection {self.node or '?'} at {self.address}, {self.state.value}{silent}, "
             f"{len(self._queued)} queued, {len(self.in_flight)} in flight>"
         )
+
+
+def _release(batch: RequestBatch) -> None:
+    """Note that a batch has left its connection."""
+    if batch.state is not DONE:
+        batch.state = UNASSIGNED
 
 
 # ── latency, and budget for retries ───────────────────────────────────────────────────────────────────────────────────

@@ -7,15 +7,18 @@ from asyncio import AbstractEventLoop, Future, TimerHandle, timeout
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from random import Random
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from kvstore.client.rpc.connection import ConnectionListener, NodeConnection, State
+from kvstore.client.rpc.connection import OPEN, NodeConnection, State
 from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import DELAY_S_FIRST, DELAY_S_MAX
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.transport import Transport, with_address
 from kvstore.core.errors import KvError, NotConnected, WrongCluster
 from kvstore.v1 import kv_pb2 as pb
+
+if TYPE_CHECKING:
+    from kvstore.client.rpc.dispatcher import RequestDispatcher
 
 FIRST_STEPS: Final = (
     "Check that the cluster runs and has this address (kv://HOST:PORT, given in the call or in KVSTORE_URL); "
@@ -36,14 +39,14 @@ class ConnectionPool:
         self,
         endpoints: Sequence[str],
         connect: Callable[[str], Transport],
-        listener: ConnectionListener,
+        dispatcher: "RequestDispatcher",
         hello: Callable[[], pb.SessionHello],
         cluster_map: ClusterMap,
         loop: AbstractEventLoop,
         clock: Callable[[], float],
         rng: Random,
     ) -> None:
-        self._connect, self._listener, self._hello = connect, listener, hello
+        self._connect, self._dispatcher, self._hello = connect, dispatcher, hello
         self._cluster_map, self._loop, self._clock, self._rng = cluster_map, loop, clock, rng
         self._by_address: dict[str, NodeConnection] = {}
         self._by_node: dict[str, NodeConnection] = {}
@@ -63,7 +66,7 @@ class ConnectionPool:
     def _connection_at(self, address: str) -> NodeConnection:
         known = self._by_address.get(address)
         if known is None:
-            known = NodeConnection(address, self._listener, self._connect, self._loop, self._clock)
+            known = NodeConnection(address, self._dispatcher, self._connect, self._loop, self._clock)
             self._by_address[address] = known
         return known
 
@@ -88,12 +91,7 @@ class ConnectionPool:
             return self._first_usable([self._connection_to(batch.only_node)])
         if not batch.any_replica:
             first = self._by_node.get(self._cluster_map.preferred_node(batch.group))
-            if (
-                first is not None
-                and first.state is State.OPEN
-                and not first.is_silent
-                and first.node not in batch.avoid
-            ):
+            if first is not None and first.state is OPEN and not first.is_silent and first.node not in batch.avoid:
                 return first
         order = self._cluster_map.nodes_to_try(
             batch.group, any_replica=batch.any_replica, avoid=batch.avoid, rng=self._rng

@@ -18,6 +18,7 @@ from math import inf
 from os import getpid
 from random import Random
 from socket import gethostname
+from threading import get_ident
 from typing import Any, Final
 
 from kvstore.client.clocks import MACHINE
@@ -27,8 +28,8 @@ from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.connection_pool import Bootstrap, ConnectionPool
 from kvstore.client.rpc.fork_support import never_finalize, register_fork_aware
 from kvstore.client.rpc.operation_ids import OperationIdAllocator
-from kvstore.client.rpc.request_batch import RequestBatch
-from kvstore.client.rpc.request_timeouts import DeadlineTimer, TimeoutMonitor
+from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
+from kvstore.client.rpc.request_timeouts import BLOCKED_LOOP_S, TIMEOUT_S_MIN, DeadlineTimer, TimeoutMonitor
 from kvstore.client.rpc.retry_policy import (
     OPERATION_ID_S,
     TOO_OLD,
@@ -159,8 +160,10 @@ class RequestDispatcher:
         )
         self._bootstrap = Bootstrap(self.cluster_map, self.pool, self.loop, self.clock)
         self.deadline_timer = DeadlineTimer(self.loop, self.clock, self._check_deadlines)
-        self.timeout_monitor = TimeoutMonitor(self.pool, self, self.loop, self.clock)
-        self.batchers = Batchers(self.operation_ids, self, self.loop)
+        self.timeout_monitor = TimeoutMonitor(self.pool)
+        self._timeout_timer = DeadlineTimer(self.loop, self.clock, self._check_timeouts, BLOCKED_LOOP_S)
+        self.batchers = Batchers(self)
+        self._thread = get_ident()
         self._running = True
 
     def _hello(self) -> pb.SessionHello:
@@ -171,7 +174,9 @@ class RequestDispatcher:
 
     def check_loop(self) -> None:
         """Raise RuntimeError outside the event loop that used the client first, unless the client is closed."""
-        if self._running and not self.closed and self.loop is not _get_running_loop():
+        if not self._running or (self._thread == get_ident() and self.loop.is_running()):
+            return  # without `_get_running_loop`, which makes a system call
+        if not self.closed and self.loop is not _get_running_loop():
             raise RuntimeError(WRONG_LOOP) from None
 
     async def ready(self, deadline: float, patient: bool = True) -> None:
@@ -208,11 +213,11 @@ class RequestDispatcher:
         self._bootstrap.fail(ClientClosed)
         for batch in list(self._pending):
             closed: KvError = ClientClosed()
-            if batch.is_write and (batch.call_id or batch.maybe_applied):
+            if batch.is_write and (batch.state is SENT or batch.maybe_applied):
                 closed = OutcomeUnknown("the client was closed while the write was in flight")
             self._fail(batch, closed)
         self.deadline_timer.stop()
-        self.timeout_monitor.stop()
+        self._timeout_timer.stop()
         await self.pool.close()
         for task in list(self._tasks):
             await task
@@ -252,7 +257,8 @@ class RequestDispatcher:
     def enqueue(self, batch: RequestBatch) -> None:
         """Send a new batch. Its futures are never resolved before this returns."""
         self._pending[batch] = None
-        self.wake_by(batch.deadline)
+        if batch.deadline < self.deadline_timer.fires_at:
+            self.deadline_timer.wake_by(batch.deadline)
         self._send(batch)
 
     def resume(self, batch: RequestBatch, error: KvError) -> None:
@@ -267,6 +273,8 @@ class RequestDispatcher:
         self._failed(batch, error)
 
     def _send(self, batch: RequestBatch) -> None:
+        if batch.state is DONE:  # it failed while it was queued
+            return
         if not batch.route.is_valid:
             error = UnknownKeyspace(f"keyspace {batch.route.info.name!r} was dropped")
             self.loop.call_soon(self._fail, batch, as_unknown_outcome(error, batch.maybe_applied))
@@ -275,13 +283,13 @@ class RequestDispatcher:
         if connection is None:
             self.loop.call_soon(self._failed, batch, self.pool.unreachable_error())
             return
-        batch.place = connection
         connection.put(batch)
-        self.timeout_monitor.begin()
+        if self._timeout_timer.fires_at == inf:  # it sleeps while no request is in flight
+            self._timeout_timer.wake_by(self.clock() + TIMEOUT_S_MIN)
 
     def on_response(self, batch: RequestBatch, reply: pb.Reply) -> None:
         """Handle a reply."""
-        if reply.WhichOneof("body") == "failure":
+        if reply.HasField("failure"):
             self._failed(batch, decode_error(reply.failure))
             return
         try:
@@ -290,8 +298,9 @@ class RequestDispatcher:
             batch.maybe_applied = batch.is_write
             self._failed(batch, error)
             return
-        self._on_served(batch, reply)
-        served_by = reply.receipt.node
+        receipt = reply.receipt
+        self._on_served(batch, receipt.stamp)
+        served_by = receipt.node
         if batch.proves_leader and served_by and self.cluster_map.set_leader(batch.group, served_by):
             self._on_new_leaders([batch.group])
 
@@ -299,28 +308,27 @@ class RequestDispatcher:
         """Handle a reply that arrived after its timeout, when the batch was already sent to another node. Failures
         are ignored.
         """
-        if batch.finished or reply.WhichOneof("body") == "failure":
+        if batch.finished or reply.HasField("failure"):
             return
         as_sent.maybe_applied = batch.maybe_applied  # the other node may have executed it, too
         try:
             as_sent.settle(reply)
         except (MalformedFrame, NotReady):
             return
-        if batch.place is not None:
-            batch.place.withdraw(batch)
-        self._on_served(batch, reply)
+        self._withdraw(batch)
+        self._on_served(batch, reply.receipt.stamp)
 
-    def _on_served(self, batch: RequestBatch, reply: pb.Reply) -> None:
-        self._finish(batch)
+    def _on_served(self, batch: RequestBatch, stamp: int) -> None:
+        self.finish(batch)
         self.timeout_monitor.budget.earn()
-        if reply.receipt.stamp > self.latest_stamp:
-            self.latest_stamp = reply.receipt.stamp
+        if stamp > self.latest_stamp:
+            self.latest_stamp = stamp
 
     def _failed(self, batch: RequestBatch, error: KvError) -> None:
         """Schedule a retry after a failed attempt, or fail the batch."""
         if batch.finished:
             return
-        batch.place = None
+        batch.state = UNASSIGNED
         batch.failed_attempts += 1
         batch.last_error = more_informative(batch.last_error, error)
         batch.maybe_applied = batch.maybe_applied or (batch.is_write and not error.definite)
@@ -329,7 +337,7 @@ class RequestDispatcher:
             self._fail(batch, as_unknown_outcome(error, True))
             return
         if not batch.prune() or (isinstance(error, RequestTooLarge) and self._split(batch)):
-            self._finish(batch)
+            self.finish(batch)
             return
         if batch.maybe_applied and self.clock() - batch.first_sent > OPERATION_ID_S:
             self._fail(batch, OperationExpired(TOO_OLD))
@@ -346,6 +354,7 @@ class RequestDispatcher:
         if isinstance(decision, Fail):
             self._fail(batch, as_unknown_outcome(batch.last_error, batch.maybe_applied))
         else:
+            batch.state = WAITING
             batch.retry_timer = self.loop.call_later(decision.wait_s, self._retry, batch)
 
     def _split(self, batch: RequestBatch) -> bool:
@@ -369,31 +378,34 @@ class RequestDispatcher:
             self.refresh()
 
     def _retry(self, batch: RequestBatch) -> None:
-        batch.retry_timer = None
         if batch.finished:
             return
+        batch.state = UNASSIGNED
         if batch.prune():
             self._send(batch)
         else:
-            self._finish(batch)
+            self.finish(batch)
 
     def _fail(self, batch: RequestBatch, error: KvError) -> None:
         batch.fail(error)
-        self._finish(batch)
+        self.finish(batch)
 
-    def on_abandoned(self, batch: RequestBatch) -> None:
-        """Drop a batch that has no awaiters left and was not sent."""
-        self._finish(batch)
+    @staticmethod
+    def _withdraw(batch: RequestBatch) -> None:
+        """Take a batch out of its connection, if it is in one."""
+        if batch.state in (QUEUED, SENT):
+            batch.connection.withdraw(batch)
 
-    def _finish(self, batch: RequestBatch) -> None:
-        if batch.finished:
+    def finish(self, batch: RequestBatch) -> None:
+        """End a batch: its futures are resolved or cancelled."""
+        if batch.state is DONE:
             return
-        batch.finished = True
-        del self._pending[batch]
-        if batch.batcher is not None:
-            batch.batcher.detach(batch)
-        if batch.retry_timer is not None:
+        if batch.state is WAITING:
             batch.retry_timer.cancel()
+        batch.state = DONE
+        del self._pending[batch]
+        if batch.open_batches is not None:
+            batch.seal()
         if batch.counts_towards_limit:
             self.in_flight_limit.release(batch.count, batch.size)
 
@@ -417,28 +429,41 @@ class RequestDispatcher:
 
     def _expire(self, batch: RequestBatch, now: float) -> None:
         error = expired_error(
-            sent=bool(batch.call_id or batch.timeouts),
+            sent=batch.state is SENT or batch.timeouts > 0,
             maybe_applied=batch.maybe_applied,
             is_connected=self.pool.is_any_connected,
             last=batch.last_error,
         )
         batch.expire(now, error)
         if batch.deadline == inf:
-            if batch.place is not None:
-                batch.place.withdraw(batch)
-            self._finish(batch)
+            self._withdraw(batch)
+            self.finish(batch)
 
     @staticmethod
     def _limit_error() -> KvError:
         return DeadlineExceeded("not sent before the deadline: too many operations were in flight")
 
-    # --- events of the timeout monitor --------------------------------------------------------------------------------
+    # --- timeouts -----------------------------------------------------------------------------------------------------
 
-    def on_silent(self, connection: NodeConnection) -> None:
-        """Probe a silent node, so that it is used again as soon as it responds."""
-        self._run_in_background(self._probe(connection))
+    def _check_timeouts(self, now: float) -> float | None:
+        """Send overdue requests to other nodes. Returns the time of the next check, or None if no response is due."""
+        nearest = inf
+        for connection in self.pool.connections:
+            was_silent = connection.is_silent
+            late, check_at = self.timeout_monitor.overdue(connection, now)
+            nearest = min(nearest, check_at)
+            if connection.is_silent and not was_silent:
+                self._run_in_background(self._probe(connection))
+            if late:
+                self._hedge(connection, late)
+            if connection.has_queued:
+                nearest = min(nearest, now + TIMEOUT_S_MIN)
+                for batch in self.timeout_monitor.unaccepted(connection, now):
+                    self._send(batch)
+        return None if nearest == inf else min(nearest, now + TIMEOUT_S_MIN)
 
     async def _probe(self, connection: NodeConnection) -> None:
+        """Probe a silent node, so that it is used again as soon as it responds."""
         transport = connection.transport
         while transport is not None and transport is connection.transport and connection.is_silent:
             try:
@@ -449,7 +474,7 @@ class RequestDispatcher:
                 log.debug("%s: %s", connection, error)  # a broken transport reports `on_lost` itself
             connection.mark_responsive()
 
-    def on_overdue(self, connection: NodeConnection, late: list[RequestBatch]) -> None:
+    def _hedge(self, connection: NodeConnection, late: list[RequestBatch]) -> None:
         """Retry overdue requests on other nodes."""
         connection.keep_hedged(late)
         for batch in late:
@@ -459,11 +484,6 @@ class RequestDispatcher:
                 why += ", or waits for a transaction that has locked the key"
             self._failed(batch, interrupted_error(batch.is_write, why, connection.node))
             batch.avoid = (connection.node,)
-
-    def on_not_accepted(self, waiting: list[RequestBatch]) -> None:
-        """Send batches that were waiting for a silent node to other nodes."""
-        for batch in waiting:
-            self._send(batch)
 
     # --- events of connections ----------------------------------------------------------------------------------------
 
@@ -503,13 +523,13 @@ class RequestDispatcher:
         """Send a batch to the new leader. This may be the node that already has it: it was not the leader then, and
         the node to which it forwarded the request may be gone.
         """
-        if batch.retry_timer is not None:
+        if batch.state is WAITING:
             batch.retry_timer.cancel()
-        elif batch.any_replica or batch.place is None:
+        elif batch.any_replica or batch.state not in (QUEUED, SENT):
             return
-        elif batch.call_id or batch.place.node != self.cluster_map.leader_of(batch.group):
-            batch.maybe_applied = batch.maybe_applied or (batch.is_write and batch.call_id != 0)
-            batch.place.withdraw(batch)
+        elif batch.state is SENT or batch.connection.node != self.cluster_map.leader_of(batch.group):
+            batch.maybe_applied = batch.maybe_applied or (batch.is_write and batch.state is SENT)
+            batch.connection.withdraw(batch)
         else:
             return
         batch.avoid = ()
@@ -536,7 +556,7 @@ class RequestDispatcher:
                 self._failed(batch, error)
                 return
             if isinstance(error, RequestTooLarge) and self._split(batch):
-                self._finish(batch)
+                self.finish(batch)
                 return
         self._failed(
             batch, interrupted_error(batch.is_write, f"the connection to {batch.node} broke: {error}", batch.node)

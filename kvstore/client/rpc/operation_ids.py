@@ -11,7 +11,9 @@ class PendingOperation(Protocol):
     """A request that waits for answers to writes; `first` is its smallest operation number."""
 
     first: int
-    finished: bool
+
+    @property
+    def finished(self) -> bool: ...
 
 
 class OperationIdAllocator:

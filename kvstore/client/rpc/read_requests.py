@@ -106,21 +106,21 @@ class ReadRequest(RequestBatch):
 
         Raises NotReady if the replica lacks writes that the session has already seen.
         """
-        session = self.mode.session
+        session, encoded = self.mode.session, reply.versions
         if session is not None:
             decode = decode_siblings
         rows: Sequence[Row | None]
         try:
             if self.route.is_leaderless:
                 decode = decode_merged if self.route.info.merges else decode
-                rows = list(map(decode, _SIBLINGS.decode(reply.versions)))
+                rows = list(map(decode, _SIBLINGS.decode(encoded)))
             else:
-                rows = _ROWS.decode(reply.versions)
+                rows = _ROWS.decode(encoded)
         except msgspec.DecodeError as error:
             raise MalformedFrame(f"invalid response to a read: {error}") from error
         if len(rows) != len(self.keys):
             raise MalformedFrame(f"{len(rows)} values for {len(self.keys)} keys")
-        self.route.update_value_size(len(reply.versions) // len(rows))
+        self.route.update_value_size(len(encoded) // len(rows))
         if session is not None:
             found = enumerate(zip(self.keys, rows, strict=True))
             session.read(self, [row for position, row in found if self._is_awaited(position)], reply.receipt)

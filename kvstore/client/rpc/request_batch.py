@@ -4,17 +4,26 @@ There are two kinds. `Writes` and `Reads` are filled while they wait for their n
 The others (`BulkWriteRequest`, `MultiGetRequest`, `ScanPageRequest` …) are complete from the beginning and have one
 future. A batch encodes itself as a Call and decodes the Reply. The dispatcher decides where to send it and when to
 retry.
+
+    UNASSIGNED ──▶ QUEUED ──▶ SENT ──▶ DONE        a reply, an error that is final, or the deadline
+        ▲            │          │
+        │            ▼          ▼
+        └───────── WAITING ◀────┘                  an error, a timeout or a lost connection; then a delay
 """
 
 from asyncio import AbstractEventLoop, Future, TimerHandle
 from collections.abc import Sequence
+from enum import Enum
 from math import inf
-from typing import Any, Final, Protocol
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
 from kvstore.v1 import kv_pb2 as pb
+
+if TYPE_CHECKING:
+    from kvstore.client.rpc.connection import NodeConnection
 
 CALL_OPERATIONS_MAX: Final = 1_000
 CALL_BYTES_MAX: Final = 1 << 20
@@ -24,22 +33,20 @@ OPERATION_BYTES: Final = 64
 """Approximate overhead of an operation in bytes, besides its key and value."""
 
 
-class BatchOwner(Protocol):
-    """The batcher that adds operations to a batch."""
+class BatchState(Enum):
+    """Where a batch is."""
 
-    def detach(self, batch: "RequestBatch") -> None:
-        """Add no more operations to this batch."""
-        ...
+    UNASSIGNED = "has no connection"
+    QUEUED = "queued"
+    """It waits in its `connection` for the next message."""
+    SENT = "sent"
+    """Its `connection` waits for the reply to `call_id`."""
+    WAITING = "waiting"
+    """Its `retry_timer` starts the next attempt."""
+    DONE = "done"
 
 
-class Place(Protocol):
-    """The connection in which a batch waits to be sent or answered."""
-
-    node: str
-
-    def withdraw(self, batch: "RequestBatch") -> None:
-        """Remove the batch; a late response to it is ignored."""
-        ...
+UNASSIGNED, QUEUED, SENT, WAITING, DONE = BatchState  # globals are read several times as fast as members of an enum
 
 
 class RequestBatch:
@@ -47,13 +54,12 @@ class RequestBatch:
 
     __slots__ = (
         "avoid",
-        "batcher",
         "call_id",
+        "connection",
         "deadline",
         "deadlines",
         "failed_attempts",
         "failed_sessions",
-        "finished",
         "first_sent",
         "futures",
         "group",
@@ -61,12 +67,12 @@ class RequestBatch:
         "last_sent",
         "maybe_applied",
         "node",
-        "partition",
-        "place",
+        "open_batches",
         "removed_count",
         "retry_timer",
         "route",
         "size",
+        "state",
         "timeouts",
     )
 
@@ -85,6 +91,13 @@ class RequestBatch:
     counts_towards_limit = True
     """Whether it counts towards the in-flight limit."""
 
+    connection: "NodeConnection"
+    """Set while it is QUEUED or SENT."""
+    call_id: int
+    """Set while it is SENT."""
+    retry_timer: TimerHandle
+    """Set while it is WAITING."""
+
     def __init__(self, route: Route, group: GroupId, deadline: float) -> None:
         self.route, self.group = route, group
         self.futures: list[Future[Any]] = []
@@ -95,12 +108,9 @@ class RequestBatch:
         """Approximate size in bytes."""
         self.removed_count = 0
         """Number of operations that were removed before they were sent."""
-        self.batcher: BatchOwner | None = None
-        """The batcher that can still add operations; None after the batch was sent."""
-        self.partition = -1
-        """Its partition's index in that batcher."""
-        self.call_id = 0
-        """Id of the call that carries it now; 0 if it is not in flight."""
+        self.state = UNASSIGNED
+        self.open_batches: dict[GroupId, Any] | None = None
+        """The table in which a batcher finds this batch to add operations; None after `seal`."""
         self.first_sent = 0.0
         """When it was first sent; 0: never."""
         self.last_sent = 0.0
@@ -111,8 +121,6 @@ class RequestBatch:
         """Nodes to avoid in the next attempt: the last one that could not serve it, or all that lack a merge
         function.
         """
-        self.place: Place | None = None
-        """The connection that holds it now."""
         self.failed_attempts = 0
         """Number of failed attempts."""
         self.timeouts = 0
@@ -122,9 +130,10 @@ class RequestBatch:
         self.maybe_applied = False
         """Whether an earlier attempt of this write may have been executed."""
         self.last_error: KvError | None = None
-        self.retry_timer: TimerHandle | None = None
-        """Starts the next attempt."""
-        self.finished = False
+
+    @property
+    def finished(self) -> bool:
+        return self.state is DONE
 
     @property
     def count(self) -> int:
@@ -138,6 +147,12 @@ class RequestBatch:
         self.futures.append(future)
         self.deadlines.append(self.deadline)
         return future
+
+    def seal(self) -> None:
+        """Let the batcher add no more operations."""
+        if self.open_batches is not None:
+            del self.open_batches[self.group]
+            self.open_batches = None
 
     def fill(self, call: pb.Call) -> None:
         """Encode the operations into the call."""
@@ -155,9 +170,8 @@ class RequestBatch:
 
     def prune(self) -> bool:
         """Remove operations that were cancelled or have expired. Returns whether any are left."""
-        gone = [future.done() for future in self.futures]
-        if True in gone:
-            self.keep([position for position, done in enumerate(gone) if not done])
+        if any(map(Future.done, self.futures)):
+            self.keep([position for position, future in enumerate(self.futures) if not future.done()])
         return bool(self.futures)
 
     def split(self) -> Sequence["RequestBatch"]:
@@ -189,7 +203,7 @@ class RequestBatch:
         self.deadline = nearest
 
     def __repr__(self) -> str:
-        where = f"at {self.node}" if self.call_id else "waiting"
+        where = f"at {self.node}" if self.state is SENT else self.state.value
         return (
             f"<{type(self).__name__} {self.count} for group {self.group}, {where}, attempt {self.failed_attempts + 1}>"
         )

@@ -16,7 +16,7 @@ All deadlines of a client share one timer (`DeadlineTimer`), instead of one for 
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 from math import inf
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from kvstore.client.rpc.connection import NodeConnection, RetryBudget, State
 from kvstore.client.rpc.connection_pool import ConnectionPool
@@ -32,26 +32,10 @@ WELCOME_TIMEOUT_S: Final = 0.25
 """Seconds after which a node that has not yet accepted the session is avoided, if there is another one."""
 _RETRY_S_MIN: Final = 0.05
 """With less time than this until the deadline (seconds), a request is not sent to another node."""
-_BLOCKED_LOOP_S: Final = 0.03
-"""If this timer fires later than this (seconds), the event loop was blocked: received replies are processed before
-timeouts are declared.
+BLOCKED_LOOP_S: Final = 0.03
+"""If the timer for timeouts fires later than this (seconds), the event loop was blocked: received replies are
+processed before timeouts are declared.
 """
-
-
-class TimeoutHandler(Protocol):
-    """Acts on timeouts: the dispatcher."""
-
-    def on_silent(self, connection: NodeConnection) -> None:
-        """Handle a node that has fallen silent."""
-        ...
-
-    def on_overdue(self, connection: NodeConnection, late: list[RequestBatch]) -> None:
-        """Send overdue requests to other nodes, too."""
-        ...
-
-    def on_not_accepted(self, waiting: list[RequestBatch]) -> None:
-        """Move queued batches to other nodes, because this one accepts none."""
-        ...
 
 
 class Timeouts(NamedTuple):
@@ -82,31 +66,15 @@ def timeouts_of(batch: RequestBatch, connection: NodeConnection) -> Timeouts:
 
 
 class TimeoutMonitor:
-    """Monitors all connections of a client. It sleeps while no request is in flight."""
+    """Finds the requests of a connection that should go to another node. The dispatcher sends them there."""
 
-    def __init__(
-        self, pool: ConnectionPool, handler: TimeoutHandler, loop: AbstractEventLoop, clock: Callable[[], float]
-    ) -> None:
-        self._pool, self._handler, self._clock = pool, handler, clock
-        self._timer = DeadlineTimer(loop, clock, self._check_all, _BLOCKED_LOOP_S)
+    def __init__(self, pool: ConnectionPool) -> None:
+        self._pool = pool
         self.budget = RetryBudget()
 
-    def begin(self) -> None:
-        """Start monitoring; called when a request is sent."""
-        if self._timer.fires_at == inf:
-            self._timer.wake_by(self._clock() + TIMEOUT_S_MIN)
-
-    def stop(self) -> None:
-        self._timer.stop()
-
-    def _check_all(self, now: float) -> float | None:
-        """Check all connections. Returns the time of the next check, or None if no response is due."""
-        nearest = min((self._check(connection, now) for connection in self._pool.connections), default=inf)
-        return None if nearest == inf else min(nearest, now + TIMEOUT_S_MIN)
-
-    def _check(self, connection: NodeConnection, now: float) -> float:
-        """Check the requests in flight of one connection. Returns the time of the next check."""
-        was_silent, late, nearest = connection.is_silent, list[RequestBatch](), inf
+    def overdue(self, connection: NodeConnection, now: float) -> tuple[list[RequestBatch], float]:
+        """Return the overdue requests in flight, and the time of the next check. May mark the node as silent."""
+        late, nearest = list[RequestBatch](), inf
         for batch in connection.in_flight.values():  # in the order in which they were sent
             if now < batch.last_sent + TIMEOUT_S_MIN:
                 nearest = min(nearest, batch.last_sent + TIMEOUT_S_MIN)
@@ -122,27 +90,21 @@ class TimeoutMonitor:
                 batch.timeouts += 1  # it cannot be retried, only given more time
             elif self._can_retry(batch, connection, now) and (now >= limits.stopped or self.budget.spend()):
                 late.append(batch)
-        if connection.is_silent and not was_silent:
-            self._handler.on_silent(connection)
-        if late:
-            self._handler.on_overdue(connection, late)
-        return min(nearest, self._check_queued(connection, now))
+        return late, nearest
 
     def _can_retry(self, batch: RequestBatch, connection: NodeConnection, now: float) -> bool:
         """Whether there is time for another attempt, and another node for it."""
         return max(batch.deadlines) - now >= _RETRY_S_MIN and self._pool.has_alternative(connection)
 
-    def _check_queued(self, connection: NodeConnection, now: float) -> float:
-        """Move queued batches to other nodes if this one does not accept them. A stopped process accepts
+    def unaccepted(self, connection: NodeConnection, now: float) -> list[RequestBatch]:
+        """Remove and return the queued batches if the node does not accept them. A stopped process accepts
         connections, but never sends a welcome.
         """
-        if not connection.has_queued:
-            return inf
         if connection.state is State.CONNECTING and now >= connection.connecting_since + WELCOME_TIMEOUT_S:
             connection.is_silent = True
         if connection.is_silent and self._pool.has_alternative(connection, trusted=True):
-            self._handler.on_not_accepted(connection.pop_queued())
-        return now + TIMEOUT_S_MIN
+            return connection.pop_queued()
+        return []
 
 
 # ── timer ─────────────────────────────────────────────────────────────────────────────────────────────────────────────

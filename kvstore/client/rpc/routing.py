@@ -10,6 +10,8 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
+from mmh3 import mmh3_x64_128_utupledigest
+
 from kvstore.client.discovery import RunningCluster
 from kvstore.client.records import KeyspaceInfo, Partition
 from kvstore.core.errors import UnknownKeyspace, WrongCluster, WrongTimeline
@@ -51,6 +53,10 @@ class Route:
 
     def partition_of(self, key: bytes) -> int:
         return key_hash(key) >> self.shift
+
+    def partitions_of(self, keys: Iterable[bytes]) -> list[int]:
+        shift = self.shift
+        return [hashed >> shift for hashed, _ in map(mmh3_x64_128_utupledigest, keys)]
 
     def group_of(self, key: bytes) -> GroupId:
         return self.groups[key_hash(key) >> self.shift]

@@ -5,7 +5,8 @@ are consecutive, whatever else the client writes, and the commands can nearly al
 """
 
 from collections.abc import Sequence
-from typing import Final
+from itertools import repeat
+from typing import Final, TypeVar
 
 from kvstore.client.options import WriteMode
 from kvstore.client.records import Receipt, Record, Written
@@ -40,12 +41,18 @@ from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.placement.hashing import key_hash
 from kvstore.v1 import kv_pb2 as pb
 
+T = TypeVar("T")
 _WRITTEN: Final = int(Status.WRITTEN)
 _NOT_FOUND: Final = int(Status.NOT_FOUND)
 Oddity = tuple[int, int, int, bytes, int]
 """Fields that a plain put does not have: kind, condition, stamp, context and ttl_ms. Only the context is possible in
 a PutBatch.
 """
+
+
+def select_fields(fields: dict[int, T], positions: list[int]) -> dict[int, T]:
+    """Return the fields at these positions, numbered from 0."""
+    return {new: fields[old] for new, old in enumerate(positions) if old in fields} if fields else {}
 
 
 class WriteRequest(RequestBatch):
@@ -89,11 +96,10 @@ class WriteRequest(RequestBatch):
         """Accept no more operations and assign the operation numbers."""
         if self.first:
             return
-        if self.batcher is not None:
-            self.batcher.detach(self)
+        self.seal()
         count = len(self.keys)
-        self.first = self.operation_ids.allocate(count)
-        self._numbers = range(self.first, self.first + count)
+        self.first = first = self.operation_ids.allocate(count)
+        self._numbers = range(first, first + count)
         self.operation_ids.add_pending(self)
 
     def resume(self, keys: list[bytes], values: list[bytes], first: int) -> None:
@@ -110,7 +116,8 @@ class WriteRequest(RequestBatch):
         write = call.write
         write.commands = self._encoded
         acks, quorum, sloppy, session = self.mode
-        write.acks = acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
+        if acks:
+            write.acks = acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
         if quorum:
             write.write_quorum = quorum
         if sloppy:
@@ -134,20 +141,19 @@ class WriteRequest(RequestBatch):
         super().keep(positions)
         self.keys = [self.keys[position] for position in positions]
         self.values = [self.values[position] for position in positions]
-        self.special_fields = {
-            new: self.special_fields[old] for new, old in enumerate(positions) if old in self.special_fields
-        }
-        self.contexts = {new: self.contexts[old] for new, old in enumerate(positions) if old in self.contexts}
+        self.special_fields = select_fields(self.special_fields, positions)
+        self.contexts = select_fields(self.contexts, positions)
         if self.first:
             self._numbers = [self._numbers[position] for position in positions]
         self._encoded = None
 
     def decode_results(self, reply: pb.Reply) -> list[Result] | StampRun:
         answers = decode_response(reply.results)
-        if len(answers) != len(self.keys):
-            raise MalformedFrame(f"{len(answers)} results for {len(self.keys)} commands")
-        if isinstance(answers, StampRun) and len(answers.contexts) != len(answers) * self.route.is_leaderless:
-            raise MalformedFrame(f"{len(answers.contexts)} contexts for {len(answers)} commands")
+        count = answers.count if isinstance(answers, StampRun) else len(answers)
+        if count != len(self.keys):
+            raise MalformedFrame(f"{count} results for {len(self.keys)} commands")
+        if isinstance(answers, StampRun) and len(answers.contexts) != count * self.route.is_leaderless:
+            raise MalformedFrame(f"{len(answers.contexts)} contexts for {count} commands")
         if self.mode.session is not None:
             self.mode.session.on_written(self, answers, reply.receipt)
         return answers
@@ -168,7 +174,7 @@ class WriteRequest(RequestBatch):
         """Return the versions of all keys, if all were written."""
         timeline, group = self.route.timeline, self.group
         if not self.route.is_leaderless:
-            return [Version(timeline, group, stamp) for stamp in run.stamps]  # type: ignore[arg-type]  # it is a Stamp
+            return list(map(Version, repeat(timeline), repeat(group), run.stamps))  # type: ignore[arg-type]  # Stamps
         rows = zip(run.stamps, map(key_hash, self.keys), run.contexts, strict=True)
         return [CausalVersion(timeline, group, stamp, hashed, seen) for stamp, hashed, seen in rows]  # type: ignore[arg-type]
 
@@ -229,7 +235,7 @@ class Writes(WriteRequest):
         if not isinstance(answers, StampRun):
             self._settle_one_by_one(answers)
             return
-        for future, version in zip(self.futures, self.versions(answers), strict=True):
+        for future, version in zip(self.futures, self.versions(answers), strict=False):
             if not future.done():
                 future.set_result(version)
 

@@ -54,7 +54,7 @@ class ReadWriteSet:
         return any(part.writes for part in self.parts.values())
 
     def part(self, group: GroupId) -> Part:
-        return self.parts.setdefault(group, Part())
+        return self.parts.get(group) or self.parts.setdefault(group, Part())
 
     def read(self, group: GroupId, key: bytes, stamp: int) -> None:
         """Record the version of a key that was read. Raises TransactionConflict if it differs from an earlier read,

@@ -31,7 +31,7 @@ def test_answered_below_is_the_smallest_open_number(steps: list[int | None], dic
     names, waiting = OperationIdAllocator(ClientId(1)), []
     for step in steps:
         if step is None and waiting:
-            dice.choice(waiting).finished = True  # type: ignore[attr-defined]
+            dice.choice(waiting).finished = True
         elif step is not None:
             first = names.last + 1
             one = Waiting(first)
