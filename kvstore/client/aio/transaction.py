@@ -20,7 +20,7 @@ from kvstore.client.method_hints import MethodHints
 from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, seconds_of, ttl_ms_of
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.scan import Range
-from kvstore.client.transactions.attempt import Attempt
+from kvstore.client.transactions.attempt import DURATION_S_MAX, Attempt, Isolation, Strategy
 from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.client.transactions.scan import TransactionScan
 from kvstore.core.commands import Command, Kind, Stored
@@ -35,6 +35,7 @@ from kvstore.core.ranges import range_after
 V = TypeVar("V")
 W = TypeVar("W")
 D = TypeVar("D")
+_PUT: Final = int(Kind.PUT)
 
 
 class AsyncTransactionSpace(View[V], MethodHints):
@@ -92,7 +93,7 @@ class AsyncTransactionSpace(View[V], MethodHints):
         """Write a value at the commit. Its `ttl` starts then."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = await self._route(deadline)
-        command = Command(0, Kind.PUT, stored, self._encode_checked(value, stored, route), ttl_ms=ttl_ms_of(ttl))
+        command = Command(0, _PUT, stored, self._encode_checked(value, stored, route), ttl_ms=ttl_ms_of(ttl))
         await self._attempt.write(route, command, deadline)
 
     async def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
@@ -295,6 +296,8 @@ P = ParamSpec("P")
 RETRIES: Final = 10
 RETRY_DELAY_S_FIRST: Final = 0.005
 RETRY_DELAY_S_MAX: Final = 0.1
+_STRATEGIES: Final = tuple(Strategy)
+_LEVELS: Final = tuple(Isolation)
 LOCKS_AFTER_CONFLICTS: Final = 2
 """Number of conflicts after which a transaction without a chosen strategy uses locks, so that it succeeds
 eventually.
@@ -343,14 +346,11 @@ class AsyncTransactionMixin(View[V]):
         self, strategy: TransactionStrategy | None, level: TransactionLevel, timeout: float | str | None, started: int
     ) -> "AsyncTransaction[V]":
         """Begin a transaction with the age of an earlier attempt, so that it has priority for locks."""
-        from kvstore.client.aio.transaction import AsyncTransaction
-        from kvstore.client.transactions.attempt import DURATION_S_MAX, Attempt, Isolation, Strategy
-
         if self._options.session is not None:
             raise InvalidRequest("transactions cannot be used in a session and do not need one: begin it outside")
-        if strategy is not None and strategy not in list(Strategy):
+        if strategy is not None and strategy not in _STRATEGIES:
             raise InvalidRequest(f"strategy {strategy!r} does not exist; choose one of: {', '.join(Strategy)}")
-        if level not in list(Isolation):
+        if level not in _LEVELS:
             raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(Isolation)}")
         seconds = DURATION_S_MAX if timeout is None else seconds_of(timeout)
         if seconds > DURATION_S_MAX:

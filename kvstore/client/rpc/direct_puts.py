@@ -96,6 +96,9 @@ class DirectPut:
         if self._batch is not None:
             self._batch.cancel()
 
+    def discard(self) -> None:
+        self._dispatcher.direct_puts.discard(self)
+
     def result(self) -> Version:
         """Return the version, or raise the error of the write."""
         version = self._result if self._batch is None else self._batch.result()

@@ -65,6 +65,10 @@ class Job(Protocol[T_co]):
         """Cancel it. Runs on the loop, after `start`."""
         ...
 
+    def discard(self) -> None:
+        """Release what it holds, because it will not be started."""
+        ...
+
     def result(self) -> T_co:
         """Return the result, or raise its error."""
         ...
@@ -95,6 +99,9 @@ class _Call(Generic[T]):
         if self._task is not None:
             self._task.cancel()
 
+    def discard(self) -> None:
+        self._work.close()
+
     def result(self) -> T:
         assert self._task is not None, "it has ended"
         return self._task.result()
@@ -112,6 +119,7 @@ class LoopThread:
         self._lock = Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: Thread | None = None
+        self._thread_id: int | None = None
         self._end: finalize[..., LoopThread] | None = None
         self._stopped = False
         _threads.add(self)
@@ -129,7 +137,8 @@ class LoopThread:
                 loop = fast_loop()
                 thread = Thread(target=_run, args=(loop,), name="kvstore-client", daemon=True)
                 thread.start()
-                self._loop, self._thread = loop, thread
+                self._thread, self._thread_id = thread, thread.ident
+                self._loop = loop  # last, because `complete` reads it without the lock
                 self._end = finalize(self, _stop, loop, thread, self._last)
                 self._end.atexit = False  # `stop_all` does that, in an order that applications can know
             return self._loop
@@ -137,24 +146,19 @@ class LoopThread:
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine over there and return its result; Ctrl-C cancels it. Context variables go with it."""
         try:
-            self._check_thread()
-        except BaseException:
-            work.close()
-            raise
-        try:
             return self.complete(_Call(work))
         except KvError as error:  # without the frame of `complete`
             raise without_internals(error) from error.__cause__
 
-    def _check_thread(self) -> asyncio.AbstractEventLoop:
-        loop = self._started()
-        if self._is_here():
-            raise RuntimeError("a synchronous client cannot be used on its own event loop")
-        return loop
-
     def complete(self, job: Job[T]) -> T:
         """Run a job over there and return its result; Ctrl-C cancels it."""
-        loop = self._check_thread()
+        try:
+            loop = self._loop if self._loop is not None and not self._stopped else self._started()
+            if get_ident() == self._thread_id:
+                raise RuntimeError("a synchronous client cannot be used on its own event loop")
+        except BaseException:
+            job.discard()
+            raise
         loop.call_soon_threadsafe(job.start)
         try:
             job.done.acquire()  # a signal handler may raise here
@@ -172,9 +176,6 @@ class LoopThread:
             if self._loop is not None and not self._stopped:
                 self._loop.call_soon_threadsafe(work)
 
-    def _is_here(self) -> bool:
-        return self._thread is not None and get_ident() == self._thread.ident
-
     def stop(self) -> None:
         """Close the client, then end the thread. Idempotent; from any thread."""
         with self._lock:
@@ -189,7 +190,7 @@ class LoopThread:
         if self._end is not None:
             self._end.detach()
             never_finalize((self._loop, self._thread))
-        self._loop = self._thread = self._end = None
+        self._loop = self._thread = self._thread_id = self._end = None
 
 
 _threads: "WeakSet[LoopThread]" = WeakSet()

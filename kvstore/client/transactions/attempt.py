@@ -58,6 +58,12 @@ class Isolation(StrEnum):
     """
 
 
+_SERIALIZABLE, _PESSIMISTIC = Isolation.SERIALIZABLE, Strategy.PESSIMISTIC
+_FIRST_READ: Final = ReadMode(pb.READ_LEVEL_SNAPSHOT)
+"""The mode of a read whose response determines the snapshot."""
+_MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS_UNSPECIFIED)
+
+
 class Attempt:
     """One attempt of a transaction. It begins with the first request and ends with `commit` or `roll_back`."""
 
@@ -66,6 +72,7 @@ class Attempt:
     ) -> None:
         self.dispatcher, self.strategy, self.level = dispatcher, strategy, level
         """If `strategy` is None, that of the first keyspace used applies."""
+        self.is_serializable = level is _SERIALIZABLE
         self.expires_at = dispatcher.clock() + seconds
         self.started = started
         """The stamp of the first response, kept when the transaction is run again: the older transaction wins a
@@ -103,10 +110,6 @@ class Attempt:
     @property
     def is_open(self) -> bool:
         return not self.end_state and self._error is None and self.dispatcher.clock() < self.expires_at
-
-    @property
-    def is_serializable(self) -> bool:
-        return self.level is Isolation.SERIALIZABLE
 
     def check(self, route: Route | None = None) -> None:
         """Raise an error if the transaction cannot continue: InvalidRequest, TransactionExpired, WrongMode or the
@@ -157,7 +160,7 @@ class Attempt:
         """Read the committed row of a key, and record or lock its version for the commit."""
         group = route.group_of(key)
         self.routes[group] = route
-        locks = self.strategy is Strategy.PESSIMISTIC and (exclusive or self.is_serializable)
+        locks = self.strategy is _PESSIMISTIC and (exclusive or self.is_serializable)
         try:
             row = await self._read_with_snapshot(route, key, deadline, locks, exclusive)
             found = 0 if row is None else row.stamp
@@ -208,9 +211,8 @@ class Attempt:
         deadline, weight = min(deadline, self.expires_at), len(key) + OPERATION_BYTES + route.value_bytes
         await acquire_capacity(self.dispatcher, route, 1, weight, deadline)
         if not locks:  # batched with all other reads of the same snapshot
-            batcher = self.dispatcher.batchers.reads(
-                route, ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=self.as_of), full=True
-            )
+            mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=self.as_of) if self.as_of else _FIRST_READ
+            batcher = self.dispatcher.batchers.reads(route, mode, full=True)
             found, receipt = await batcher.add_in_full(key, deadline, weight)
             assert not isinstance(found, Versions), "there is a leader"
             return found, receipt.stamp
@@ -253,7 +255,7 @@ class Attempt:
         self.check(route)
         group = route.group_of(key)
         self.routes[group] = route
-        if self.strategy is Strategy.PESSIMISTIC and key not in self.read_write_set.part(group).writes:
+        if self.strategy is _PESSIMISTIC and key not in self.read_write_set.part(group).writes:
             await self._read_committed(route, key, deadline, True)
         return group
 
@@ -314,7 +316,7 @@ class Attempt:
             message = Commit(client, answered_below, operation.first, [(group, encode(each)) for group, each in shares])
         route = self.routes[anchor]
         named = OperationId(client, operation.first)
-        batch = TransactionEnd(route, anchor, deadline, named, encode(message), _acks_of(route))
+        batch = TransactionEnd(route, anchor, deadline, named, encode(message), _mode_of(route).acks)
         batch.size = self.read_write_set.size
         await acquire_capacity(self.dispatcher, route, 1, batch.size, deadline)
         self._commit = batch.create_future(self.dispatcher.loop)
@@ -328,7 +330,7 @@ class Attempt:
         route = self.routes[group]
         weight = len(command.key) + len(command.value) + OPERATION_BYTES
         await acquire_capacity(self.dispatcher, route, 1, weight, deadline)
-        batcher = self.dispatcher.batchers.writes(route, WriteMode(_acks_of(route)))
+        batcher = self.dispatcher.batchers.writes(route, _mode_of(route))
         try:
             await batcher.add(
                 command.kind, command.key, command.value, condition, stamp, deadline, ttl_ms=command.ttl_ms
@@ -391,14 +393,14 @@ class Attempt:
         """Stop the timer and mark the operation number as unused."""
         if self._operation is not None:
             self._operation.finished = True
+            self.dispatcher.before_close.pop(self._on_client_close, None)
         if self._timer is not None:
             self._timer.cancel()
-        self.dispatcher.before_close.pop(self._on_client_close, None)
 
 
-def _acks_of(route: Route) -> int:
-    """Return the acknowledgement level of a commit: at least a majority."""
-    return pb.ACKS_MAJORITY if route.info.acks == Acks.LEADER else pb.ACKS_UNSPECIFIED
+def _mode_of(route: Route) -> WriteMode:
+    """Return the mode of a commit: a majority at least acknowledges it."""
+    return _MAJORITY_WRITE if route.info.acks == Acks.LEADER else _DEFAULT_WRITE
 
 
 def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:

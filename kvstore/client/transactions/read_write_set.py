@@ -17,6 +17,7 @@ from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, PrepareRequest, RangeCheck, digest_of
 
 KeyRow = tuple[bytes, Stored]
+_NONE, _STAMP, _ABSENT = int(Condition.NONE), int(Condition.STAMP), int(Condition.ABSENT)
 
 
 class Remaining(NamedTuple):
@@ -47,11 +48,8 @@ class ReadWriteSet:
         self.operations = 0
         self.size = 0
         """Approximate size in bytes."""
-
-    @property
-    def writes(self) -> bool:
+        self.writes = False
         """Whether there is anything to write."""
-        return any(part.writes for part in self.parts.values())
 
     def part(self, group: GroupId) -> Part:
         return self.parts.get(group) or self.parts.setdefault(group, Part())
@@ -80,7 +78,7 @@ class ReadWriteSet:
             self._grow(1, _weight(command))
         else:
             self._grow(0, _weight(command) - _weight(before))
-        writes[command.key] = command
+        writes[command.key], self.writes = command, True
 
     def add(self, group: GroupId, key: bytes, amount: int) -> None:
         """Add to a counter. Raises InvalidRequest, or WrongType if the transaction has put another kind of value
@@ -128,8 +126,8 @@ class ReadWriteSet:
             return None
         stamp = part.checks.get(command.key)
         if stamp is None:
-            return group, command, int(Condition.NONE), 0
-        return group, command, int(Condition.STAMP if stamp else Condition.ABSENT), stamp
+            return group, command, _NONE, 0
+        return group, command, _STAMP if stamp else _ABSENT, stamp
 
     def prepare_requests(
         self, client: int, answered_below: int, sequence: int, snapshot: int
