@@ -14,6 +14,7 @@ from bench.processes import cpu_seconds, memory_of
 from kvstore.client.sync.client import Client
 
 HEAD = ("keyspaces", "ms to create one", "CPU % of a core", "heap MB", "mapped files MB", "resident MB")
+LIMITS = {"partitions_max": 1_000_000}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +74,6 @@ def cells_of(idle: Idle) -> list[str]:
 @output_option
 def command(counts: list[int], partitions: int, seconds: float, nodes: int, folder: Path | None, output: str) -> None:
     """Measure memory and CPU of an idle node, with each number of keyspaces that hold one key."""
-    with exit_on_failure("idle"), KvstoreCluster(nodes, folder) as cluster:
+    with exit_on_failure("idle"), KvstoreCluster(nodes, folder, limits=LIMITS) as cluster:
         figures = list(measure_all(cluster, counts, partitions, seconds))
     print_figures(figures, HEAD, cells_of, folder, output)

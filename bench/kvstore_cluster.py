@@ -34,14 +34,20 @@ class KvstoreCluster:
         dead_node: bool = False,
         samples_lag: bool = False,
         has_fault_injection: bool = False,
+        limits: Mapping[str, int] | None = None,
     ) -> None:
         """`settings` are those of the keyspace. `dead_node`: the first node is killed after the keys are loaded.
 
-        `has_fault_injection` enables partitions of the network, which costs a little for every message.
+        `has_fault_injection` enables partitions of the network, which costs a little for every message. `limits` are
+        those settings of the nodes.
         """
         self.name, self.settings, self.loads_first = name, dict(settings or {}), dead_node or samples_lag
         self._dead_node, self._samples_lag = dead_node, samples_lag
-        self._topology = Topology.plain(nodes, "bench", {"testing": {"faults": has_fault_injection}})
+        node_settings: dict[str, Mapping[str, int]] = {
+            "testing": {"faults": has_fault_injection},
+            "limits": dict(limits or {}),
+        }
+        self._topology = Topology.plain(nodes, "bench", node_settings)
         self._nodes = self._wanted = nodes
         self._parent = folder
         self._cluster: LocalCluster | None = None

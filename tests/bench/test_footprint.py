@@ -24,7 +24,7 @@ def cluster() -> Iterator[KvstoreCluster]:
 @pytest.fixture
 def one_cluster(cluster: KvstoreCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("idle", "fill", "soak"):
-        monkeypatch.setattr(f"bench.{module}.KvstoreCluster", lambda *_: nullcontext(cluster))
+        monkeypatch.setattr(f"bench.{module}.KvstoreCluster", lambda *_, **__: nullcontext(cluster))
 
 
 def lines_of(command: str) -> list[dict]:
