@@ -1,8 +1,8 @@
 """Memory table of a partition: writes that are applied and not on disk yet, and the times at which values expire.
 
 *Memory table.* The writes are in columns. Every write has a place, counted from 0 in the order of stamps, and each
-column has its data there. A batch of puts extends the columns. This costs a tenth of creating an object for each put,
-and adds nothing that the garbage collector would have to examine.
+column has its data there. A put extends the columns. This costs less than creating an object for it, and adds no
+object that the garbage collector would have to track.
 
 *Times of expiry* (`TtlIndex`) are in a heap for values in memory, and in rows of table `e` for those on disk. These
 rows are exact, since a flush writes them together with the values, and snapshots have them, too. So expired values are
@@ -12,7 +12,6 @@ found without reading all others.
 from array import array
 from collections.abc import Iterator
 from heapq import heappop, heappush
-from itertools import repeat
 from typing import Final
 
 from kvstore.core.ids import Millis
@@ -77,20 +76,20 @@ class MemoryTable:
 
     def put_all(self, keys: list[bytes], values: list[bytes], first_stamp: int) -> None:
         """Add many puts at consecutive stamps."""
-        place, count = len(self.keys), len(keys)
-        places = dict(zip(keys, range(place, place + count), strict=True))
-        if len(places) < count:  # a key is repeated: the later write has to find the earlier one
-            for stamp, (key, value) in enumerate(zip(keys, values, strict=True), first_stamp):
-                self.put(key, stamp, value)
-            return
-        numbers, older = self.numbers, list(map(self.newest.get, keys, repeat(_NO_PLACE)))
+        newest, numbers, stamps, all_older = self.newest, self.numbers, self.stamps, self.older
+        place, stamp, size_bytes = len(self.keys), first_stamp, 0
+        for key, value in zip(keys, values, strict=True):
+            older = newest.get(key, _NO_PLACE)
+            newest[key] = place
+            all_older.append(older)
+            numbers.append(1 if older < 0 else numbers[older] + 1)
+            stamps.append(stamp)
+            size_bytes += len(key) + len(value) + ROW_OVERHEAD_BYTES
+            place += 1
+            stamp += 1
         self.keys += keys
         self.values += values
-        self.stamps.extend(range(first_stamp, first_stamp + count))
-        self.older.extend(older)
-        numbers.extend([1 if each < 0 else numbers[each] + 1 for each in older])
-        self.newest.update(places)
-        self.size_bytes += sum(map(len, keys)) + sum(map(len, values)) + count * ROW_OVERHEAD_BYTES
+        self.size_bytes += size_bytes
 
     def get(self, key: bytes) -> Version | None:
         """Return the newest write to a key; None if there is none in this table."""

@@ -16,6 +16,7 @@ from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.flush import load_meta
 from kvstore.node.leader.memtable import MemoryTable, TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.row_format import (
+    BY_VALUE,
     DROPPED,
     Version,
     committed_of,
@@ -261,8 +262,11 @@ class PartitionRows:
             self._meta.put(batch, self.data)
         late_enough = history_key(self.data, self._history.horizon(self._meta.stamp))
         horizon = end if everything else late_enough
+        row = b""
         for row, record in islice(self._engine.scan(start, min(end, horizon)), rows_max):
-            start = row + b"\0"
+            if record[:1] == BY_VALUE:  # the usual case
+                batch.delete(row)
+                continue
             try:
                 version = unpack_superseded(record)
             except Corruption:  # outdated, and so short that it contains nothing
@@ -279,6 +283,8 @@ class PartitionRows:
                     continue  # its tombstone is being flushed: once on disk, this row leads to it
                 self._collect_tombstone(batch, version.key, stamp)
             batch.delete(row)
+        if row:
+            start = row + b"\0"
         if everything:
             self._purged_to = start
         return start

@@ -27,7 +27,6 @@ from kvstore.core.errors import Corruption
 _CHECKSUM = Struct(">I")
 _CURRENT = Struct(">QBH")
 _SUPERSEDED = Struct(">BH")
-_BEHIND = Struct(">H")
 _BEHIND_AT = CHECKSUM_BYTES + 9
 _U64 = Struct(">Q")
 _EXTRAS_AT = CHECKSUM_BYTES + _CURRENT.size
@@ -36,6 +35,8 @@ _TOMBSTONE = 1
 _EXPIRING = 2
 _COMMITTED = 4
 _BY_TOMBSTONE = 1
+BY_VALUE = b"\0"
+"""The first byte of a superseded row whose successor is not a tombstone."""
 
 Version = tuple[int, bytes | None, int]
 """Stamp, value (None: a deletion) and time of expiry (0: never)."""
@@ -116,7 +117,7 @@ def expiry_of(record: bytes) -> int:
 
 def behind_of(record: bytes) -> int:
     """Return how many versions may be behind an unverified row. The number is only an estimate."""
-    return int(_BEHIND.unpack_from(record, _BEHIND_AT)[0]) if len(record) >= _BEHIND_AT + _BEHIND.size else 0
+    return record[_BEHIND_AT] << 8 | record[_BEHIND_AT + 1] if len(record) >= _EXTRAS_AT else 0
 
 
 def pack_superseded(key: bytes, record: bytes, by_tombstone: bool) -> bytes:

@@ -212,12 +212,15 @@ class Flusher:
 
     def _schedule(self, host: Host) -> None:
         """Schedule the flush of a group that has applied something."""
+        is_large = _rows(host) >= self._config.flush_rows_max
+        if host.group in self._waiting and not is_large:
+            return  # the usual case
         if host.dirty_since is None or host.state is None or not host.state.needs_flush:
             return
-        if _rows(host) >= self._config.flush_rows_max:
+        if is_large:
             self._waiting.pop(host.group, None)
             self._due[host.group] = None
-        elif host.group not in self._waiting and host.group not in self._due:
+        elif host.group not in self._due:
             self._waiting[host.group] = Millis(host.dirty_since + self._config.flush_interval_ms)
 
     def unflushed_bytes(self, groups: Replicas) -> tuple[int, int]:

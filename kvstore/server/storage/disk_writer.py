@@ -151,7 +151,7 @@ class DiskWriter:
                 and (self._batches[0].route is Destination.JOURNAL or self._data_file.is_idle)
             ):
                 self._begin_job()
-            if self._data_file.is_idle:
+            if self._data_file.is_idle and (self._rows or self._data_file_job is not None):
                 self._start_data_file()
 
     def _copy_journal(self) -> None:
