@@ -5,10 +5,12 @@ the disk space of a line lacks the rows that wait for their flush. The last line
 """
 
 import asyncio
+import os
 import time
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import click
 import uvloop
@@ -19,7 +21,7 @@ from bench.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, Database, dr
 from bench.load import exit_on_failure, folder_option, nodes_option, output_option, partitions_option, print_figures
 from bench.processes import cpu_seconds, memory_of
 from bench.report import print_progress_line
-from bench.workload import BATCH_PUTS, VALUE_BYTES, LoadFailed, Tally, Workload, key_of
+from bench.workload import BATCH_PUTS, VALUE_BYTES, LoadFailed, Tally, key_of
 from kvstore.client.aio.client import AsyncClient
 
 HEAD = ("keys", "puts/s", "node µs/put", "p99 ms", "longest ms", "disk MB", "per user byte", "heap MB", "mapped MB")
@@ -28,6 +30,18 @@ SCATTER = 618_033_988_749
 """Has no divisor in common with KEY_NUMBERS, so its multiples are distinct and evenly spread."""
 BUSY_CORES_MIN = 0.05
 """A node that uses less CPU than this is not flushing."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Fill:
+    """The options of the command."""
+
+    key_count: int
+    step: int
+    value_bytes: int
+    in_order: bool
+    partitions: int
+    quiet_s: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,12 +72,13 @@ class Calls(Tally):
         self.latencies.add(latency_ns // 1_000)
 
 
-def batches(db: Database, numbers: range, *, in_order: bool) -> Iterator[Call]:
+def batches(db: Database, numbers: range, plan: Fill) -> Iterator[Call]:
     """Yield the calls that write the keys with these numbers."""
-    value, factor = Workload("put", 1, seed=numbers.start).value, 1 if in_order else SCATTER
+    values = [os.urandom(plan.value_bytes) for _ in range(BATCH_PUTS)]
+    factor = 1 if plan.in_order else SCATTER
     for start in range(0, len(numbers), BATCH_PUTS):
         keys = [key_of(number * factor % KEY_NUMBERS) for number in numbers[start : start + BATCH_PUTS]]
-        yield put_all(db, {key: value() for key in keys})
+        yield put_all(db, dict(zip(keys, values, strict=False)))
 
 
 async def wait_for_flushes(pids: tuple[int, ...], seconds: float) -> None:
@@ -75,22 +90,20 @@ async def wait_for_flushes(pids: tuple[int, ...], seconds: float) -> None:
         quiet_s = quiet_s + 1 if cpu_seconds(pids) - before < BUSY_CORES_MIN * len(pids) else 0
 
 
-async def fill(
-    cluster: KvstoreCluster, key_count: int, step: int, partitions: int, in_order: bool, quiet_s: float
-) -> AsyncIterator[Step]:
+async def fill(cluster: KvstoreCluster, plan: Fill) -> AsyncIterator[Step]:
     """Write the keys, and yield a line after each step. Raises LoadFailed if a put fails."""
     pids = cluster.pids
     async with AsyncClient(cluster.running().url) as client:
-        await client.create_keyspace(KEYSPACE, partitions=partitions, if_absent=True)
-        for start in range(0, key_count, step):
-            numbers, calls = range(start, min(start + step, key_count)), Calls()
+        await client.create_keyspace(KEYSPACE, partitions=plan.partitions, if_absent=True)
+        for start in range(0, plan.key_count, plan.step):
+            numbers, calls = range(start, min(start + plan.step, plan.key_count)), Calls()
             began, cpu_before = time.perf_counter(), cpu_seconds(pids)
-            await drive(batches(client.keyspace(KEYSPACE), numbers, in_order=in_order), PRELOAD_OUTSTANDING, calls)
+            await drive(batches(client.keyspace(KEYSPACE), numbers, plan), PRELOAD_OUTSTANDING, calls)
             seconds, cpu_s = time.perf_counter() - began, cpu_seconds(pids) - cpu_before
             if calls.errors:
                 raise LoadFailed(f"{calls.errors} batches after key {start:,} failed, the first: {calls.first_error}")
-            if numbers.stop == key_count:
-                await wait_for_flushes(pids, quiet_s)
+            if numbers.stop == plan.key_count:
+                await wait_for_flushes(pids, plan.quiet_s)
             disk_bytes, memory = cluster.disk_bytes(), memory_of(pids)
             yield Step(
                 keys=numbers.stop,
@@ -99,7 +112,7 @@ async def fill(
                 p99_ms=calls.latencies.percentile(0.99) / 1_000,
                 longest_ms=calls.latencies.percentile(1.0) / 1_000,
                 disk_mb=round(disk_bytes / 1e6, 1),
-                disk_per_user_byte=round(disk_bytes / (numbers.stop * (len(key_of(0)) + VALUE_BYTES)), 2),
+                disk_per_user_byte=round(disk_bytes / (numbers.stop * (len(key_of(0)) + plan.value_bytes)), 2),
                 heap_mb=memory.heap_mb,
                 files_mb=memory.files_mb,
             )
@@ -122,6 +135,7 @@ def cells_of(step: Step) -> list[str]:
 @click.command("fill")
 @click.option("--keys", "key_count", type=click.IntRange(1), default=1_000_000, show_default=True)
 @click.option("--step", type=click.IntRange(1), default=250_000, show_default=True, help="Keys for each line.")
+@click.option("--value-bytes", type=click.IntRange(0, 1 << 20), default=VALUE_BYTES, show_default=True)
 @click.option("--in-order", is_flag=True, help="Write the keys in ascending order, not scattered.")
 @click.option(
     "--quiet",
@@ -135,17 +149,8 @@ def cells_of(step: Step) -> list[str]:
 @nodes_option
 @folder_option
 @output_option
-def command(
-    key_count: int,
-    step: int,
-    in_order: bool,
-    quiet_s: float,
-    partitions: int,
-    nodes: int,
-    folder: Path | None,
-    output: str,
-) -> None:
-    """Write new keys of 16 bytes with values of 100 bytes, in 16 concurrent batches of 100, as fast as possible."""
+def command(nodes: int, folder: Path | None, output: str, **options: Any) -> None:
+    """Write new keys of 16 bytes, in 16 concurrent batches of 100, as fast as possible."""
     with exit_on_failure("fill"), KvstoreCluster(nodes, folder) as cluster:
-        steps = uvloop.run(_collect(fill(cluster, key_count, step, partitions, in_order, quiet_s)))
+        steps = uvloop.run(_collect(fill(cluster, Fill(**options))))
     print_figures(steps, HEAD, cells_of, folder, output)
