@@ -392,7 +392,7 @@ class Node:
         self.open_requests.is_reserve_low = self.open_requests.is_disk_full and self.engine.is_exhausted(
             accepted_bytes, share_left=4
         )
-        self.flusher.is_disk_nearly_full = 4 * waiting_bytes > free_bytes
+        self.flusher.on_capacity(waiting_bytes, free_bytes)
 
     def _set_alarms(self) -> None:
         for host in self.groups.pop_touched():

@@ -20,6 +20,8 @@ PIECES_PER_SLICE = 5
 """Small slices are built in this many pieces, too, if they have as many rows."""
 BACKLOG_ROWS_MIN: Final = 25_000
 """Flushes are behind if more writes than this were applied since they began."""
+BACKLOG_BYTES_MIN: Final = 1 << 20
+"""They are also behind if the waiting writes are larger than this, and than a quarter of `unflushed_bytes_max`."""
 BACKLOG_PER_ROW: Final = 16
 """A piece gets one more row for this many writes above that …"""
 EXTRA_ROWS_MAX: Final = 5_000
@@ -93,10 +95,10 @@ class Flusher:
         self._pauses = Pace(config.flush_interval_ms)
         self._is_hurried = False
         """Whether this step must not pause."""
-        self.is_disk_nearly_full = False
-        """Whether groups are flushed before they are due, because the disk is so full that the rows in memory
-        matter.
-        """
+        self._is_short_of_space = False
+        """Whether groups are flushed before they are due, because their rows are large for the disk or the memory."""
+        self._excess_share = 0.0
+        """The part of the waiting rows that takes more memory than should wait."""
 
     def wake_at(self, now: Millis) -> Millis | None:
         """Return when there is something to do next."""
@@ -106,6 +108,12 @@ class Flusher:
         if self._due and not self._being_written and self._pauses.pause_until > now:
             return self._pauses.pause_until if first is None else min(first, self._pauses.pause_until)
         return first
+
+    def on_capacity(self, waiting_bytes: int, free_bytes: int) -> None:
+        """Handle a new measurement of the rows that are in no flush yet, and of the free space on disk."""
+        excess_bytes = waiting_bytes - max(BACKLOG_BYTES_MIN, self._config.unflushed_bytes_max // 4)
+        self._excess_share = excess_bytes / waiting_bytes if excess_bytes > 0 else 0.0
+        self._is_short_of_space = excess_bytes > 0 or 4 * waiting_bytes > free_bytes
 
     def flush_now(self, host: Host, *, is_urgent: bool = False) -> None:
         """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause."""
@@ -121,7 +129,7 @@ class Flusher:
             self._schedule(dirtied)
         if self._groups_to_free:
             self._free(groups)
-        while self._waiting and (self.is_disk_nearly_full or next(iter(self._waiting.values())) <= tick.now.monotonic):
+        while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= tick.now.monotonic):
             group = next(iter(self._waiting))
             del self._waiting[group]
             self._due[group] = None
@@ -140,7 +148,7 @@ class Flusher:
 
     def _is_urgent(self, groups: Replicas) -> bool:
         """Whether so many rows are due that they would accumulate during a pause."""
-        if self.is_disk_nearly_full or self._backlog(groups):
+        if self._is_short_of_space or self._backlog(groups):
             return True
         return any(
             host is not None and _rows(host) >= self._config.flush_rows_max for host in map(groups.host, self._due)
@@ -148,12 +156,13 @@ class Flusher:
 
     def _backlog(self, groups: Replicas) -> int:
         """Return by how many writes the flushes are behind."""
-        backlog = -BACKLOG_ROWS_MIN
+        backlog, waiting = -BACKLOG_ROWS_MIN, 0
         for host in map(groups.host, self._due):
             if host is not None and host.state is not None:
-                may_wait = 0 if host.state.is_flushing else self._config.flush_rows_max
-                backlog += max(0, _rows(host) - may_wait)
-        return max(0, backlog)
+                rows = _rows(host)
+                backlog += rows if host.state.is_flushing else max(0, rows - self._config.flush_rows_max)
+                waiting += rows
+        return max(backlog, int(waiting * self._excess_share))
 
     def _has_replaced_state(self, groups: Replicas) -> bool:
         """Whether a group of the slice was dropped, or is getting another state. Its rows have to be written before

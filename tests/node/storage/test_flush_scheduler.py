@@ -118,6 +118,16 @@ def test_slices_grow_while_a_flush_is_behind(alone: SlowDisks, monkeypatch: pyte
     assert max(alone.rows_per_batch) > 4 * STORAGE.flush_slice_rows
 
 
+def test_large_values_are_flushed_before_writers_have_to_wait() -> None:
+    alone = SlowDisks(1, storage=StorageConfig(flush_interval_ms=60_000, unflushed_bytes_max=4 << 20))
+    alone.run(FOUNDED_MS)
+    for _ in range(12):
+        (small,) = many(alone, 1)
+        large = Command(small.sequence, small.kind, small.key, bytes(600_000))
+        assert isinstance(alone.answer(N1, alone.batch([large])), Written)
+        alone.run(200)
+
+
 def test_there_is_one_slice_on_its_way_at_a_time(alone: SlowDisks) -> None:
     """The next one reads what this one writes."""
     alone.answer(N1, alone.batch(many(alone, 60)))
