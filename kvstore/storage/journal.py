@@ -3,9 +3,8 @@ sent.
 
 A commit of the data file writes every page on the path to a changed row, syncs, writes the page that points at them,
 and syncs again. An append to a preallocated file syncs once, for a few hundred bytes. So writes that messages wait for
-go to the journal, and later to the data file, reduced to those that still matter: most log entries are compacted away
-before the data file receives them. `PendingRows` is this reduced set: an entry that was appended and then compacted
-leaves only a range to delete; of ten votes the last one remains.
+go to the journal, and later to the data file, reduced to those that still matter. `PendingRows` is this reduced set: an
+entry that was appended and then compacted leaves only a range to delete; of ten votes the last one remains.
 
     record := number:8 length:4 checksum:4 operations
     checksum := crc32 of number, length and operations, beginning with the journal's salt
@@ -13,7 +12,8 @@ leaves only a range to delete; of ten votes the last one remains.
 
 Records are numbered without gaps for the lifetime of the data. The data file's row `j` holds the number of the last
 record that it contains. Once it contains all of them, the journal is overwritten from its beginning. No fsync is spent
-on emptying it: the numbers of the old records are covered by `j`.
+on emptying it: the numbers of the old records are covered by `j`. The data file may have the rows of later
+records, too. Recovery writes them again, which has the same result.
 
 The salt is drawn when the file is created and stored only in row `j`. So records of another journal are not valid here,
 and a client cannot store a value that reads as a record.

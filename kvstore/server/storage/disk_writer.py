@@ -14,6 +14,9 @@ keeps its rows in memory as well.
 A batch for the data file takes the journal's rows along, and all later batches wait for that commit. To keep it short,
 the rows are copied to the data file in the background whenever half a megabyte has accumulated.
 
+The event loop never waits for an fsync without a time limit, so reads, heartbeats and deadlines continue while the disk
+stalls. Writing the journal on the loop would save only 3 % of the CPU time of a single put, and no latency.
+
 Refusals. A batch that finds the store full is refused with StorageFull. Batches that were submitted after it, before
 the refusal was known, are refused as well if they put anything: a log entry must not become durable without the one
 before it. Batches that only delete are accepted. The same holds for every other definite refusal.
