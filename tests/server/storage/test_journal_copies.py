@@ -11,7 +11,8 @@ import pytest
 from kvstore.core.errors import StorageFull
 from kvstore.core.ids import Index
 from kvstore.server.storage import disk_writer
-from kvstore.storage.keys import group_metadata_key, log_key, log_range
+from kvstore.storage.journal import load_position
+from kvstore.storage.keys import group_metadata_key, log_key, log_range, meta_key
 from kvstore.storage.lmdb_engine import WriteTransaction
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.server.disk_writer_fixture import (
@@ -53,6 +54,31 @@ async def test_entries_do_not_wait_for_a_copy(station: Station, tmp_path: Path) 
     await until(lambda: station.engine.deferred_bytes < len(LARGE), "the copy does not end")
     assert rows_in(station.engine) == {FIRST: LARGE}
     assert rows_after_a_crash(copied(tmp_path, tmp_path / "copy")) == {FIRST: LARGE, SECOND: b"small"}
+
+
+async def test_no_copy_begins_while_the_journal_is_being_written(station: Station) -> None:
+    """The journal's thread adds to the pending rows then."""
+    journal, may_commit, may_sync = journal_of(station), threading.Event(), threading.Event()
+    commit = station.engine.commit_transaction
+    station.engine.commit_transaction = lambda transaction: (may_commit.wait(20), commit(transaction))
+    station.writer.submit_rows(put(meta_key(1)), 0)
+    station.writer.submit(entry(1, LARGE), 1)
+    await station.heard(1)
+    journal.sync = lambda _: may_sync.wait(20)
+    station.writer.submit(entry(2), 2)
+    may_commit.set()
+    await station.heard(2)
+    is_copying = bool(journal.copying)
+    may_sync.set()
+    assert not is_copying
+    await until(lambda: station.engine.get(SECOND) is not None, "the copy does not end")
+
+
+async def test_an_orderly_end_records_that_the_copied_rows_are_in_the_data_file(station: Station) -> None:
+    station.writer.submit(entry(1, LARGE), 1)
+    await until(lambda: station.engine.get(FIRST) is not None and not journal_of(station).copying, "no copy")
+    station.writer.close()
+    assert load_position(station.engine).number == 1
 
 
 async def test_a_full_journal_restarts_although_all_its_rows_were_copied(station: Station) -> None:
