@@ -21,8 +21,8 @@ from kvstore.storage.engine import Batch
 from kvstore.storage.feed_archive import FeedArchive
 
 
-def _write_while_sealing(self: PartitionGroup, partition: GroupId) -> bool:
-    return self.state_of(partition) is not None
+def _write_while_sealing(self: PartitionGroup, partition: GroupId, state: PartitionState | None) -> bool:
+    return state is not None
 
 
 def _ignore_seal(self: PartitionGroup, partition: GroupId) -> PartitionState | None:

@@ -24,8 +24,6 @@ position.
 from dataclasses import dataclass, field
 from enum import Enum
 
-from msgspec.structs import replace
-
 from kvstore.core import format_levels
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import ClusterFormation, DiskSeen, NodeHeartbeat
@@ -114,19 +112,12 @@ class Liveness:
     def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False) -> NodeHeartbeat:
         recorded = Incarnation(self.identity.members.get(peer, 0))
         identity, history, known = self.identity, self.history, self.peers[peer]
-        heartbeat = NodeHeartbeat(
-            identity.incarnation,
-            identity.boot,
-            now.wall,
-            identity.founded,
-            recorded,
-            newest_level=format_levels.NEWEST_LEVEL,
-            holds_level=self.holds_level,
-        )
-        if history is None:
-            return heartbeat
-        seen = known.disks.get(known.incarnation or recorded)  # the first heartbeat may precede the peer's
-        return replace(heartbeat, position=history.persisted, starts=history.starts, seen=seen, extra=extra)
+        disk: tuple[int, list[tuple[int, int]], DiskSeen | None, bool] = (0, [], None, False)
+        if history is not None:
+            seen = known.disks.get(known.incarnation or recorded)  # the first heartbeat may precede the peer's
+            disk = (history.persisted, history.starts, seen, extra)
+        sender = (identity.incarnation, identity.boot, now.wall, identity.founded)
+        return NodeHeartbeat(*sender, recorded, *disk, format_levels.NEWEST_LEVEL, self.holds_level)
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
         """Whether a frame comes from an earlier incarnation of the sender, or from an unknown node."""

@@ -66,7 +66,11 @@ from kvstore.storage.engine import Batch, Engine
 
 NEVER = Millis(1 << 62)
 POSITION_REPORT_DELAY_MS = 10
-"""Milliseconds from a disk write until peers get the new disk position (`storage/rollback.py`)."""
+"""Milliseconds from a disk write until peers get the new disk position (`storage/rollback.py`).
+
+While frames leave anyway, it goes with them after half that time, and the other peers get it with the next heartbeat:
+frames of its own took a tenth of a busy node's time.
+"""
 BUSY_BATCHES_MIN = 1
 """While this many batches are being written to disk, client writes are collected for the next one."""
 
@@ -130,7 +134,7 @@ class Node:
     def step(self, now: Instant, events: list[Event]) -> Effects:
         """Handle all events since the last step, in order. The effects have one batch, and one frame for each peer."""
         tick = StepOutput(now)
-        if self._initial_batch:
+        if self._initial_batch.operations:
             tick.batch, self._initial_batch = self._initial_batch, Batch()
         try:
             for event in events:
@@ -146,7 +150,8 @@ class Node:
                     )
                 if self.groups.hand_over is not None:
                     self._hand_over_member.step(tick, self.groups.hand_over, repeat=heartbeats)
-                self._complete_internal_requests(tick)
+                if not self.transaction_coordinators.is_idle:
+                    self._complete_internal_requests(tick)
                 self.groups.finish(tick, disk_is_busy=len(self._pending_writes) >= BUSY_BATCHES_MIN)
                 self.feeds.finish(tick, self.groups)
                 self.scrubber.step(tick, self.groups)
@@ -170,8 +175,8 @@ class Node:
                 self._on_frame(tick, event)
             case ClientRequest():
                 self._on_client_request(tick, event)
-            case Persisted(ticket=number):
-                self._on_persisted(tick, number)
+            case Persisted():
+                self._on_persisted(tick, event.ticket)
             case RowsWritten(ticket=number):
                 self._on_rows_written(tick, number)
             case LinkLost(peer=peer, incarnation=incarnation):
@@ -203,13 +208,23 @@ class Node:
             self.epoch_waiters.answer_ready(tick, self.groups.metadata.epoch)
         if effects.replies or tick.refusals:
             self._answer(tick)
-        self.open_requests.allocate_for(tick.batch.size_bytes)  # entries of other nodes need space, too
-        if tick.batch or tick.snapshot_groups:
+        if tick.batch.operations or tick.snapshot_groups:
+            self.open_requests.allocate_for(tick.batch.size_bytes)  # entries of other nodes need space, too
             self._peer_disks.save(tick.batch, tick.now.monotonic, at_once=self.open_requests.stopping)
             self.history.advance(tick.batch)
         self._pending_writes.open(tick)
+        if effects.send and self._position_report_at is not None:
+            self._add_position_reports(tick, self._position_report_at)
         effects.wake_at = self._wake_at(tick.now.monotonic)
         return effects
+
+    def _add_position_reports(self, tick: StepOutput, due: Millis) -> None:
+        now = tick.now.monotonic
+        if due - now <= POSITION_REPORT_DELAY_MS // 2:
+            self._position_report_at = Millis(now + POSITION_REPORT_DELAY_MS)
+            for peer in self.liveness.peers:
+                if peer in tick.effects.send:
+                    tick.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, tick.now, extra=True))
 
     def _on_persisted(self, tick: StepOutput, number: int) -> None:
         self.history.on_persisted(number)
@@ -252,8 +267,6 @@ class Node:
 
     def _complete_internal_requests(self, tick: StepOutput) -> None:
         """Pass answers to the transaction coordinator in this step, so that its next writes share the log entries."""
-        if self.transaction_coordinators.is_idle:
-            return
         while True:
             replies, tick.effects.replies = tick.effects.replies, []
             for handle, answer in replies:

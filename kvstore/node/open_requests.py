@@ -9,6 +9,8 @@ group continues if it has a majority without this replica.
 
 from collections.abc import Callable
 
+from mmh3 import mmh3_x64_128_utupledigest
+
 from kvstore.core.commands import check_client, check_key
 from kvstore.core.errors import (
     ClockTooFarAhead,
@@ -53,7 +55,7 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.hashing import partition_of
+from kvstore.placement.hashing import HASH_BITS
 from kvstore.placement.ring import Place
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
@@ -211,7 +213,8 @@ class OpenRequests:
             return
         keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
         for key in keys:
-            check_key(key)
+            if not 0 < len(key) <= KEY_BYTES_MAX:
+                check_key(key)
         check_partition(keys, place)
 
     def close(self, handle: int) -> bool:
@@ -251,8 +254,9 @@ def check_partition(keys: list[bytes], place: Place) -> None:
     count, number = len(place.keyspace.partitions), place.number
     if count == 1:
         return
+    shift = HASH_BITS + 1 - count.bit_length()
     for key in keys:
-        if partition_of(key, count) != number:
+        if mmh3_x64_128_utupledigest(key)[0] >> shift != number:  # `partition_of`, without its calls
             raise WrongPartition(f"key {quoted(key)} does not belong to partition {number}", key=key)
 
 
@@ -275,12 +279,9 @@ def check_bound(bound: bytes) -> None:
 
 
 def _size(request: Request) -> int:
-    match request:
-        case WriteRequest(commands=commands):
-            return len(commands)
-        case ReadRequest(keys=keys):
-            return sum(map(len, keys))
-    return 64
+    if isinstance(request, WriteRequest):
+        return len(request.commands)
+    return sum(map(len, request.keys)) if isinstance(request, ReadRequest) else 64
 
 
 # ── messages of peers on a full disk ──────────────────────────────────────────────────────────────────────────────────

@@ -63,7 +63,7 @@ class PendingWrites:
             self._rows_number += 1
             effects.rows, effects.rows_ticket = rows, self._rows_number
             self._rows.append(PendingRows(self._rows_number, tick.flushing))
-        if tick.batch or tick.snapshot_groups:
+        if tick.batch.operations or tick.snapshot_groups:
             self._batch_number += 1
             effects.batch, effects.ticket = tick.batch, self._batch_number
             self._batches.append(

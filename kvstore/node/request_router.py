@@ -62,6 +62,8 @@ def route_request(node: "Node", tick: StepOutput, handle: int, request: Request,
     match request:
         case WriteRequest():
             _write(node, tick, handle, request, forwarded)
+        case ReadRequest():
+            _read(node, tick, handle, request, forwarded)
         case (
             StatusRequest(node=target)
             | OutcomeRequest(node=target)
@@ -74,7 +76,7 @@ def route_request(node: "Node", tick: StepOutput, handle: int, request: Request,
             | HoldLevelRequest(node=target)
         ) if target not in ("", node.me):
             node.forwards.forward(tick, handle, request, NodeId(target))
-        case ReadRequest() | PageRequest() | HistoryRequest() | OutcomeRequest():
+        case PageRequest() | HistoryRequest() | OutcomeRequest():
             _read(node, tick, handle, request, forwarded)
         case FeedRequest():
             _feed(node, tick, handle, request, forwarded)
@@ -130,8 +132,9 @@ def _write(node: "Node", tick: StepOutput, handle: int, request: WriteRequest, f
         host.write(tick, handle, request, batch, node.open_requests.deadline_of(handle))
     else:
         host.write(tick, handle, request.commands, batch, request.acks)
-    node.groups.gathered_commands += len(batch)
-    node.operations["write"] += len(batch)
+    count = len(batch)
+    node.groups.gathered_commands += count
+    node.operations["write"] += count
     node.groups.touch_partition(request.group)
 
 
@@ -186,8 +189,8 @@ def _read(node: "Node", tick: StepOutput, handle: int, request: AnyRead, forward
         return
     node.groups.touch_partition(request.group)
     match request:
-        case ReadRequest(keys=keys):
-            node.operations["read"] += len(keys)
+        case ReadRequest():
+            node.operations["read"] += len(request.keys)
         case PageRequest() | HistoryRequest():
             node.operations["page"] += 1
         case OutcomeRequest():

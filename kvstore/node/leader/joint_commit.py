@@ -19,7 +19,7 @@ class JointCommit:
     def __init__(self, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest]]) -> None:
         self.handle = handle
         self.writes = [
-            QueuedWrite(partition, 0 if place else handle, encode(share), share, Acks.MAJORITY, self)
+            QueuedWrite(partition, 0 if place else handle, encode(share), share, len(share), Acks.MAJORITY, self)
             for place, (partition, share) in enumerate(shares)
         ]
         """One for each partition. The first has the handle."""

@@ -5,7 +5,7 @@ cause the cuts, are not written a second time.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from kvstore.core.group_entries import shares_of
 from kvstore.core.ids import GroupId, Index
@@ -34,8 +34,10 @@ class LogUsage:
         self._bytes: Counter[int] = Counter()
         self._last_cut: set[int] = set()
 
-    def add(self, upto: Index, shares: Counter[int], sizes: Counter[int]) -> None:
-        """Count what was applied since the last call."""
+    def add(self, upto: Index, logged: Mapping[int, list[int]]) -> None:
+        """Count the shares and bytes that were applied for each keyspace since the last call."""
+        shares = Counter({keyspace: counts[0] for keyspace, counts in logged.items()})
+        sizes = Counter({keyspace: counts[1] for keyspace, counts in logged.items()})
         self._flushes.append((upto, shares, sizes))
         self._shares += shares
         self._bytes += sizes

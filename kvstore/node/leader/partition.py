@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption, KvError, OperationExpired
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
 from kvstore.core.ids import GroupId, Index, NodeId
@@ -25,6 +26,7 @@ from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import LeaderPartitionReads
+from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.requests import Acks, Receipt
 from kvstore.node.step_output import StepOutput
@@ -44,6 +46,8 @@ class QueuedWrite(NamedTuple):
     handle: int
     data: bytes
     batch: LogBatch
+    stamps: int
+    """Number of stamps that the batch takes."""
     acks: int
     joint: "JointCommit | None" = None
     """The transaction of which this is one share."""
@@ -52,6 +56,19 @@ class QueuedWrite(NamedTuple):
 def _is_unconditional_write(batch: LogBatch) -> bool:
     """Whether the batch is written whatever the state is."""
     return isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
+
+
+def _with_writes(write: QueuedWrite, state: PartitionState) -> QueuedWrite:
+    """Add its writes to a decision, because the log must contain them."""
+    decision = write.batch
+    if not isinstance(decision, Decision) or not decision.committed:
+        return write
+    prepared = state.open.locks.prepared.get(TransactionId(decision.client, decision.sequence))
+    if prepared is None:
+        return write
+    commands = [replace(command, sequence=place) for place, command in enumerate(prepared.writes)]
+    decision = replace(decision, commands=commands)
+    return write._replace(data=encode(decision), batch=decision, stamps=len(decision))
 
 
 class LeaderPartition(LeaderPartitionReads):
@@ -88,7 +105,8 @@ class LeaderPartition(LeaderPartitionReads):
 
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
-        if self._is_single_replica and (state := self.state) is not None:
+        state = self.carrier.state_of(self.group)
+        if self._is_single_replica and state is not None:
             try:
                 state.check_rows(batch)
             except Corruption as error:
@@ -100,8 +118,8 @@ class LeaderPartition(LeaderPartitionReads):
             self.admit_transaction(tick, batch)
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
             acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
-        write = QueuedWrite(self, handle, data, batch, acks)
-        if self.must_wait(batch):
+        write = QueuedWrite(self, handle, data, batch, len(batch), acks)
+        if self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
             self.block(write)
         else:
             self._collected_writes.append(write)
@@ -112,22 +130,28 @@ class LeaderPartition(LeaderPartitionReads):
 
         Called when everything in the log is applied.
         """
-        wall = stamp_at(tick.now.wall)
         writes, self._collected_writes = self._collected_writes, []
-        if not self.carrier.accepts_writes(self.group):
+        state = self.carrier.state_of(self.group)
+        if not self.carrier.accepts_writes(self.group, state):
             self.fail(tick, [write.handle for write in writes], self.not_leader())
             return []
-        return [self._with_writes(write) for write in writes if not self._is_expired(tick, write, wall)]
+        if state is None:
+            return writes  # the entry that opens the partition is not applied yet
+        taken = []
+        for write in writes:
+            batch = write.batch
+            if not isinstance(batch, PLAIN_BATCHES):
+                taken.append(_with_writes(write, state))
+            elif state.is_new(batch) or not self._is_expired(tick, write.handle, batch, state):
+                taken.append(write)
+        return taken
 
-    def _is_expired(self, tick: StepOutput, write: QueuedWrite, wall: Stamp) -> bool:
+    def _is_expired(self, tick: StepOutput, handle: int, batch: WriteBatch, state: PartitionState) -> bool:
         """Refuse a retry that is older than all kept answers."""
-        state = self.state
-        if state is None or not isinstance(write.batch, PLAIN_BATCHES):
-            return False
         try:
-            state.check_age(write.batch, max(wall, state.stamp))
+            state.check_age(batch, max(stamp_at(tick.now.wall), state.stamp))
         except OperationExpired as error:
-            self.fail(tick, [write.handle], error)
+            self.fail(tick, [handle], error)
             return True
         return False
 
@@ -227,18 +251,6 @@ class LeaderPartition(LeaderPartitionReads):
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
         return self.carrier.is_writing(self, keys, until)
 
-    def _with_writes(self, write: QueuedWrite) -> QueuedWrite:
-        """Add its writes to a decision, because the log must contain them."""
-        decision, state = write.batch, self.state
-        if not isinstance(decision, Decision) or not decision.committed or state is None:
-            return write
-        prepared = state.open.locks.prepared.get(TransactionId(decision.client, decision.sequence))
-        if prepared is None:
-            return write
-        commands = [replace(command, sequence=place) for place, command in enumerate(prepared.writes)]
-        decision = replace(decision, commands=commands)
-        return write._replace(data=encode(decision), batch=decision)
-
     def on_validated(
         self, tick: StepOutput, share: PrepareRequest, answers: Answers, *, is_counted: bool = True
     ) -> None:
@@ -247,20 +259,14 @@ class LeaderPartition(LeaderPartitionReads):
 
     # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def receipt(self, index: Index = Index(0)) -> Receipt:  # noqa: B008
-        """Return the receipt for the entry at this index; 0: for a request that is not logged."""
-        count = self.raft.replicas_with(index)
-        return Receipt(
-            mode="leader",
-            group=self.group,
-            partition=self._partition_place.number,
-            term=self.raft.term,
-            node=self._me,
-            acknowledged=count,
-            on_disk=count,
-            index=index and index + self.carrier.offset_of(self.group),
-            stamp=self._clock.latest,
-        )
+    def receipt(self, index: Index = Index(0), replicas: int = 0) -> Receipt:  # noqa: B008
+        """Return the receipt for the entry at this index (0: a request that is not logged), and the number of
+        `replicas` that have it, if the caller knows that.
+        """
+        carrier = self.carrier
+        raft, position = carrier.raft, index and index + carrier.offset_of(self.group)
+        count, number = replicas or raft.replicas_with(index), self._partition_place.number
+        return Receipt("leader", self.group, number, raft.term, self._me, count, count, position, self._clock.latest)
 
     def on_leadership_lost(self, tick: StepOutput) -> None:
         """Refuse what waits here, and drop all locks."""

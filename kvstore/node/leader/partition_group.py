@@ -61,15 +61,18 @@ from kvstore.storage.group_metadata import GroupMetadata
 
 PAYLOAD_BYTES_MAX = 4 << 20
 TIME_ENTRY_INTERVAL_MS = 200
+_LEADER, _ALL = Acks.LEADER, Acks.ALL  # members of an enum are slow to look up
 
 
 class ProposedEntry:
     """The writes of one log entry that is not applied yet."""
 
-    __slots__ = ("_keys", "first_stamp", "term", "writes")
+    __slots__ = ("_keys", "answers_early", "first_stamp", "term", "writes")
 
     def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
         self.term, self.writes, self.first_stamp = term, writes, first_stamp
+        self.answers_early = _LEADER in [write.acks for write in writes]
+        """Whether a write is answered as soon as this disk has it."""
         self._keys: dict[GroupId, frozenset[bytes]] = {}
 
     def changes(self, partition: LeaderPartition, keys: list[bytes] | None) -> bool:
@@ -164,11 +167,11 @@ class PartitionGroup(RaftGroup):
         """Whether the log has opened the partition, so that clients should use its leader."""
         return True
 
-    def accepts_writes(self, partition: GroupId) -> bool:
-        """Whether this leader, which has applied its log, may propose writes for a partition."""
+    def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
+        """Whether this leader, which has applied its log, may propose writes for a partition with this `state_of`."""
         if partition == self._sealing and self._has_unapplied_changes:
             return False
-        return self.state_of(partition) is not None
+        return state is not None
 
     def offset_of(self, partition: GroupId) -> int:
         """Return the difference between the positions of a partition and the indexes of this log."""
@@ -225,12 +228,15 @@ class PartitionGroup(RaftGroup):
         A new leader proposes nothing before it has applied an entry of its own term: only then has it seen every stamp
         in its log, and a stamp must never be used twice. It may also have to wait for its clock.
         """
-        is_catching_up = self.raft.is_leader and self._is_catching_up
-        wait_ms = 0
-        if self.raft.is_leader and self._state is not None and not is_catching_up:
+        if not self.raft.is_leader:  # it has no requests either
+            if self._alarm is not None:
+                self._set_alarm(None)
+            return False
+        wait_ms, is_catching_up = 0, self._is_catching_up
+        if self._state is not None and not is_catching_up:
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, tick.now.wall)
-        proposes = self.has_collected_writes and may_propose and not wait_ms and not is_catching_up
-        if self._is_outdated and self.raft.is_leader and not wait_ms and not is_catching_up:
+        proposes = may_propose and not wait_ms and not is_catching_up and self.has_collected_writes
+        if self._is_outdated and not wait_ms and not is_catching_up:
             proposes = self._propose_changes(tick) and proposes
         if proposes:
             self._propose(tick)
@@ -282,7 +288,7 @@ class PartitionGroup(RaftGroup):
         self, tick: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
     ) -> bool:
         """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
-        count = sum(len(write.batch) for write in writes)
+        count = sum([write.stamps for write in writes])
         if self._state is not None:
             self._clock.observe(Stamp(self._state.stamp))
             self.closed_timestamps.begin_term(self.raft.term, self._state.closed_timestamp)
@@ -450,6 +456,7 @@ class PartitionGroup(RaftGroup):
     ) -> None:
         partition: LeaderPartition | None = None
         receipt: Receipt | None = None
+        replicas = self.raft.replicas_with(index)
         for write, results in zip(proposed.writes, answers, strict=True):
             if write.joint is not None:
                 if not write.joint.on_applied(tick, index, results):
@@ -460,11 +467,11 @@ class PartitionGroup(RaftGroup):
                 continue
             if isinstance(write.batch, PrepareRequest):
                 write.partition.on_validated(tick, write.batch, results)
-            if write.acks == Acks.ALL and self.raft.stored_on_all < index:
+            if write.acks == _ALL and self.raft.stored_on_all < index:
                 self._awaiting_all_replicas.append((index, write, results))
-            elif write.acks != Acks.LEADER or write.handle:
+            elif write.acks != _LEADER or write.handle:
                 if receipt is None or write.partition is not partition:
-                    partition, receipt = write.partition, write.partition.receipt(index)
+                    partition, receipt = write.partition, write.partition.receipt(index, replicas)
                 tick.reply(write.handle, Written(encode(results), receipt))
 
     def block_joint(self, joint: JointCommit) -> None:
@@ -484,7 +491,7 @@ class PartitionGroup(RaftGroup):
             if index > end.index or proposed.term != end.term:
                 break
             early.append((index, proposed))
-        if any(write.acks == Acks.LEADER and write.handle for _, proposed in early for write in proposed.writes):
+        if any(proposed.answers_early for _, proposed in early):
             self._answer_early(tick, early)
 
     def _answer_early(self, tick: StepOutput, entries: list[tuple[Index, ProposedEntry]]) -> None:

@@ -55,7 +55,7 @@ def finds_undecided(
 ) -> bool:
     """Whether a prepared transaction may have changed what the request reads, at a stamp up to `as_of`."""
     holds = state.open.locks
-    if not holds:
+    if not holds.prepared:
         return False
     if isinstance(request, PageRequest):
         return holds.writes_in(request.start, request.end, as_of)
@@ -84,8 +84,9 @@ def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Versi
 def build_answer(state: PartitionState, request: AnyRead, receipt: Receipt) -> Found | PageFound | OutcomeFound:
     """Return the answer to a read. Raises HistoryGone, OperationExpired, Corruption or RequestTooLarge."""
     match request:
-        case ReadRequest(keys=keys, as_of=as_of):
-            versions = encode([state.read_at(key, as_of) if as_of else state.read(key) for key in keys])
+        case ReadRequest():
+            keys, as_of = request.keys, request.as_of
+            versions = encode([state.read_at(key, as_of) for key in keys] if as_of else list(map(state.read, keys)))
             if len(versions) > REQUEST_BYTES_MAX:
                 raise RequestTooLarge(f"the {len(keys)} values have more than 16 MiB: ask for fewer keys at once")
             return Found(versions, receipt)

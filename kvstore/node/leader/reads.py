@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 
 UNPROVEN_MS = 0xFFFF_FFFF
 """The largest value that fits into a receipt."""
+_LEADER, _FOLLOWER, _SNAPSHOT = ReadLevel.LEADER, ReadLevel.FOLLOWER, ReadLevel.SNAPSHOT  # quicker to look up
 
 
 class LeaderPartitionReads:
@@ -111,14 +112,14 @@ class LeaderPartitionReads:
         """Serve a read at its level, or forward it to the leader."""
         level = ReadLevel.LINEARIZABLE if isinstance(request, OutcomeRequest) else request.level
         state = self.state
-        if level == ReadLevel.FOLLOWER and not isinstance(request, OutcomeRequest):
+        if level == _FOLLOWER and not isinstance(request, OutcomeRequest):
             staleness = self._staleness_ms(tick)
             fresh_enough = not request.max_staleness_ms or staleness <= request.max_staleness_ms
             if state is not None and state.is_consistent and fresh_enough and self._has_applied(request):
                 self._serve(tick, handle, request, staleness_ms=staleness, by_lease=False)
                 return
         if self.raft.is_leader and state is not None:
-            if level == ReadLevel.LEADER and state.is_consistent and self._has_applied(request):
+            if level == _LEADER and state.is_consistent and self._has_applied(request):
                 self._serve(tick, handle, request, staleness_ms=0, by_lease=False)
             else:
                 self._queue_read(handle, request)
@@ -171,7 +172,7 @@ class LeaderPartitionReads:
                 is_late = False
             elif isinstance(request, HistoryRequest):
                 is_late = finds_undecided(state, request)
-            elif request.level == ReadLevel.SNAPSHOT:
+            elif request.level == _SNAPSHOT:
                 request = self._with_stamp(tick, handle, state, request)
                 is_late = not request.as_of or self._is_snapshot_open(tick, state, request)
             elif isinstance(request, ReadRequest) and request.lock:

@@ -28,6 +28,7 @@ from kvstore.node.leader.partition import LeaderPartition, QueuedWrite
 from kvstore.node.leader.partition_group import PAYLOAD_BYTES_MAX, GroupContext, PartitionGroup
 from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_state import SharedState
+from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import KEY_IS_LOCKED
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import PARTITION_KEY_BYTES
@@ -100,12 +101,12 @@ class SharedGroup(PartitionGroup):
 
     has_opened = has_row
 
-    def accepts_writes(self, partition: GroupId) -> bool:
+    def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
         """A new partition accepts writes as soon as the entry that opens it is proposed, an adopted one when its entry
         is applied: the leader has to check them against its state.
         """
         if partition in self._rows:
-            return super().accepts_writes(partition)
+            return super().accepts_writes(partition, state)
         return partition in self._opening and self._has_unapplied_changes
 
     def offset_of(self, partition: GroupId) -> int:
@@ -208,7 +209,7 @@ class SharedGroup(PartitionGroup):
                 shares[-1].batches.append(write.data)
             else:
                 shares.append(Share(write.partition.group, stamp, [write.data]))
-            stamp += len(write.batch)
+            stamp += write.stamps
         return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
 
     # ── transactions over several of its partitions ──────────────────────────────────────────────────────────────
@@ -245,7 +246,7 @@ class SharedGroup(PartitionGroup):
         collected, self._joints = self._joints, []
         joints = []
         for joint in collected:
-            if all(self.accepts_writes(write.partition.group) for write in joint.writes):
+            if all(self.accepts_writes(write.partition.group, write.partition.state) for write in joint.writes):
                 joints.append(joint)
             else:
                 self._refuse(tick, joint.writes[:1])
@@ -331,9 +332,9 @@ class SharedGroup(PartitionGroup):
         cut, self._cut_wanted = min(max(cut, self._cut_wanted), self.raft.commit, self.raft.persisted), Index(0)
         if state is None or cut <= start:
             return
-        if state.logged_shares:
-            self._usage.add(state.applied.index, state.logged_shares, state.logged_bytes)
-            state.logged_shares, state.logged_bytes = Counter(), Counter()
+        if state.logged:
+            self._usage.add(state.applied.index, state.logged)
+            state.logged.clear()
         rows = {each: row for each, row in self._rows.items() if row.data != NO_DATA}
         keyspaces = Counter(row.settings.keyspace for row in rows.values())
         busy, has_quiet = (set(keyspaces), False) if whole else self._usage.before_cut(start, cut, keyspaces)

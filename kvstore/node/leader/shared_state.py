@@ -14,13 +14,15 @@ rows contain. The stamp in the row is that of its index, not the latest one, bec
 find the time as it was.
 """
 
-from collections import Counter, deque
-from collections.abc import Callable, Iterator, Sequence
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby, islice
+from operator import attrgetter
 from struct import Struct
 from typing import NamedTuple
 
 from kvstore.core.checksummed import seal, unseal
+from kvstore.core.commands import PutBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.group_entries import (
     AdoptPartition,
@@ -55,13 +57,11 @@ RECLAIMED_AT_ONCE = 8
 _META = Struct(">QQQQQQ")
 
 
-def _joint_of(share: Share) -> int:
-    return share.joint
+_JOINT_OF = attrgetter("joint")
 
 
-def _decoded(share: Share, known: Iterator[LogBatch] | None) -> list[LogBatch]:
-    """Return the batches of a share, from those that are known already, if any."""
-    return list(map(decode_logged, share.batches)) if known is None else list(islice(known, len(share.batches)))
+def _batches_in(entry: GroupEntry) -> list[bytes]:
+    return [data for share in entry.shares for data in share.batches]
 
 
 def rows_missing(partition: GroupId) -> Corruption:
@@ -119,9 +119,8 @@ class SharedState:
         """Rows of partitions that were opened, adopted or dropped, and that the caller has to store."""
         self.adoptions: list[tuple[AdoptPartition, PartitionState]] = []
         """Partitions whose rows the caller has to take from their former group, in the same batch."""
-        self.logged_shares: Counter[int] = Counter()
-        self.logged_bytes: Counter[int] = Counter()
-        """What was applied for each keyspace, since the caller last replaced these."""
+        self.logged: defaultdict[int, list[int]] = defaultdict(lambda: [0, 0])
+        """Shares and bytes that were applied for each keyspace, since the caller last cleared this."""
         self._sealed: dict[GroupId, PartitionState] = {}
         self.deferred_free = DeferredFree()
         self.dirty_rows = 0
@@ -259,58 +258,69 @@ class SharedState:
             touched: dict[GroupId, PartitionState] = {}
             for change in content.changes:
                 self._apply_change(position, content, change, touched)
-            known = iter(batches) if batches is not None else None
-            for joint, shares in groupby(content.shares, key=_joint_of):
+            known = iter(batches) if batches is not None else map(decode_logged, _batches_in(content))
+            for joint, shares in groupby(content.shares, key=_JOINT_OF):
                 if joint:
                     answers += self._apply_joint(entry.index, list(shares), known, touched)
                 else:
-                    for share in shares:
-                        answers += self._apply_share(entry.index, share, known, touched)
+                    self._apply_shares(entry.index, shares, known, touched, answers)
             self.stamp, self.log_time = content.next_stamp, wall_of(Stamp(content.next_stamp))
             self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
             for partition, state in touched.items():
                 state.advance(position, self.stamp, self.closed_timestamp)
-                if state.is_expiring or state.seal or state.open:
+                if state.is_expiring or state.seal or state.open.locks.prepared or state.open.decided:
                     self._register(partition, state)
         self.applied = position
         return answers
 
-    def _apply_share(
-        self, index: Index, share: Share, known: Iterator[LogBatch] | None, touched: dict[GroupId, PartitionState]
-    ) -> list[Answers | None]:
-        partition, batches = share.partition, _decoded(share, known)
-        state = self.partition(partition)
-        self._count(share)
-        if state is None or (state.has_applied(index) and partition not in touched):
-            return [None] * len(share.batches)
-        rows = state.dirty_rows
-        answers = state.apply_batches(index, share.first_stamp, batches)
-        self._on_changed(partition, state, rows)
-        touched[partition] = state
-        return answers
+    def _apply_shares(
+        self,
+        index: Index,
+        shares: Iterable[Share],
+        known: Iterator[LogBatch],
+        touched: dict[GroupId, PartitionState],
+        answers: list[Answers | None],
+    ) -> None:
+        for share in shares:
+            partition, batches = share.partition, list(islice(known, len(share.batches)))
+            state = self._state_for(share)
+            if state is None or (state.applied.index >= index + state.offset and partition not in touched):
+                answers += [None] * len(batches)
+                continue
+            batch, run = batches[0], None
+            if isinstance(batch, PutBatch) and len(batches) == 1:
+                run = state.apply_new_puts(index, share.first_stamp, batch)
+            if run is not None:
+                answers.append(run)
+                self.dirty_rows += run.count
+            else:
+                rows = state.dirty_rows
+                answers += state.apply_batches(index, share.first_stamp, batches)
+                self.dirty_rows += state.dirty_rows - rows
+            touched[partition] = self._dirty[partition] = state
 
-    def _count(self, share: Share) -> None:
-        row = self.rows.get(share.partition)
-        if row is not None:
-            keyspace = row.settings.keyspace
-            self.logged_shares[keyspace] += 1
-            self.logged_bytes[keyspace] += sum(map(len, share.batches))
+    def _state_for(self, share: Share) -> PartitionState | None:
+        """Return the state of a share's partition, and count the share."""
+        state = self.partition(share.partition)
+        if state is not None:
+            logged = self.logged[self.rows[share.partition].settings.keyspace]
+            logged[0] += 1
+            for data in share.batches:
+                logged[1] += len(data)
+        return state
 
     def _apply_joint(
         self,
         index: Index,
         shares: list[Share],
-        known: Iterator[LogBatch] | None,
+        known: Iterator[LogBatch],
         touched: dict[GroupId, PartitionState],
     ) -> list[Answers | None]:
         """Apply the shares of a transaction, all or none."""
         parts: list[JointShare] = []
         rows: list[int] = []
-        batches = [_decoded(share, known)[0] for share in shares]
-        for share in shares:
-            self._count(share)
-        for share, batch in zip(shares, batches, strict=True):
-            state = self.partition(share.partition)
+        for share, batch in zip(shares, list(islice(known, len(shares))), strict=True):
+            state = self._state_for(share)
             assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
             if state is None:  # the group was never sent this partition, because it was dropped before
                 return [None] * len(shares)
@@ -323,13 +333,9 @@ class SharedState:
         for share, part, before in zip(shares, parts, rows, strict=True):
             if not part.is_ahead:
                 part.state.end_entry(share.first_stamp + len(part.share))
-                self._on_changed(share.partition, part.state, before)
-                touched[share.partition] = part.state
+                self.dirty_rows += part.state.dirty_rows - before
+                touched[share.partition] = self._dirty[share.partition] = part.state
         return [None if answer is None else [answer] for answer in answers]
-
-    def _on_changed(self, partition: GroupId, state: PartitionState, rows_before: int) -> None:
-        self.dirty_rows += state.dirty_rows - rows_before
-        self._dirty[partition] = state
 
     def _apply_change(
         self, position: LogPosition, entry: GroupEntry, change: PartitionChange, touched: dict[GroupId, PartitionState]

@@ -28,8 +28,8 @@ from kvstore.core.commands import (
 from kvstore.core.crdt.apply import Refusal
 from kvstore.core.errors import Corruption
 from kvstore.core.group_entries import Seal, SealPartition, UnsealPartition, decode_entry, is_group_entry
-from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import Index
+from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
+from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.transaction_messages import (
@@ -155,6 +155,22 @@ class PartitionState(PartitionRows):
         self.end_entry(stamp)
         return answers
 
+    def apply_new_puts(self, index: Index, stamp: int, batch: PutBatch) -> StampRun | None:
+        """Do what `apply_batches` does for the usual batch: puts that are neither retried, redone nor locked.
+
+        Return None, without any effect, for other puts. The caller has to `advance` the state beyond the entry.
+        """
+        position, window = index + self.offset, self._client_table.window(batch.client)
+        if batch.first <= window.sequence_max or position <= self._meta.redo_until or self.open.locks.prepared:
+            return None
+        table, count = self._dirty, len(batch.keys)
+        table.put_all(batch.keys, batch.values, stamp)
+        window.written(batch.first, count, stamp)
+        self.last_change = Index(position)
+        if len(table.keys) - self._sorted_keys.count >= RUN_WRITES:
+            self._sorted_keys.add(table.keys[self._sorted_keys.count :])
+        return StampRun(stamp, count)
+
     def begin_entry(self, index: Index, stamp: int) -> None:
         """Prepare for what the entry at `index` has for this partition, from this stamp on."""
         self.log_time, self.last_change = wall_of(Stamp(stamp)), Index(index + self.offset)
@@ -169,7 +185,7 @@ class PartitionState(PartitionRows):
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
         self.applied = LogPosition(applied.term, Index(applied.index + self.offset)) if self.offset else applied
-        self.stamp, self.log_time, self.closed_timestamp = stamp, wall_of(Stamp(stamp)), closed_timestamp
+        self.stamp, self.log_time, self.closed_timestamp = stamp, Millis(stamp >> COUNTER_BITS), closed_timestamp
 
     def advance_flushed(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Handle that the rows on disk are complete up to there, because the group was flushed."""
