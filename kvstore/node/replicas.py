@@ -365,10 +365,10 @@ class Replicas:
                 continue
             if host.on_heartbeat(tick, is_open):
                 self._touched[host.group] = host
-            if isinstance(host, SharedGroup):
-                found += host.open_partitions()
-            elif (state := host.state_of(host.group)) is not None and state.open:
-                found.append(self._leader_partitions[host.group])
+            for number in host.with_open_transactions():
+                partition = self._leader_partitions.get(number)
+                if partition is not None and partition.carrier is host:
+                    found.append(partition)
         return found
 
     def raft_group(self, group: GroupId) -> RaftHost | None:

@@ -1,12 +1,13 @@
 """The status report of a node: one JSON document for the shell, `/api/v1/status` and monitoring."""
 
 from collections import Counter
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, Instant, NodeId
-from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.state_machine import PartitionState
@@ -203,10 +204,10 @@ class NodeStatus(msgspec.Struct, frozen=True):
 def node_status(node: "Node", now: Instant) -> NodeStatus:
     """Build the report of a node."""
     ring = node.ring
-    groups = [_group_status(node, host) for host in node.groups.raft_groups() if not isinstance(host, SharedGroup)]
-    for partition in node.groups.leader_partitions():
-        if isinstance(partition.carrier, SharedGroup):
-            groups.append(_partition_status(node, partition))
+    groups: list[GroupStatus] = []
+    for raft_group in node.groups.raft_groups():
+        status = _group_status(node, raft_group)
+        groups += _partition_statuses(node, raft_group, status) if isinstance(raft_group, SharedGroup) else [status]
     groups += [_leaderless_status(node, host, now) for host in node.groups.leaderless_partitions()]
     groups += [_multileader_status(node, host) for host in node.groups.multileader_partitions()]
     problems = _problems(node)
@@ -254,14 +255,17 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
 
 def transactions_status(node: "Node") -> TransactionsStatus:
     """Sum up the transactions of all partitions that this node leads."""
-    hosts = list(node.groups.leader_partitions())
-    leading = [host for host in hosts if host.raft.is_leader]
+    hosts = [host for host in node.groups.leader_partitions() if host.admission.is_transactional]
+    leading = [
+        group for group in node.groups.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader
+    ]
+    states = [group.state_of(number) for group in leading for number in group.with_open_transactions()]
     return TransactionsStatus(
         committed=sum(host.admission.committed for host in hosts),
         refused=sum(host.admission.refused for host in hosts),
         recovered=node.transaction_coordinators.recovered,
-        prepared=sum(len(host.state.open.locks.prepared) for host in leading if host.state is not None),
-        locked_keys=sum(len(host.admission.locks) for host in leading),
+        prepared=sum(len(state.open.locks.prepared) for state in states if state is not None),
+        locked_keys=sum(len(host.admission.locks) for group in leading for host in group.active.values()),
     )
 
 
@@ -339,17 +343,20 @@ def _group_status(node: "Node", host: RaftGroup) -> GroupStatus:
     )
 
 
-def _partition_status(node: "Node", partition: LeaderPartition) -> GroupStatus:
-    """Describe a partition whose group carries others, too: in the same form, with the log of the group."""
-    state, place = partition.state, node.ring.place_of(partition.group) if node.ring is not None else None
-    return msgspec.structs.replace(
-        _group_status(node, partition.carrier),
-        group=partition.group,
-        keyspace=place.keyspace.name if place is not None else "",
-        partition=place.number if place is not None else 0,
-        unflushed_rows=state.dirty_rows if state is not None else 0,
-        expired_rows=state.expired_rows if state is not None else 0,
-    )
+def _partition_statuses(node: "Node", host: SharedGroup, status: GroupStatus) -> Iterator[GroupStatus]:
+    """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
+    ring, shared = node.ring, host.shared_state
+    for number in host.partitions:
+        place = ring.place_of(number) if ring is not None else None
+        state = shared.opened_state(number) if shared is not None else None
+        yield msgspec.structs.replace(
+            status,
+            group=number,
+            keyspace=place.keyspace.name if place is not None else "",
+            partition=place.number if place is not None else 0,
+            unflushed_rows=state.dirty_rows if state is not None else 0,
+            expired_rows=state.expired_rows if state is not None else 0,
+        )
 
 
 def _leaderless_status(node: "Node", host: LeaderlessPartition, now: Instant) -> GroupStatus:

@@ -67,7 +67,8 @@ class FeedArchive:
         """Add all writes between two positions. If the partition has an archive, it must reach up to the first one."""
         header = self._header(partition)
         if header is None:
-            batch.delete_range(*table_range(ARCHIVE, partition))
+            if upto:  # not for new partitions, which come in thousands
+                batch.delete_range(*table_range(ARCHIVE, partition))
             header = _Header(self._group, after, after)
         elif upto <= header.upto:
             return

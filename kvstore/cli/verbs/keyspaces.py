@@ -205,7 +205,11 @@ COMMANDS = (
                 kind=Kind.NUMBER,
                 help="replicas of each partition (default 3; multileader: one in each zone)",
             ),
-            Option("partitions", kind=Kind.NUMBER, help="number of partitions, a power of two (default 8)"),
+            Option(
+                "partitions",
+                kind=Kind.NUMBER,
+                help="number of partitions, a power of two (default 8; without a leader 1 if every node has a replica)",
+            ),
             Option("value_bytes_max", kind=Kind.SIZE, help="maximum size of a value (default 1MiB)"),
             Option("history_versions", kind=Kind.NUMBER, help="number of old versions kept of each key"),
             Option("history", kind=Kind.DURATION, help="time for which old versions are kept, such as 10m"),

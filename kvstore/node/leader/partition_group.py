@@ -163,6 +163,12 @@ class PartitionGroup(RaftGroup):
         found = state.partition(partition) if isinstance(state, SharedState) else state
         return None if found is None or found.seal is not None else found
 
+    def with_open_transactions(self) -> list[GroupId]:
+        """Return the partitions that have open transactions and are not sealed."""
+        state = self._state
+        found = state.with_open_transactions() if isinstance(state, SharedState) else [self.group]
+        return [each for each in found if (own := self.state_of(each)) is not None and own.open]
+
     def has_opened(self, partition: GroupId) -> bool:
         """Whether the log has opened the partition, so that clients should use its leader."""
         return True

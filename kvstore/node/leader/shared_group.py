@@ -128,12 +128,6 @@ class SharedGroup(PartitionGroup):
         row = self._rows.get(partition)
         return None if row is None or self._state is None else row.data or None
 
-    def open_partitions(self) -> Iterator[LeaderPartition]:
-        """Return the partitions with open transactions."""
-        for partition in self._state.with_open_transactions() if isinstance(self._state, SharedState) else ():
-            if partition in self.partitions and self.state_of(partition) is not None:
-                yield self.partitions[partition]
-
     def _missing_changes(self, tick: StepOutput) -> list[PartitionChange]:
         """Return the changes that give the log the partitions of the metadata."""
         state, hand_over = self.shared_state, self._metadata.hand_over

@@ -179,6 +179,10 @@ class SharedState:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
         return state
 
+    def opened_state(self, partition: GroupId) -> PartitionState | None:
+        """Return the state of a partition if it is in use. It may not have advanced to the applied entry."""
+        return self._states.get(partition)
+
     def _open(self, row: PartitionRow) -> PartitionState:
         settings = row.settings
         state = PartitionState(

@@ -182,7 +182,7 @@ class MetadataGroup(RaftGroup):
             return ChangeHome(request.keyspace, request.home)
         settings = with_defaults(request.settings, now.nodes)
         if request.home is None and all(keyspace.name != settings.name for keyspace in now.keyspaces):
-            check_partition_limits(settings, now.keyspaces, self._partition_limits)
+            check_partition_limits(settings, now, self._partition_limits)
         if now.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:
             return plan_in_groups(now, settings, if_absent=request.if_absent)
         rows = [row for keyspace in now.keyspaces for row in keyspace.rows()]

@@ -14,7 +14,7 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace, VersionSkew, WrongMode
 from kvstore.core.group_entries import GROUPS_LEVEL, Seal
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
-from kvstore.core.limits import REPLICAS_DEFAULT
+from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.text_format import quoted
 from kvstore.node.config import LimitsConfig
@@ -176,14 +176,19 @@ def _decoded(payload: bytes) -> Change:
         raise VersionSkew.of_entry(error) from error
 
 
+def _default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
+    zones = len({node.zone for node in nodes})
+    return min(zones if mode == "multileader" and zones > 1 else REPLICAS_DEFAULT, REPLICAS_MAX, len(nodes))
+
+
 def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
     """Fill in defaults: `replicas` 0 means 3, or all nodes if they are fewer; in multileader mode one for each zone.
 
     Raises InvalidRequest with the expected form.
     """
-    zones = len({node.zone for node in nodes})
-    default = zones if requested.mode == "multileader" and zones > 1 else REPLICAS_DEFAULT
-    settings = msgspec.structs.replace(requested, replicas=requested.replicas or min(default, REPLICAS_MAX, len(nodes)))
+    settings = msgspec.structs.replace(
+        requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes)
+    )
     check_settings(settings)
     if settings.replicas > len(nodes):
         raise InvalidRequest(f"replicas (n) {settings.replicas}: the cluster has only {len(nodes)} nodes")
@@ -193,19 +198,38 @@ def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
     return settings
 
 
-def check_partition_limits(settings: Settings, keyspaces: Collection[Keyspace], limits: LimitsConfig) -> None:
+def default_partitions(mode: str, replicas: int, nodes: Collection[NodeInfo]) -> int:
+    """Return the number of partitions of a keyspace that does not choose one. `replicas` 0 is the default, too.
+
+    Without a leader, each partition has replicas of its own, which cost time. So one is best if every node stores it.
+    """
+    is_everywhere = (replicas or _default_replicas(mode, nodes)) >= len(nodes)
+    return 1 if mode != "leader" and is_everywhere else PARTITIONS_DEFAULT
+
+
+def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsConfig) -> None:
     """Check the number of partitions of a new keyspace. Raises InvalidRequest if they exceed the limits.
 
-    Only the leader that plans it checks this: existing keyspaces, and changes that are in the log, stay valid.
+    The settings limit partitions with replicas of their own. Only the leader that plans the keyspace checks this:
+    existing keyspaces, and changes that are in the log, stay valid.
     """
-    wanted, most = settings.partitions, limits.keyspace_partitions_max
+    wanted, shared = settings.partitions, sum(group.size for group in state.groups)
+    if settings.mode == "leader" and state.level >= GROUPS_LEVEL:
+        if shared + wanted > SHARED_PARTITIONS_MAX:
+            raise InvalidRequest(
+                f"{wanted} partitions: the keyspaces in leader mode have {shared} already, and may have "
+                f"{SHARED_PARTITIONS_MAX} together; choose fewer, or drop a keyspace",
+                limit=SHARED_PARTITIONS_MAX,
+            )
+        return
+    most = limits.keyspace_partitions_max
     if wanted > most:
         raise InvalidRequest(
             f"{wanted} partitions: a keyspace may have at most {most}; choose fewer, or raise "
             "limits.keyspace_partitions_max and limits.partitions_max on every node",
             limit=most,
         )
-    existing, most = sum(len(keyspace.partitions) for keyspace in keyspaces), limits.partitions_max
+    existing, most = sum(len(keyspace.partitions) for keyspace in state.keyspaces) - shared, limits.partitions_max
     if existing + wanted > most:
         raise InvalidRequest(
             f"{wanted} partitions: the keyspaces of this cluster have {existing} already, and may have {most} "

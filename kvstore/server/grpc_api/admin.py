@@ -14,7 +14,9 @@ import msgspec
 
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NotReady
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.core.limits import PARTITIONS_DEFAULT, VALUE_BYTES_DEFAULT
+from kvstore.core.limits import VALUE_BYTES_DEFAULT
+from kvstore.node.metadata.state import default_partitions
+from kvstore.node.replica_factory import founders_of
 from kvstore.node.requests import (
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
@@ -27,6 +29,7 @@ from kvstore.node.requests import (
     TransferRequest,
 )
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
+from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.conflicts import count_conflicts, list_conflicts
 from kvstore.server.grpc_api.maintenance import hold_level, repair, scrub, why_not_gc
@@ -53,7 +56,7 @@ class AdminApi:
         return encode_ring(self._ring(), self._host.node.leader_of)
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
-        settings = _decode_settings(request)
+        settings = _decode_settings(request, founders_of(self._host.config))
         await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)
         await self.wait_for_ring(
             lambda ring: any(keyspace.name == settings.name for keyspace in ring.keyspaces), deadline_ms
@@ -164,7 +167,7 @@ class AdminApi:
         return ring
 
 
-def _decode_settings(request: pb.CreateKeyspaceRequest) -> Settings:
+def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, ...]) -> Settings:
     """Return the requested settings, with defaults for fields that are not set."""
     given: dict[str, int] = {}
     if request.HasField("history_versions"):
@@ -175,7 +178,7 @@ def _decode_settings(request: pb.CreateKeyspaceRequest) -> Settings:
         request.name,
         mode=request.mode or "leader",
         replicas=request.replicas,
-        partitions=request.partitions or PARTITIONS_DEFAULT,
+        partitions=request.partitions or default_partitions(request.mode or "leader", request.replicas, nodes),
         value_bytes_max=request.value_bytes_max or VALUE_BYTES_DEFAULT,
         acks=request.acks or "majority",
         read_quorum=request.read_quorum,

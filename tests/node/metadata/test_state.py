@@ -30,7 +30,9 @@ from kvstore.node.metadata.state import (
     RaiseLevel,
     apply_change,
     check_partition_limits,
+    default_partitions,
     encode_change,
+    plan_in_groups,
     with_defaults,
 )
 from kvstore.placement.keyspaces import Settings
@@ -60,16 +62,16 @@ def test_more_partitions_than_a_cluster_can_carry_are_refused() -> None:
     """A log that has such a keyspace is still valid: it was made when the limit was another one."""
     limits = LimitsConfig()
     state = apply_change(apply_change(FORMED, create("default", 8)), create("carts", 256))
-    check_partition_limits(Settings("more", partitions=256), state.keyspaces, limits)
+    check_partition_limits(Settings("more", partitions=256), state, limits)
     with pytest.raises(InvalidRequest, match="at most 256; choose fewer, or raise") as one:
-        check_partition_limits(Settings("more", partitions=512), (), limits)
+        check_partition_limits(Settings("more", partitions=512), FORMED, limits)
     assert one.value.facts["limit"] == 256
     state = apply_change(state, create("old", 4096))
     assert len(state.ring().keyspace("old").partitions) == 4096
     with pytest.raises(InvalidRequest, match="have 4360 already, and may have 520 together") as all_:
-        check_partition_limits(Settings("more", partitions=1), state.keyspaces, limits)
+        check_partition_limits(Settings("more", partitions=1), state, limits)
     assert all_.value.facts["limit"] == 520
-    check_partition_limits(Settings("more", partitions=1), state.keyspaces, LimitsConfig(partitions_max=5_000))
+    check_partition_limits(Settings("more", partitions=1), state, LimitsConfig(partitions_max=5_000))
 
 
 def test_a_keyspace_gets_its_groups_and_raises_the_epoch() -> None:
@@ -287,3 +289,24 @@ def test_a_raised_level_is_in_the_ring_and_only_versions_that_know_it_read_the_r
     older.apply(Entry(Term(1), Index(1), changes[0]))
     with pytest.raises(VersionSkew, match="needs format level 2"):
         older.apply(Entry(Term(1), Index(2), changes[1]))
+
+
+def test_partitions_in_shared_groups_have_a_limit_of_their_own() -> None:
+    limits, state = LimitsConfig(), apply_change(FORMED, RaiseLevel(2))
+    for number in range(4):
+        settings = Settings(f"large{number}", partitions=4096)
+        check_partition_limits(settings, state, limits)
+        state = apply_change(state, plan_in_groups(state, settings, if_absent=False))
+    with pytest.raises(InvalidRequest, match="have 16384 already, and may have 16384 together"):
+        check_partition_limits(Settings("more", partitions=1), state, limits)
+    check_partition_limits(Settings("carts", "leaderless", partitions=256), state, limits)
+
+
+def test_a_keyspace_without_a_leader_has_one_partition_if_every_node_stores_it() -> None:
+    nodes = FORMED.nodes
+    assert [default_partitions(mode, len(nodes), nodes) for mode in ("leader", "leaderless", "multileader")] == [
+        8,
+        1,
+        1,
+    ]
+    assert default_partitions("leaderless", len(nodes) - 1, nodes) == 8
