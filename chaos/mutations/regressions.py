@@ -1,9 +1,10 @@
 """Rules that earlier revisions broke: the simulator found each of these faults once, and must find them again."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
-from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
+from chaos.mutations.patching import Rule, replace_with, replaced, return_false, return_true, wrap_with
 from chaos.nemesis import limits
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_invariants import LeaderlessWatch
@@ -16,7 +17,9 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.replicas import Replicas
 from kvstore.node.step_output import StepOutput
+from kvstore.replication.raft import commitment
 from kvstore.replication.raft.effects import Standing
+from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.machine import Machine
 from kvstore.storage.group_metadata import load_all_metadata
@@ -43,6 +46,25 @@ def _write_only_rows(write: Function) -> Function:
 def _open_without_later_entries(self: RaftGroup, tick: StepOutput) -> None:
     self._open_state()
     self._sizes.clear()
+
+
+def _commit_while_installing(follow_leader_commit: Function) -> Function:
+    def broken(replica: RaftReplica, *args: Any) -> None:
+        installing, replica.installing = replica.installing, None
+        follow_leader_commit(replica, *args)
+        replica.installing = installing
+
+    return broken
+
+
+@contextmanager
+def _lose_entries_behind_snapshots() -> Iterator[None]:
+    """Break both safeguards: Raft commits nothing meanwhile, and the group applies what is missing."""
+    with (
+        replaced(RaftGroup, "_open_snapshot", _open_without_later_entries),
+        wrap_with(commitment, "follow_leader_commit", _commit_while_installing)(),
+    ):
+        yield
 
 
 def _confirm_without_age(serve: Function) -> Function:
@@ -96,7 +118,7 @@ RULES: Final = (
     Rule(
         "snapshots-catch-up",
         "Entries that were committed while a snapshot was written are applied to it.",
-        replace_with(RaftGroup, "_open_snapshot", _open_without_later_entries),
+        _lose_entries_behind_snapshots,
     ),
     Rule(
         "half-flushed-states-wait",

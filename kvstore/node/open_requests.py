@@ -138,7 +138,7 @@ class OpenRequests:
         """
         batch = decode_any(request.commands)
         if not isinstance(batch, PLAIN_BATCHES):
-            return self._check_transaction(batch, place, len(request.commands))
+            return self.check_transaction(batch, place, len(request.commands))
         if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
             raise InvalidRequest(f"a batch has 1 to {OPERATIONS_PER_BATCH_MAX} commands, this has {len(batch)}")
         check_client(batch.client)
@@ -149,7 +149,7 @@ class OpenRequests:
         self._check_space(len(request.commands), batch.frees_space)
         return batch
 
-    def _check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int) -> AnyBatch:
+    def check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int) -> AnyBatch:
         """Check a message of a transaction. Raises the errors of `check_write`."""
         keyspace = place.keyspace.settings
         if keyspace.mode != "leader":

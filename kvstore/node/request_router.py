@@ -166,13 +166,12 @@ def _commit_together(node: "Node", tick: StepOutput, handle: int, host: LeaderPa
     if any(partition.waits_for_all_replicas for partition in partitions):
         return False  # the coordinator waits for each log
     node.open_requests.check_clock()
-    shares = Coordinator.of(host.group, commit).shares
-    for number, share in shares.items():
-        request = WriteRequest(GroupId(number), msgspec.msgpack.encode(share))
-        node.open_requests.check_write(request, node.groups.place_of(request.group))
-    group.commit_together(
-        tick, handle, [(group.partitions[GroupId(number)], share) for number, share in shares.items()]
-    )
+    shares = []
+    for number, share in Coordinator.of(host.group, commit).shares.items():
+        data = msgspec.msgpack.encode(share)
+        node.open_requests.check_transaction(share, node.groups.place_of(GroupId(number)), len(data))
+        shares.append((group.partitions[GroupId(number)], share, data))
+    group.commit_together(tick, handle, shares)
     node.groups.touch(group.group)
     node.groups.gathered_commands += 1
     return True

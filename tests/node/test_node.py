@@ -328,7 +328,7 @@ def test_a_damaged_value_is_refused_reported_and_repaired_from_a_replica(trio: T
 
 
 def test_a_keyspace_with_too_many_partitions_is_refused_and_one_that_exists_is_not() -> None:
-    trio = Trio(1, limits=LimitsConfig(partitions_max=12))
+    trio = Trio(1, single_groups=True, limits=LimitsConfig(partitions_max=12))
     trio.run(FOUNDED_MS)
     small, large = Settings("small", partitions=4, replicas=1), Settings("large", partitions=2, replicas=1)
     assert isinstance(trio.answer("n1", CreateKeyspaceRequest(small)), Told)

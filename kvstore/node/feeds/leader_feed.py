@@ -21,6 +21,7 @@ from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, Change, ChangeBatch, encode_row, log_position
 from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
+from kvstore.core.group_entries import shares_of
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
@@ -35,6 +36,7 @@ from kvstore.core.transaction_messages import (
     decode_logged,
 )
 from kvstore.node.leader.client_table import WINDOW_STAMPS, Answer
+from kvstore.node.leader.log_retention import writes_after
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import Receipt
@@ -110,7 +112,7 @@ class LogFeed:
         last = self._state.last_change  # later entries have nothing of this partition
         if index >= last:
             return
-        for logged in self.host.carrier.writes_after(self.host.group, index, last):
+        for logged in writes_after(self.host.carrier, self.host.group, index, last):
             at, changes = self._changes_in(logged)
             for count, together in changes:
                 if at > index + 1 or count > delivered:
@@ -121,11 +123,13 @@ class LogFeed:
         if isinstance(logged, LoggedWrites):
             return logged.position, list(self._read(logged))
         carrier, partition = self.host.carrier, self.host.group
+        position = logged.index + carrier.offset_of(partition)
         known = self._cache.get(logged.index) if logged.payload else []
         if known is None:
-            known = list(self._read(carrier.writes_in(partition, logged)))
-            self._cache.put(logged.index, known, len(logged.payload))
-        return logged.index + carrier.offset_of(partition), known
+            first_stamp, shares = shares_of(logged.payload, carrier.group)
+            own = LoggedWrites(position, first_stamp, [share for share in shares if share.partition == partition])
+            known = self._cache.put(logged.index, list(self._read(own)), len(logged.payload))
+        return position, known
 
     def _read(self, logged: LoggedWrites) -> Iterator[CountedChanges]:
         first = logged.first_stamp

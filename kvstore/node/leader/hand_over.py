@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.group_entries import Seal
 from kvstore.core.ids import Index
+from kvstore.node.leader.log_retention import archive_next_piece
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.requests import HandOverReport
@@ -49,18 +50,14 @@ class HandOverMember:
 
     def _is_prepared(self, tick: StepOutput, hand_over: HandOver, source: PartitionGroup, target: SharedGroup) -> bool:
         """Write all that can be written before the seal, so that the partition is closed only for a moment."""
-        state = source.state
-        if (
-            state is None
-            or source.state_of(hand_over.partition) is None
-            or not (source.is_healthy and target.is_healthy)
-        ):
+        state, partition = source.state, hand_over.partition
+        if state is None or source.state_of(partition) is None or not (source.is_healthy and target.is_healthy):
             return False
-        if target.has_row(hand_over.partition):
+        if target.has_row(partition):
             return False  # it carried the partition before, and has not removed it yet
         if self._flush_until is None:
             self._flush_until = state.applied.index
-        is_archived = source.archive(tick, hand_over.partition, self._flush_until)
+        is_archived = archive_next_piece(tick.batch, source, partition, self._flush_until + source.offset_of(partition))
         if state.flushed.index < self._flush_until:
             self._node.flusher.flush_now(source)
             return False
@@ -70,7 +67,7 @@ class HandOverMember:
         seal = source.seals().get(hand_over.partition)
         if seal is None or seal.hand_over != hand_over.number or source.state is None:
             return None
-        is_archived = source.archive(tick, hand_over.partition, source.index_of(hand_over.partition, seal.position))
+        is_archived = archive_next_piece(tick.batch, source, hand_over.partition, seal.position)
         if source.flushed_seal(hand_over.partition) != seal:
             self._node.flusher.flush_now(source, is_urgent=True)
             return None

@@ -16,11 +16,11 @@ _WRITTEN, _ABORTED = Status.WRITTEN.value, Status.ABORTED.value
 class JointCommit:
     """The commit, until its request is answered. The first partition is the one that the client sent it to."""
 
-    def __init__(self, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest]]) -> None:
+    def __init__(self, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest, bytes]]) -> None:
         self.handle = handle
         self.writes = [
-            QueuedWrite(partition, 0 if place else handle, encode(share), share, len(share), Acks.MAJORITY, self)
-            for place, (partition, share) in enumerate(shares)
+            QueuedWrite(partition, 0 if place else handle, data, share, len(share), Acks.MAJORITY, self)
+            for place, (partition, share, data) in enumerate(shares)
         ]
         """One for each partition. The first has the handle."""
         self._answers: list[Answer | None] = []

@@ -1,17 +1,22 @@
-"""Decides which entries go to the feed archive (`storage/feed_archive.py`) when a group cuts its log, and writes them.
+"""The past writes of a partition: in the log of its group, and before that in its archive (`storage/feed_archive.py`).
 
-A keyspace that still fills a large part of the log needs no archive. So the writes of the busiest keyspaces, which
-cause the cuts, are not written a second time.
+Entries go to the archive when the log is cut, and before a hand-over. A keyspace that still fills a large part of the
+log needs no archive. So the writes of the busiest keyspaces, which cause the cuts, are not written a second time.
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING
 
 from kvstore.core.group_entries import shares_of
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import Entry
 from kvstore.node.leader.raft_group import LogLimits
+from kvstore.storage.engine import Batch
 from kvstore.storage.feed_archive import LoggedWrites
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.partition_group import PartitionGroup
 
 LOG_SHARES_MAX = 8
 """A group with several partitions keeps as many bytes of log as that many groups, but not of more than this."""
@@ -91,3 +96,30 @@ def writes_by_partition(
             else:
                 writes.append(LoggedWrites(position, first_stamp, [share]))
     return found
+
+
+def archive_next_piece(batch: Batch, group: "PartitionGroup", partition: GroupId, upto: int) -> bool:
+    """Add the next writes of a partition to its archive. Return whether it has all up to an applied position."""
+    offset, start = group.offset_of(partition), group.log_start_of(partition)
+    if not group.carries_partitions:  # such a group cuts its log without regard to the archive
+        group.archive.discard(batch, partition, unless_upto=start)
+    after = Index(max(start, group.archive.upto(partition) - offset))
+    entries = next_piece(group.raft.log.between(after, Index(max(after, upto - offset))))
+    end = (entries[-1].index if entries else after) + offset
+    found = writes_by_partition(group.group, entries, lambda each, at: at + offset if each == partition else None)
+    group.archive.add(batch, partition, start + offset, end, found.get(partition, ()))
+    return end >= upto
+
+
+def writes_after(
+    group: "PartitionGroup", partition: GroupId, position: int, upto: int
+) -> Iterator[LoggedWrites | Entry]:
+    """Yield what the archive has between two positions of a partition, and then the entries of the log.
+
+    Raises FeedCompacted or NotReady.
+    """
+    offset, start = group.offset_of(partition), group.log_start_of(partition)
+    if position < start + offset:
+        yield from group.archive.read(partition, position, start + offset)
+    for index in range(max(start, position - offset), upto - offset, ENTRIES_AT_ONCE):
+        yield from group.raft.log.between(Index(index), Index(min(upto - offset, index + ENTRIES_AT_ONCE)))

@@ -11,7 +11,7 @@ leader's clock, and none gets the answer that it has expired before all replicas
 """
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from msgspec.msgpack import encode
@@ -25,7 +25,6 @@ from kvstore.core.group_entries import (
     SealPartition,
     UnsealPartition,
     encode_entry,
-    shares_of,
 )
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
@@ -40,7 +39,6 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.joint_commit import JointCommit
-from kvstore.node.leader.log_retention import ENTRIES_AT_ONCE, next_piece, writes_by_partition
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite
 from kvstore.node.leader.raft_group import LogLimits, RaftGroup
@@ -56,7 +54,7 @@ from kvstore.replication.raft.effects import Damaged, Effects, Propose, ReadRequ
 from kvstore.replication.raft.messages import Message
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch
-from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
+from kvstore.storage.feed_archive import FeedArchive
 from kvstore.storage.group_metadata import GroupMetadata
 
 PAYLOAD_BYTES_MAX = 4 << 20
@@ -123,7 +121,7 @@ class PartitionGroup(RaftGroup):
     ) -> None:
         """`open_state` opens the state with the rows of a data id."""
         super().__init__(group, raft, place, context.images, context.limits)
-        self._clock, self.lease_reads, self._archive = context.clock, context.lease_reads, context.archive_of(group)
+        self._clock, self.lease_reads, self.archive = context.clock, context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
         self._is_single_replica = len(raft.voters) == 1
         """Whether no other replica could repair this one."""
@@ -182,9 +180,6 @@ class PartitionGroup(RaftGroup):
     def offset_of(self, partition: GroupId) -> int:
         """Return the difference between the positions of a partition and the indexes of this log."""
         return 0
-
-    def index_of(self, partition: GroupId, position: int) -> Index:
-        return Index(position - self.offset_of(partition))
 
     def log_start_of(self, partition: GroupId) -> Index:
         """Return the index after which this log has all writes of a partition."""
@@ -385,41 +380,6 @@ class PartitionGroup(RaftGroup):
         if isinstance(state, SharedState):
             return state.flushed_seal(partition)
         return state.seal if state is not None and state.is_frozen else None
-
-    def give_away(self, tick: StepOutput, partition: GroupId) -> None:
-        """Handle that another group has taken over the sealed rows of a partition."""
-        raise AssertionError("a group is closed when it loses its only partition")
-
-    # ── writes for change feeds ──────────────────────────────────────────────────────────────────────────────────
-
-    def writes_after(self, partition: GroupId, position: int, upto: int) -> Iterator[LoggedWrites | Entry]:
-        """Yield what the archive has between two positions of a partition, and then the entries of the log.
-
-        Raises FeedCompacted or NotReady.
-        """
-        offset, start = self.offset_of(partition), self.log_start_of(partition)
-        if position < start + offset:
-            yield from self._archive.read(partition, position, start + offset)
-        for index in range(max(start, position - offset), upto - offset, ENTRIES_AT_ONCE):
-            yield from self.raft.log.between(Index(index), Index(min(upto - offset, index + ENTRIES_AT_ONCE)))
-
-    def writes_in(self, partition: GroupId, entry: Entry) -> LoggedWrites:
-        """Return what an entry with a payload has for a partition. Raises VersionSkew."""
-        first_stamp, shares = shares_of(entry.payload, self.group)
-        own = [share for share in shares if share.partition == partition]
-        return LoggedWrites(entry.index + self.offset_of(partition), first_stamp, own)
-
-    def archive(self, tick: StepOutput, partition: GroupId, upto: Index) -> bool:
-        """Add the next writes of a partition to its archive. Return whether it has all up to an applied index."""
-        offset, start = self.offset_of(partition), self.log_start_of(partition)
-        if not self.carries_partitions:  # such a group cuts its log without regard to the archive
-            self._archive.discard(tick.batch, partition, unless_upto=start)
-        after = Index(max(start, self._archive.upto(partition) - offset))
-        entries = next_piece(self.raft.log.between(after, Index(max(after, upto))))
-        end = entries[-1].index if entries else after
-        found = writes_by_partition(self.group, entries, lambda each, at: at + offset if each == partition else None)
-        self._archive.add(tick.batch, partition, start + offset, end + offset, found.get(partition, ()))
-        return end >= upto
 
     # ── committed entries ────────────────────────────────────────────────────────────────────────────────────────
 

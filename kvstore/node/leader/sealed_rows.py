@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.group_entries import AdoptPartition
 from kvstore.core.ids import GroupId
-from kvstore.node.leader.shared_state import rows_missing
+from kvstore.node.leader.shared_state import SharedState, rows_missing
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import Images
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.group_metadata import EMPTIED, GroupMetadata, delete_metadata, put_metadata
 from kvstore.storage.keys import hard_state_key
-from kvstore.storage.partition_rows import NO_DATA, load_seal
+from kvstore.storage.partition_rows import NO_DATA, load_seal, put_partition
 
 if TYPE_CHECKING:
     from kvstore.node.leader.partition_group import PartitionGroup
@@ -56,8 +56,9 @@ class SealedRows:
     def take(self, tick: StepOutput, adoption: AdoptPartition) -> None:
         """Remove the rows from the source group, in the batch that gives them to the target."""
         source = self._open_group(adoption.source)
-        if source is not None and source.carries_partitions:
-            source.give_away(tick, adoption.partition)
+        shared = None if source is None else source.state
+        if isinstance(shared, SharedState):
+            put_partition(tick.batch, adoption.partition, shared.give_away(adoption.partition))
             return
         if source is not None:
             self._close_group(tick, source)

@@ -119,11 +119,6 @@ class SharedGroup(PartitionGroup):
     def _owns(self, partition: GroupId) -> bool:
         return partition in self.partitions
 
-    def give_away(self, tick: StepOutput, partition: GroupId) -> None:
-        """Handle that another group has taken over the sealed rows of a partition."""
-        assert self.shared_state is not None, "the seal was just read from it"
-        put_partition(tick.batch, partition, self.shared_state.give_away(partition))
-
     def data_of(self, partition: GroupId) -> int | None:
         row = self._rows.get(partition)
         return None if row is None or self._state is None else row.data or None
@@ -209,9 +204,9 @@ class SharedGroup(PartitionGroup):
     # ── transactions over several of its partitions ──────────────────────────────────────────────────────────────
 
     def commit_together(
-        self, tick: StepOutput, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest]]
+        self, tick: StepOutput, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest, bytes]]
     ) -> None:
-        """Queue a transaction for the next log entry. Its shares are checked.
+        """Queue a transaction for the next log entry. Its shares are checked and encoded.
 
         As with two-phase commit, it is refused if a running transaction has locked a key that it writes: that one may
         need a lock of this one in another partition. A refused transaction loses its locks.
@@ -219,12 +214,12 @@ class SharedGroup(PartitionGroup):
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
         try:
-            for partition, share in shares:
+            for partition, share, _ in shares:
                 if partition.admission.is_locked_by_others(share):
                     raise TransactionConflict(KEY_IS_LOCKED)
                 partition.admit_transaction(tick, share)
         except KvError:
-            for partition, share in shares:
+            for partition, share, _ in shares:
                 partition.release(tick, TransactionId(share.client, share.sequence))
             raise
         joint = JointCommit(handle, shares)
@@ -286,11 +281,11 @@ class SharedGroup(PartitionGroup):
         for adoption, adopted in state.adoptions:
             self._sealed_rows.take(tick, adoption)
             adopted.put_adopted(tick.batch)
-            self._archive.take_over(tick.batch, adoption.partition, adoption.source, adoption.seal.position)
+            self.archive.take_over(tick.batch, adoption.partition, adoption.source, adoption.seal.position)
         for partition, row in state.changed_rows.items():
             put_partition(tick.batch, partition, row)
             if not row.dropped_at and not row.adopted_at:
-                self._archive.add(tick.batch, partition, 0, 0)
+                self.archive.add(tick.batch, partition, 0, 0)
         state.adoptions, state.changed_rows = [], {}
         tick.effects.ring_changed = True  # clients learn that the partitions have a leader
 
@@ -302,7 +297,7 @@ class SharedGroup(PartitionGroup):
     def _remove(self, batch: Batch, partition: GroupId, row: PartitionRow) -> None:
         """Delete a partition's row, data and archive."""
         delete_partition(batch, partition, row)
-        self._archive.discard(batch, partition)
+        self.archive.discard(batch, partition)
         if row.data != NO_DATA:
             self._snapshots.schedule_deletion(batch, row.data)
 
@@ -339,7 +334,7 @@ class SharedGroup(PartitionGroup):
             self._archive_quiet(tick.batch, entries, busy)
         for partition, row in rows.items():
             if row.settings.keyspace in busy:
-                self._archive.discard(tick.batch, partition, unless_upto=None if whole else cut + row.offset)
+                self.archive.discard(tick.batch, partition, unless_upto=None if whole else cut + row.offset)
         super()._cut_log(tick, cut)
 
     def _archive_quiet(self, batch: Batch, entries: list[Entry], busy: set[int]) -> None:
@@ -351,7 +346,7 @@ class SharedGroup(PartitionGroup):
 
         for partition, writes in writes_by_partition(self.group, entries, position_of).items():
             after = self.log_start_of(partition) + self.offset_of(partition)
-            self._archive.add(batch, partition, after, writes[-1].position, writes)
+            self.archive.add(batch, partition, after, writes[-1].position, writes)
 
     # ── snapshots ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -384,7 +379,7 @@ class SharedGroup(PartitionGroup):
             if row.data != NO_DATA:
                 self._snapshots.keep(tick.batch, row.data)
                 start = max(mark.index, row.adopted_at - 1) + row.offset
-                self._archive.add(tick.batch, partition, start, start)
+                self.archive.add(tick.batch, partition, start, start)
         self._cut_wanted = Index(0)
         self._rows.clear()
         self._rows.update(self._received)

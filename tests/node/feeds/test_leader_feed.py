@@ -9,13 +9,12 @@ import pytest
 from kvstore.core.change_feed import log_position
 from kvstore.core.commands import Command, CommandBatch, Condition, EntryPayload, Kind, batch_of, encode
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.group_entries import shares_of
 from kvstore.core.ids import GroupId, Index, NodeId, Term
-from kvstore.core.log_entries import LogPosition
+from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import WINDOW_STAMPS
-from kvstore.storage.feed_archive import LoggedWrites
+from kvstore.replication.raft.log import Log
 
 FIRST, CLIENT = 1_000, 7
 PUT, DELETE = Kind.PUT.value, Kind.DELETE.value
@@ -46,11 +45,13 @@ def told(
 ) -> Told:
     """Keys and stamps, together as they must arrive, of an entry with these batches."""
     payload = encode(EntryPayload(FIRST, [encode(batch) for batch in batches]))
-    logged = LoggedWrites(1, *shares_of(payload, GroupId(1)))
+    log = Log(LOG_START, [Entry(Term(1), Index(1), payload)])
     host = SimpleNamespace(
         group=GroupId(1),
         state=State(answers or {}, newest or {}, now),
-        carrier=SimpleNamespace(writes_after=lambda *_: [logged]),
+        carrier=SimpleNamespace(
+            group=1, raft=SimpleNamespace(log=log), offset_of=lambda _: 0, log_start_of=lambda _: 0
+        ),
     )
     feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, None))
     return [

@@ -1,9 +1,11 @@
 """Scrubbing finds flipped bits before a reader does, has them mended, keeps to its pace, and comes by itself."""
 
 import msgspec
+import pytest
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import StorageConfig
+from kvstore.node.effects import Persisted
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest, Told
 from kvstore.node.storage.scrubber import ScrubStatus
@@ -161,3 +163,35 @@ def test_a_keyspace_dropped_on_the_way_does_no_harm() -> None:
     assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), Told)
     carts.run(3_000)
     assert isinstance(carts.answers[handle], Told)
+
+
+@pytest.mark.parametrize("single_groups", [False, True])
+def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: bool) -> None:
+    """The log of a damaged replica goes on where the leader's rows, which it gets, end."""
+    trio = Trio(single_groups=single_groups, storage=StorageConfig(flush_interval_ms=2_000))
+    trio.run(3_000)
+    trio.answer(N1, trio.put(b"key", b"flushed"))
+    trio.run(5_000)
+    follower, group = (
+        next(name for name in trio.names if name != trio.leader_of(b"key")),
+        GroupId(trio.group_of(b"key")),
+    )
+    trio.answer(N1, trio.put(b"key", b"only in the log"))
+    trio.run(300)
+    flip(trio, follower, group, VALUE, b"key")
+    raft, step, held = trio.nodes[follower].groups.partition(group).raft, trio.step, []
+
+    def with_slow_disk(name, events):
+        if name == follower and raft.installing and events and isinstance(events[0], Persisted):
+            held.extend(events)
+        else:
+            step(name, events)
+
+    trio.step = with_slow_disk
+    assert scrubbed(trio, follower).damaged == 1
+    trio.run(300)
+    assert held, "the leader repeated its commit index while the snapshot was being written"
+    trio.step = step
+    step(follower, held)
+    trio.run(300)
+    assert trio.nodes[follower].groups.partition(group).state.read(b"key")[1] == b"only in the log"
