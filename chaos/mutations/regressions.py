@@ -1,10 +1,9 @@
 """Rules that earlier revisions broke: the simulator found each of these faults once, and must find them again."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from typing import Any, Final
 
-from chaos.mutations.patching import Rule, replace_with, replaced, return_false, return_true, wrap_with
+from chaos.mutations.patching import Rule, combine, replace_with, return_false, return_true, wrap_with
 from chaos.nemesis import limits
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_invariants import LeaderlessWatch
@@ -55,16 +54,6 @@ def _commit_while_installing(follow_leader_commit: Function) -> Function:
         replica.installing = installing
 
     return broken
-
-
-@contextmanager
-def _lose_entries_behind_snapshots() -> Iterator[None]:
-    """Break both safeguards: Raft commits nothing meanwhile, and the group applies what is missing."""
-    with (
-        replaced(RaftGroup, "_open_snapshot", _open_without_later_entries),
-        wrap_with(commitment, "follow_leader_commit", _commit_while_installing)(),
-    ):
-        yield
 
 
 def _confirm_without_age(serve: Function) -> Function:
@@ -118,7 +107,10 @@ RULES: Final = (
     Rule(
         "snapshots-catch-up",
         "Entries that were committed while a snapshot was written are applied to it.",
-        _lose_entries_behind_snapshots,
+        combine(
+            replace_with(RaftGroup, "_open_snapshot", _open_without_later_entries),
+            wrap_with(commitment, "follow_leader_commit", _commit_while_installing),
+        ),
     ),
     Rule(
         "half-flushed-states-wait",

@@ -200,7 +200,10 @@ class TransferRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class HandOverRequest(msgspec.Struct, frozen=True, gc=False):
-    """Hand a partition over to the group on the same nodes whose preferred leader is `to`."""
+    """Hand a partition over to the group on the same nodes whose preferred leader is `to`.
+
+    The answer is the epoch of the ring in which the hand-over has begun.
+    """
 
     partition: GroupId
     to: str

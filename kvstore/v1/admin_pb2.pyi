@@ -70,12 +70,14 @@ class StatusReply(_message.Message):
     def __init__(self, nodes_json: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class TransferLeaderRequest(_message.Message):
-    __slots__ = ("group", "to")
+    __slots__ = ("group", "to", "hand_over")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TO_FIELD_NUMBER: _ClassVar[int]
+    HAND_OVER_FIELD_NUMBER: _ClassVar[int]
     group: int
     to: str
-    def __init__(self, group: _Optional[int] = ..., to: _Optional[str] = ...) -> None: ...
+    hand_over: bool
+    def __init__(self, group: _Optional[int] = ..., to: _Optional[str] = ..., hand_over: _Optional[bool] = ...) -> None: ...
 
 class TransferLeaderReply(_message.Message):
     __slots__ = ()

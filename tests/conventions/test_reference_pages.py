@@ -24,7 +24,11 @@ SIZES = {
     "one request": [REQUEST],
     "element of a set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
     "siblings of a key": [f"{SIBLINGS_MAX}", f"{limits.RECORD_BYTES_MAX // MIB} MiB"],
-    "partitions": [f"{PARTITIONS.keyspace_partitions_max}", f"{PARTITIONS.partitions_max}"],
+    "partitions in mode `leader`": [f"{limits.PARTITIONS_MAX:,}", f"{limits.SHARED_PARTITIONS_MAX:,}"],
+    "other partitions, and all at format level 1": [
+        f"{PARTITIONS.keyspace_partitions_max}",
+        f"{PARTITIONS.partitions_max}",
+    ],
     "replicas of a partition": [f"{REPLICAS_MAX}"],
     "nodes of a cluster": [f"{config.MEMBERS_MAX}"],
     "`ttl`": [f"{limits.TTL_MS_MAX // YEAR_MS} years"],

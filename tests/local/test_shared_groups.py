@@ -1,11 +1,15 @@
 """Real nodes: one group carries a keyspace, through kills and restarts."""
 
+import subprocess
+import sys
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from kvstore.client.sync.client import Client
+from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
@@ -49,3 +53,32 @@ def test_partitions_of_a_group_survive_kills_and_restarts(cluster: LocalCluster)
         }
         db.drop_keyspace("accounts")
         assert wait_until(lambda: all(report["healthy"] for report in db.status().nodes), PATIENCE_S)
+
+
+def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: LocalCluster) -> None:
+    def spread(*options):
+        command = [sys.executable, "-m", "kvstore", "-c", cluster.url, "keyspace", "spread", "default", *options]
+        return subprocess.Popen(command, stdout=subprocess.DEVNULL)
+
+    with Client(cluster.url, timeout=PATIENCE_S) as db:
+        counters, rounds = [db.counter(f"counter:{i}") for i in range(16)], 0
+        for options, led in (((), [2, 3, 3]), (("--leaders", "1"), [8])):
+            with spread(*options) as process:
+                while process.poll() is None:
+                    for counter in counters:
+                        counter.add()
+                    rounds += 1
+            assert process.returncode == 0
+            assert wait_until(
+                lambda led=led: sorted(Counter(each.leader for each in db.partitions()).values()) == led, PATIENCE_S
+            )
+        assert [counter.value() for counter in counters] == [rounds] * 16
+
+        first = db.partitions()[0]
+        with pytest.raises(InvalidRequest, match="there is no node 'n4'"):
+            db.hand_over(first.group, "n4")
+        down = first.replicas[-1]
+        cluster.kill(down)
+        assert wait_until(lambda: not any(report["healthy"] for report in db.status().nodes), PATIENCE_S)
+        with pytest.raises(Unavailable, match=f"{down} is down"):
+            db.hand_over(first.group, first.replicas[1], timeout=3)

@@ -21,6 +21,7 @@ from kvstore.node.requests import (
     ReadLevel,
     ReadRequest,
     Told,
+    TransferRequest,
     WriteRequest,
     Written,
 )
@@ -189,6 +190,22 @@ def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_ag
     assert metadata(trio).hand_over is None and carriers(trio) == before
     assert read(trio, leader) == b"before"
     assert isinstance(trio.answer(leader, trio.put(KEY, b"open")), Written)
+
+
+def test_a_new_leader_of_the_source_keeps_the_seal(trio):
+    """Replicas may have reported it already."""
+    leader, partition = trio.leader_of(KEY), trio.group_of(KEY)
+    begin(trio)
+    run_until_stage(trio, Stage.SEALING)
+    for node in trio.nodes.values():
+        node.hand_over_coordinator.on_report = lambda *_: None  # so that the stage lasts
+    trio.run(100)
+    other = next(name for name in trio.names if name != leader)
+    source = trio.nodes[other].groups.raft_group(partition)
+    seals = source.seals()
+    assert trio.answer(leader, TransferRequest(partition, other)) == Told()
+    trio.run(300)
+    assert source.raft.is_leader and partition in seals and source.seals() == seals
 
 
 @pytest.mark.parametrize("crashed", [("n1",), ("n1", "n2", "n3")], ids=" ".join)

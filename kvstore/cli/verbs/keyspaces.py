@@ -1,7 +1,8 @@
-"""kvstore keyspace: creates, lists, describes and drops keyspaces."""
+"""kvstore keyspace: creates, lists, describes, spreads and drops keyspaces."""
 
 import math
 import textwrap
+from collections import Counter
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -179,6 +180,37 @@ def _leaderless_facts(info: Any) -> dict[str, str]:
     }
 
 
+def spread(context: Context, parsed: Parsed) -> Result:
+    name = str(parsed.word("name"))
+    if context.client.describe_keyspace(name).is_leaderless:
+        raise Refused(f"{name} has no single leader: each of its replicas accepts writes")
+    partitions = context.client.keyspace(name).partitions()
+    led = Counter(partition.replicas[0] for partition in partitions)
+    nodes = sorted(
+        {node for partition in partitions for node in partition.replicas}, key=lambda node: (-led[node], node)
+    )
+    if len(nodes) > len(partitions[0].replicas):
+        raise Refused(f"{name} is spread already: it has fewer replicas than the cluster has nodes")
+    count = parsed.number("leaders")
+    if count is not None and not 1 <= count <= len(nodes):
+        raise Refused(f"--leaders {count}: expected 1 to {len(nodes)}, the replicas of {name}")
+    leaders = nodes[: min(count or len(nodes), len(partitions))]
+    share, rest = divmod(len(partitions), len(leaders))
+    free = Counter({node: share + (place < rest) for place, node in enumerate(leaders)})
+    moving = []
+    for partition in partitions:
+        if free[partition.replicas[0]]:
+            free[partition.replicas[0]] -= 1
+        else:
+            moving.append(partition.group)
+    for group, node in zip(moving, free.elements(), strict=True):
+        context.client.hand_over(group, node)
+    message = (
+        f"OK  keyspace {name} is led by {' '.join(sorted(leaders))}; {format_count(len(moving), 'partition')} moved"
+    )
+    return Done(message=message, facts={"name": name, "leaders": sorted(leaders), "moved": len(moving)}, raw=name)
+
+
 def drop(context: Context, parsed: Parsed) -> Result:
     name = str(parsed.word("name"))
     context.confirm(f"Drop keyspace {name} and all its data? This cannot be undone.")
@@ -270,6 +302,19 @@ COMMANDS = (
         describe,
         section="keyspaces",
         arguments=(Argument("name", Kind.KEYSPACE, required=False, help="the keyspace (default: the current one)"),),
+    ),
+    Command(
+        ("keyspace", "spread"),
+        "divide the partitions of a keyspace among several leaders, or gather them at one",
+        spread,
+        section="keyspaces",
+        writes=True,
+        arguments=(_NAME,),
+        options=(Option("leaders", kind=Kind.NUMBER, help="number of leading nodes (default: all its replicas)"),),
+        examples=(Example("keyspace spread users"), Example("keyspace spread users --leaders 1")),
+        about="A keyspace with a replica on every node begins with one leader, which needs the least work for each\n"
+        "write. Spread it when that node uses a whole core and the others have cores to spare. No data is copied,\n"
+        "and each partition that moves pauses for a moment. All replicas must be up.",
     ),
     Command(
         ("keyspace", "drop"),

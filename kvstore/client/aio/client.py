@@ -301,9 +301,21 @@ class AsyncClient(AsyncSpace[bytes]):
         return sorted(self._dispatcher.cluster_map.nodes.values(), key=lambda node: node.id)
 
     async def transfer_leader(self, group: int, to: str = "", *, timeout: float | str | None = None) -> None:
-        """Transfer the leadership of a group to a node; by default to the most up-to-date follower."""
-        request = admin_pb2.TransferLeaderRequest(group=group, to=to)
+        """Transfer the leadership of a group to a node; by default to the most up-to-date follower.
 
+        All partitions that share the Raft group move along, until its preferred leader takes over again.
+        """
+        await self._transfer(admin_pb2.TransferLeaderRequest(group=group, to=to), timeout)
+
+    async def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
+        """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
+
+        `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Raises
+        Unavailable if a replica is down, InvalidRequest if `to` leads no such group.
+        """
+        await self._transfer(admin_pb2.TransferLeaderRequest(group=group, to=to, hand_over=True), timeout)
+
+    async def _transfer(self, request: admin_pb2.TransferLeaderRequest, timeout: float | str | None) -> None:
         async def ask(link: Transport, left_s: float) -> None:
             await link.transfer_leader(request, left_s)
 

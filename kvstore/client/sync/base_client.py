@@ -168,8 +168,19 @@ class BaseClient(Space[bytes]):
         return self._thread.run(self._inner.nodes(timeout=timeout))
 
     def transfer_leader(self, group: int, to: str = "", *, timeout: float | str | None = None) -> None:
-        """Transfer the leadership of a group to a node; by default to the most up-to-date follower."""
+        """Transfer the leadership of a group to a node; by default to the most up-to-date follower.
+
+        All partitions that share the Raft group move along, until its preferred leader takes over again.
+        """
         self._thread.run(self._inner.transfer_leader(group, to, timeout=timeout))
+
+    def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
+        """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
+
+        `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Raises
+        Unavailable if a replica is down, InvalidRequest if `to` leads no such group.
+        """
+        self._thread.run(self._inner.hand_over(group, to, timeout=timeout))
 
     def forget_leader(self, name: str, *, timeout: float | str | None = None) -> None:
         """Remove an offline leader that will not return. The cluster then keeps no more changes for it.

@@ -23,6 +23,7 @@ from kvstore.node.leader.raft_group import LogLimits, RaftGroup
 from kvstore.node.metadata.state import (
     DEFAULT_KEYSPACE,
     AdmitLeader,
+    BeginHandOver,
     Change,
     ChangeHome,
     CreateKeyspace,
@@ -85,7 +86,7 @@ class MetadataGroup(RaftGroup):
         self._cluster, self._founders, self._on_change = cluster, founders, on_change
         self._state: MetadataState | None = None
         self._latest = Metadata()
-        self._proposed: dict[Index, tuple[Term, int]] = {}
+        self._proposed: dict[Index, tuple[Term, int, Change]] = {}
         self.is_level_blocked = False
         """Whether something prevents that the level rises (`level_raise.py`)."""
         self._open_state()
@@ -212,7 +213,7 @@ class MetadataGroup(RaftGroup):
         effects = self.step_replica(tick, Propose((encode_change(change),)))
         if effects.accepted is not None:
             term, index = effects.accepted
-            self._proposed[index] = (term, handle)
+            self._proposed[index] = (term, handle, change)
         elif handle:
             tick.reply(handle, Failure.of(self._not_leader()))
 
@@ -224,10 +225,11 @@ class MetadataGroup(RaftGroup):
             self._latest = self._state.now
             if self.dirty_since is None:
                 self.dirty_since = tick.now.monotonic
-            term, handle = self._proposed.pop(entry.index, (Term(0), 0))
-            if handle:
-                lost = term != entry.term
-                tick.reply(handle, Failure.of(error or self._not_leader()) if error or lost else Told())
+            term, handle, change = self._proposed.pop(entry.index, (Term(0), 0, None))
+            if handle and (error or term != entry.term):
+                tick.reply(handle, Failure.of(error or self._not_leader()))
+            elif handle:
+                tick.reply(handle, Told(b"%d" % self._latest.epoch) if isinstance(change, BeginHandOver) else Told())
         self._notify_if_changed(tick)
 
     def finish(self, tick: StepOutput) -> None:
@@ -258,7 +260,7 @@ class MetadataGroup(RaftGroup):
         if self.raft.is_leader:
             return
         lost = Failure.of(OutcomeUnknown("leadership of the metadata group moved while the change was in progress"))
-        for _, handle in self._proposed.values():
+        for _, handle, _ in self._proposed.values():
             if handle:
                 tick.reply(handle, lost)
         self._proposed.clear()

@@ -12,7 +12,8 @@ from typing import TypeVar
 
 import msgspec
 
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NotReady
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NotReady, Unavailable
+from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.node.metadata.state import default_partitions
@@ -22,6 +23,7 @@ from kvstore.node.requests import (
     DropKeyspaceRequest,
     Failure,
     ForgetRequest,
+    HandOverRequest,
     Request,
     RingRequest,
     StatusRequest,
@@ -78,7 +80,26 @@ class AdminApi:
     async def transfer_leader(self, request: pb.TransferLeaderRequest, deadline_ms: int) -> None:
         if request.to and NodeId(request.to) not in self._ring().nodes:
             raise InvalidRequest(f"there is no node {request.to!r}")
-        await self._submit(TransferRequest(GroupId(request.group), request.to), deadline_ms)
+        if request.hand_over:
+            await self._hand_over(GroupId(request.group), request.to, deadline_ms)
+        else:
+            await self._submit(TransferRequest(GroupId(request.group), request.to), deadline_ms)
+
+    async def _hand_over(self, partition: GroupId, to: str, deadline_ms: int) -> None:
+        """Hand a partition over and wait for the end. Raises Unavailable if it was cancelled."""
+        if self._ring().level < GROUPS_LEVEL:
+            raise InvalidRequest("a hand-over needs format level 2: `kvstore cluster level` shows what it waits for")
+        epoch = int(await self._submit(HandOverRequest(partition, to), deadline_ms))
+        groups = self._host.node.groups
+
+        def has_ended(ring: Ring) -> bool:
+            hand_over = groups.metadata.hand_over
+            return ring.epoch >= epoch and (hand_over is None or hand_over.partition != partition)
+
+        await self.wait_for_ring(has_ended, deadline_ms)
+        place = self._ring().place_of(partition)
+        if place is not None and place.partition.replicas[0] != to:
+            raise Unavailable("the hand-over was cancelled, because a replica was down or late: try again")
 
     async def forget_leader(self, request: pb.ForgetLeaderRequest, deadline_ms: int) -> None:
         await self._submit(ForgetRequest(NodeId(request.name)), deadline_ms)
@@ -155,10 +176,13 @@ class AdminApi:
         others = [member.id for member in self._host.config.peers]
         await asyncio.gather(*(self._host.request(RingRequest(name, epoch), left_ms) for name in others))
 
-    async def _submit(self, request: Request, deadline_ms: int) -> None:
+    async def _submit(self, request: Request, deadline_ms: int) -> bytes:
+        """Return the result of a request about the cluster."""
         answer = await self._host.request(request, deadline_ms)
         if isinstance(answer, Failure):
             raise answer.error()
+        assert isinstance(answer, Told), f"the answer to {request}"
+        return answer.json
 
     def _ring(self) -> Ring:
         ring = self._host.node.ring
