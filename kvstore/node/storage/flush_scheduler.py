@@ -109,6 +109,13 @@ class Flusher:
             return self._pauses.pause_until if first is None else min(first, self._pauses.pause_until)
         return first
 
+    def may_wait_bytes(self, waiting_bytes: int, flushing_bytes: int) -> int:
+        """Return how much more may be applied before writes are refused; negative if the limit is exceeded.
+
+        Large flushes count, too. So writers continue after each partition of a flush, and not only after the last.
+        """
+        return self._config.unflushed_bytes_max - waiting_bytes - max(0, flushing_bytes - BACKLOG_BYTES_MIN)
+
     def on_capacity(self, waiting_bytes: int, free_bytes: int) -> None:
         """Handle a new measurement of the rows that are in no flush yet, and of the free space on disk."""
         excess_bytes = waiting_bytes - max(BACKLOG_BYTES_MIN, self._config.unflushed_bytes_max // 4)

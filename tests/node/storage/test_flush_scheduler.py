@@ -118,13 +118,31 @@ def test_slices_grow_while_a_flush_is_behind(alone: SlowDisks, monkeypatch: pyte
     assert max(alone.rows_per_batch) > 4 * STORAGE.flush_slice_rows
 
 
+def put_large(nodes: SlowDisks) -> object:
+    (small,) = many(nodes, 1)
+    return nodes.answer(N1, nodes.batch([Command(small.sequence, small.kind, small.key, bytes(600_000))]))
+
+
+def test_a_large_flush_in_progress_counts_as_unflushed() -> None:
+    alone = SlowDisks(1, storage=StorageConfig(flush_interval_ms=60_000, unflushed_bytes_max=12 << 20))
+    alone.run(FOUNDED_MS)
+    alone.slow.add(N1)
+    accepted = 0
+    while isinstance(put_large(alone), Written):
+        accepted += 1
+        alone.run(100)
+    assert alone.held, "the first 3 MiB are being flushed"
+    assert 12 << 20 < accepted * 600_000 < 14 << 20
+    alone.release()
+    alone.run(200)
+    assert isinstance(put_large(alone), Written)
+
+
 def test_large_values_are_flushed_before_writers_have_to_wait() -> None:
     alone = SlowDisks(1, storage=StorageConfig(flush_interval_ms=60_000, unflushed_bytes_max=4 << 20))
     alone.run(FOUNDED_MS)
     for _ in range(12):
-        (small,) = many(alone, 1)
-        large = Command(small.sequence, small.kind, small.key, bytes(600_000))
-        assert isinstance(alone.answer(N1, alone.batch([large])), Written)
+        assert isinstance(put_large(alone), Written)
         alone.run(200)
 
 
