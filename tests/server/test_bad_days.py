@@ -261,13 +261,13 @@ def facts(runtime: NodeRuntime) -> tuple[object, ...]:
 def put_forward(stage: Stage, name: str, ms: int) -> None:
     """From now on the wall clock of that node is so far ahead."""
     runtime = stage.runtimes[name]
-    right = runtime.now
+    right = runtime.clock.now
 
     def wrong() -> Instant:
         now = right()
         return Instant(now.monotonic, Millis(now.wall + ms))
 
-    runtime.now = wrong  # type: ignore[method-assign]
+    runtime.clock.now = wrong  # type: ignore[method-assign]
 
 
 async def test_a_node_whose_clock_is_far_ahead_gives_its_leaderships_away_and_stamps_nothing(tmp_path: Path) -> None:

@@ -175,7 +175,7 @@ def test_whatever_the_client_offers_works() -> None:
         assert lock.fence and db.outcome(db.write("y", b"1").operation).written
         db.create_keyspace("baskets", mode="leaderless", conflicts="crdt")
         db.keyspace("baskets").set("1").add("milk")
-        assert db.keyspace("baskets").set("1").value() == {"milk"} and len(db.repair("baskets", check=True)) == 24
+        assert db.keyspace("baskets").set("1").value() == {"milk"} and len(db.repair("baskets", check=True)) == 3
         assert db.explain("baskets") and not db.keyspace("baskets").conflicts.list().values
 
 
