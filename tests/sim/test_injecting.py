@@ -124,7 +124,7 @@ def test_a_client_hears_that_its_connection_broke(lab: Lab) -> None:
 
 def test_a_full_disk_refuses_puts_and_the_node_lives_on(lab: Lab) -> None:
     leader = lab.leader
-    lab.cluster.run_for(10 * SECOND)  # so that no flush frees some bytes afterwards
+    lab.value = b"v" * 1_000  # more than the few bytes that rewritten rows may free
     lab.inject(FullDisk(leader.name))
     lab.cluster.run_for(SECOND)
     answers: list[Answer | None] = []
