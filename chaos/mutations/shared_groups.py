@@ -82,7 +82,7 @@ RULES = (
     Rule(
         "partitions-ahead-skip",
         "After a crash, a partition skips the entries that its rows contain.",
-        wrap_with(SharedState, "partition", _apply_again),
+        wrap_with(SharedState, "_partition", _apply_again),
     ),
     Rule(
         "idle-partitions-advance",

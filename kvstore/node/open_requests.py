@@ -9,8 +9,6 @@ group continues if it has a majority without this replica.
 
 from collections.abc import Callable
 
-from mmh3 import mmh3_x64_128_utupledigest
-
 from kvstore.core.commands import check_client, check_key
 from kvstore.core.errors import (
     ClockTooFarAhead,
@@ -55,7 +53,7 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.hashing import HASH_BITS
+from kvstore.placement.hashing import first_key_outside
 from kvstore.placement.ring import Place
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
@@ -254,10 +252,9 @@ def check_partition(keys: list[bytes], place: Place) -> None:
     count, number = len(place.keyspace.partitions), place.number
     if count == 1:
         return
-    shift = HASH_BITS + 1 - count.bit_length()
-    for key in keys:
-        if mmh3_x64_128_utupledigest(key)[0] >> shift != number:  # `partition_of`, without its calls
-            raise WrongPartition(f"key {quoted(key)} does not belong to partition {number}", key=key)
+    key = first_key_outside(keys, number, count)
+    if key is not None:
+        raise WrongPartition(f"key {quoted(key)} does not belong to partition {number}", key=key)
 
 
 def check_history_read(request: ReadRequest | PageRequest | HistoryRequest, place: Place) -> None:

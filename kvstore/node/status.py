@@ -448,7 +448,7 @@ def _problems(node: "Node") -> list[str]:
     problems += [f"{name} is down" for name, peer in node.liveness.peers.items() if not peer.up]
     without = sum(host.raft.leader is None for host in node.groups.raft_groups())
     if without:
-        problems.append(f"{without} groups have no leader")
+        problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
     recovering = sum(bool(host.place.standing) for host in node.groups.all())
     if recovering:
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk")

@@ -26,6 +26,8 @@ changes.
     offline_leaders.py   leaders of a keyspace that are not nodes of the cluster
     ring_plan.py         the planner
     balancing.py         quotas, the planner's table, and the choice of preferred leaders
+    shared_groups.py     Raft groups that carry many partitions, and which ones get a keyspace
+    hand_over.py         the stages in which a partition moves to another group
     guarantees.py        what a keyspace's settings guarantee, for `kvstore explain`
     phi_accrual.py       failure detector
 

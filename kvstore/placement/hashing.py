@@ -73,6 +73,15 @@ def partition_of(key: bytes, partitions: int) -> PartitionId:
     return PartitionId(mmh3_x64_128_utupledigest(key)[0] >> (HASH_BITS + 1 - partitions.bit_length()))
 
 
+def first_key_outside(keys: Sequence[bytes], partition: int, partitions: int) -> bytes | None:
+    """Return the first key that another partition holds; None if this one holds all."""
+    shift = HASH_BITS + 1 - partitions.bit_length()
+    for key in keys:
+        if mmh3_x64_128_utupledigest(key)[0] >> shift != partition:
+            return key
+    return None
+
+
 def check_partitions(partitions: int) -> None:
     """Raises InvalidRequest unless the number is a power of two between 1 and PARTITIONS_MAX."""
     if not 1 <= partitions <= PARTITIONS_MAX or partitions & (partitions - 1):

@@ -97,6 +97,11 @@ class FeedArchive:
             batch.delete_range(*table_range(ARCHIVE, partition))
             self._headers[partition] = None
 
+    def forget(self, partition: GroupId) -> None:
+        """Free the memory for a partition that has left the group, and whose archive was discarded."""
+        if self._headers.get(partition) is None:
+            self._headers.pop(partition, None)
+
     def read(self, partition: GroupId, after: int, upto: int) -> Iterator[LoggedWrites]:
         """Yield the writes between two positions. Raises FeedCompacted, or NotReady while they are being written."""
         header = self._header(partition)

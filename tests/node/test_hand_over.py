@@ -9,6 +9,7 @@ from kvstore.core.commands import Command, Kind, batch_of, decode_results, encod
 from kvstore.core.ids import GroupId
 from kvstore.core.session_token import LOG
 from kvstore.node.config import RaftConfig, StorageConfig
+from kvstore.node.leader import log_retention
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.requests import (
     CreateKeyspaceRequest,
@@ -312,3 +313,37 @@ def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
     assert changes(trio, recent, keyspace="quiet")[0] == [b"%d" % sequence for sequence in range(3, 19)]
     gone = trio.answer("n1", FeedRequest(quiet, cursor))
     assert isinstance(gone, Failure) and gone.code == "FeedCompacted", "it has the limits of a log of its own"
+
+
+def test_a_log_that_is_cut_in_pieces_loses_no_write_of_a_quiet_keyspace(monkeypatch):
+    monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 2)
+    trio = Trio(1, raft=RaftConfig(log_entries_max=64), storage=StorageConfig(flush_interval_ms=200))
+    trio.run(3_000)
+    for name in ("quiet", "busy"):
+        assert write(trio, CreateKeyspaceRequest(Settings(name, replicas=1, partitions=1))) == Told()
+    _, cursor = changes(trio, b"", keyspace="quiet")
+    for sequence in range(1, 400):
+        keyspace = "busy" if sequence % 43 else "quiet"
+        command = Command(sequence, Kind.PUT.value, KEY, b"%d" % sequence)
+        write(trio, WriteRequest(trio.group_of(KEY, keyspace), encode(batch_of(5, 0, [command]))))
+        if sequence % 3 == 0 or sequence % 100 < 30:  # flushes of different lengths
+            trio.run(10)
+    trio.run(1_000)
+    assert changes(trio, cursor, keyspace="quiet")[0] == [b"%d" % sequence for sequence in range(43, 400, 43)]
+
+
+def test_the_archive_of_a_cancelled_migration_hides_no_gap():
+    trio = founded(single_groups=True)
+    key = min(KEYS, key=trio.group_of)  # of the partition that migrates first
+    _, cursor = changes(trio, b"", key)
+    write(trio, trio.put(key, b"archived"))
+    trio.raise_level()
+    run_until_stage(trio, Stage.SEALING)
+    assert metadata(trio).hand_over.partition == trio.group_of(key)
+    trio.crash(next(name for name in trio.names if name not in (trio.leader_of(key), trio.nodes["n1"].leader_of(0))))
+    trio.run(3_000)
+    for _ in range(40):
+        write(trio, trio.put(key, b"cut from the log"))
+    trio.run(1_000)
+    gone = trio.answer(trio.leader_of(key), FeedRequest(trio.group_of(key), cursor))
+    assert isinstance(gone, Failure) and gone.code == "FeedCompacted"

@@ -24,10 +24,14 @@ from kvstore.node.requests import (
     Told,
     Written,
 )
+from kvstore.node.storage.snapshot_transfer import Images
 from kvstore.placement.keyspaces import Settings
+from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import SnapshotChunk
-from kvstore.storage.keys import STATE_TABLES
+from kvstore.storage.engine import Batch
+from kvstore.storage.keys import DELETING, STATE_TABLES, meta_key, value_prefix
 from kvstore.storage.partition_rows import load_partitions
+from tests.node import three_nodes
 from tests.node.three_nodes import Trio
 
 KEYS = [b"key:%d" % i for i in range(40)]
@@ -183,6 +187,69 @@ def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(tr
     assert len(views) > 2 and len({chunk.mark for chunk in chunks}) == 1 and not held
     assert [read(trio, away, key) for key in KEYS] == [last] * len(KEYS)
     assert trio.nodes[away].groups.raft_group(trio.group_of(KEYS[0])).state.applied == group_of(trio).state.applied
+
+
+def test_a_snapshot_begins_again_when_outcomes_after_its_mark_may_be_gone(trio: Trio, monkeypatch) -> None:
+    """The receiver would not know whether a transaction over an earlier and a later partition was committed."""
+    put_all(trio, b"old" * 10)
+    trio.run(1_000)
+    group, engine = group_of(trio), trio.engines[trio.leader_of(KEYS[0])]
+    images, views, take_view = Images(engine, 1_024, 1_000), [], engine.snapshot
+    engine.snapshot = lambda: views.append(take_view()) or views[-1]
+    part = images.read(group.group, SnapshotChunkRequest("n9", None, b"", 0), group.place.data, with_partitions=True)
+    for minutes, continues in ((1, True), (16, False)):
+        monkeypatch.setattr(three_nodes, "WALL", three_nodes.WALL + minutes * 60_000)
+        put_all(trio, b"new" * 10)
+        trio.run(1_000)
+        views[-1].close()
+        wanted = SnapshotChunkRequest("n9", part.mark, part.next_cursor, 0)
+        part = images.read(group.group, wanted, group.place.data, with_partitions=True)
+        assert (part.mark == wanted.mark and bool(part.cursor)) == continues
+
+
+def flip_bit(trio: Trio, name: NodeId, key: bytes) -> None:
+    row, batch = trio.engines[name].get(key), Batch()
+    batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
+    trio.engines[name].commit(batch)
+
+
+def test_a_damaged_row_on_every_node_does_not_stop_the_group(trio: Trio) -> None:
+    put_all(trio, b"v")
+    trio.run(1_000)
+    *damaged, sound = list({trio.group_of(key): key for key in KEYS}.values())[:4]
+    for name, key in zip(trio.names, damaged, strict=True):
+        flip_bit(trio, name, value_prefix(trio.nodes[name].groups.partition(trio.group_of(key)).data) + key)
+    for name in trio.names:
+        trio.ask(name, ScrubRequest(name))
+        trio.run(3_000)
+    assert isinstance(trio.answer(trio.leader_of(sound), trio.put(sound, b"after")), Written)
+    assert read(trio, trio.leader_of(sound), sound) == b"after"
+
+
+@pytest.mark.parametrize("found_by", ["a scrub", "the start"])
+def test_a_damaged_meta_row_of_an_idle_partition_is_repaired(trio: Trio, found_by: str) -> None:
+    put_all(trio, b"v")
+    trio.run(1_000)
+    name = next(name for name in trio.names if name != trio.leader_of(KEYS[0]))
+    row = meta_key(trio.nodes[name].groups.partition(trio.group_of(KEYS[0])).data)
+    trio.crash(name)
+    if found_by == "the start":
+        flip_bit(trio, name, row)
+    trio.start(name)
+    if found_by == "a scrub":
+        trio.run(1_000)
+        flip_bit(trio, name, row)
+        trio.ask(name, ScrubRequest(name))
+    trio.run(5_000)
+    assert not trio.failures and trio.nodes[name].damage and read(trio, name, KEYS[0]) == b"v"
+
+
+def test_the_rows_of_many_dropped_partitions_go_soon(trio: Trio) -> None:
+    create(trio, "many", 256)
+    trio.run(500)
+    assert trio.answer(trio.names[0], DropKeyspaceRequest("many")) == Told()
+    trio.run(8_000)
+    assert not list(trio.engines[trio.names[0]].scan(DELETING, DELETING + b"\xff"))
 
 
 def test_everything_is_there_after_a_restart_of_all_nodes(trio: Trio) -> None:

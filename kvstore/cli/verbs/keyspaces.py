@@ -314,7 +314,8 @@ COMMANDS = (
         examples=(Example("keyspace spread users"), Example("keyspace spread users --leaders 1")),
         about="A keyspace with a replica on every node begins with one leader, which needs the least work for each\n"
         "write. Spread it when that node uses a whole core and the others have cores to spare. No data is copied,\n"
-        "and each partition that moves pauses for a moment. All replicas must be up.",
+        "and each partition that moves pauses for a moment. All replicas must be up. Partitions move one after the\n"
+        "other, so thousands take minutes; after an interruption, run the command again.",
     ),
     Command(
         ("keyspace", "drop"),

@@ -8,6 +8,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from kvstore.core.errors import FeedCompacted
 from kvstore.core.group_entries import shares_of
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import Entry
@@ -26,7 +27,7 @@ BYTES_AT_ONCE = 1 << 20
 
 
 class LogUsage:
-    """The shares and bytes that each keyspace has in the log of one group, by the flush after which they were counted.
+    """The shares and bytes that each keyspace has in the log of one group. They are counted after each flush.
 
     Entries from before the opening of the state are not counted, so their keyspaces only get archives sooner.
     """
@@ -37,7 +38,8 @@ class LogUsage:
         self._flushes: deque[tuple[Index, Counter[int], Counter[int]]] = deque()
         self._shares: Counter[int] = Counter()
         self._bytes: Counter[int] = Counter()
-        self._last_cut: set[int] = set()
+        self._being_cut: deque[tuple[Index, set[int]]] = deque()
+        """Flushes that no longer count, and their keyspaces, until the log begins after them."""
 
     def add(self, upto: Index, logged: Mapping[int, list[int]]) -> None:
         """Count the shares and bytes that were applied for each keyspace since the last call."""
@@ -52,13 +54,14 @@ class LogUsage:
 
         `partitions` has the number of partitions of each keyspace in the group.
         """
-        cut_from = set(self._last_cut)
         while self._flushes and self._counted_after < cut:
             self._counted_after, shares, sizes = self._flushes.popleft()
             self._shares -= shares
             self._bytes -= sizes
-            self._last_cut = set(shares)  # the next cut may begin among these entries
-            cut_from |= self._last_cut
+            self._being_cut.append((self._counted_after, set(shares)))
+        while self._being_cut and self._being_cut[0][0] <= start:
+            self._being_cut.popleft()
+        cut_from = {keyspace for _, keyspaces in self._being_cut for keyspace in keyspaces}
         busy = {keyspace for keyspace in self._shares if self._keeps_enough(keyspace, partitions[keyspace])}
         return busy, start < self._unknown_until or not cut_from <= busy
 
@@ -120,6 +123,8 @@ def writes_after(
     """
     offset, start = group.offset_of(partition), group.log_start_of(partition)
     if position < start + offset:
+        if not group.carries_partitions and group.archive.upto(partition) < start:  # left by a cancelled hand-over
+            raise FeedCompacted(f"the log begins after entry {start}; the cursor is at {position}")
         yield from group.archive.read(partition, position, start + offset)
     for index in range(max(start, position - offset), upto - offset, ENTRIES_AT_ONCE):
         yield from group.raft.log.between(Index(index), Index(min(upto - offset, index + ENTRIES_AT_ONCE)))

@@ -291,6 +291,6 @@ class LeaderPartition(LeaderPartitionReads):
 
     def on_damaged_row(self, tick: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
         """Handle a damaged row found by a scrub. Return False if it cannot be repaired."""
-        if self.state is not None:
-            self.carrier.on_damage(tick, error)
+        if self.carrier.state is not None:
+            self.carrier.on_damaged_read(tick, error)
         return not self._is_single_replica

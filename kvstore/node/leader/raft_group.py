@@ -109,6 +109,10 @@ class RaftGroup:
         """Handle a damaged row of the state."""
         raise NotImplementedError
 
+    def on_damaged_read(self, tick: StepOutput, error: Corruption) -> None:
+        """Handle a damaged row that was only read, so that the state in memory is still right."""
+        self.on_damage(tick, error)
+
     def _on_committed(self, tick: StepOutput, entries: list[Entry]) -> None:
         raise NotImplementedError
 
@@ -278,7 +282,7 @@ class RaftGroup:
         try:
             part = self._snapshots.read(self.group, wanted, self.place.data, with_partitions=self.carries_partitions)
         except Corruption as error:
-            self.on_damage(tick, error)
+            self.on_damaged_read(tick, error)
             return
         if part is not None:
             self.step_replica(

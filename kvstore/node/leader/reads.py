@@ -7,7 +7,7 @@
     follower      any replica that is fresh enough      the state that it has applied
 
 A leader may have to wait before it can answer: for the log's time, if a value has expired by its clock (see
-`partition.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
+`partition_group.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
 progress, if the read is a snapshot read (`closed_timestamps.py`). Such reads are tried again after every entry.
 """
 
@@ -254,7 +254,7 @@ class LeaderPartitionReads:
             tick.reply(handle, build_answer(state, request, receipt))
         except Corruption as error:
             self.fail(tick, [handle], error)
-            self.carrier.on_damage(tick, error)
+            self.carrier.on_damaged_read(tick, error)
         except KvError as error:
             self.fail(tick, [handle], error)
 

@@ -1,6 +1,6 @@
 """The rows of sealed partitions on a node, which the target group of a hand-over takes over when it adopts them.
 
-A group with a single partition has no purpose after the decision. The node closes its replica at once and deletes its
+At the decision, the node closes its replica of a source group with a single partition, and deletes the replica's
 log. Its metadata stays, with the standing `EMPTIED`: it keeps the rows until they are adopted, and prevents that a node
 whose ring on disk is older opens the replica again.
 """

@@ -8,7 +8,7 @@ The leader's metadata may be older than its log, so it drops only what its metad
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from kvstore.core.errors import KvError, TransactionConflict
+from kvstore.core.errors import Corruption, KvError, TransactionConflict
 from kvstore.core.group_entries import (
     AdoptPartition,
     DropPartitions,
@@ -161,6 +161,10 @@ class SharedGroup(PartitionGroup):
         return [AdoptPartition(hand_over.partition, hand_over.source, hand_over.settings, seal)]
 
     def finish(self, tick: StepOutput, *, may_propose: bool) -> bool:
+        state = self.shared_state
+        if state is not None and state.damage is not None:
+            error, state.damage = state.damage, None
+            self.on_damage(tick, error)
         if self._adopt_at is not None and self._adopt_at <= tick.now.monotonic:
             self._adopt_at, self._is_outdated = None, True
         if self._cut_wanted:
@@ -293,6 +297,7 @@ class SharedGroup(PartitionGroup):
         super().on_slice_done(tick)
         for partition, row in (self.shared_state.pop_removable() if self.shared_state is not None else {}).items():
             self._remove(tick.batch, partition, row)
+            self.archive.forget(partition)
 
     def _remove(self, batch: Batch, partition: GroupId, row: PartitionRow) -> None:
         """Delete a partition's row, data and archive."""
@@ -300,6 +305,13 @@ class SharedGroup(PartitionGroup):
         self.archive.discard(batch, partition)
         if row.data != NO_DATA:
             self._snapshots.schedule_deletion(batch, row.data)
+
+    def on_damaged_read(self, tick: StepOutput, error: Corruption) -> None:
+        """Keep the last state of the group, because all its other partitions depend on it. Reads of the row fail."""
+        if self.raft.has_only_sound_state:
+            tick.damaged.append((self.group, str(error)))
+        else:
+            self.on_damage(tick, error)
 
     # ── compaction ───────────────────────────────────────────────────────────────────────────────────────────────
 

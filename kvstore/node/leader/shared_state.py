@@ -70,7 +70,7 @@ def rows_missing(partition: GroupId) -> Corruption:
 
 
 class GroupMeta(NamedTuple):
-    """The group's own row."""
+    """The group's own row. It begins like that of a partition, so `flush.load_meta` reads its position and stamp."""
 
     applied: LogPosition = LOG_START
     stamp: int = 0
@@ -121,6 +121,8 @@ class SharedState:
         """Partitions whose rows the caller has to take from their former group, in the same batch."""
         self.logged: defaultdict[int, list[int]] = defaultdict(lambda: [0, 0])
         """Shares and bytes that were applied for each keyspace, since the caller last cleared this."""
+        self.damage: Corruption | None = None
+        """Why the state of a partition could not be opened. The caller has to handle it at the end of the step."""
         self._sealed: dict[GroupId, PartitionState] = {}
         self.deferred_free = DeferredFree()
         self.dirty_rows = 0
@@ -144,16 +146,21 @@ class SharedState:
     def _open_unfinished(self) -> None:
         """Find interrupted flushes, and open the states that have values that expire, transactions or a seal."""
         for partition, row in self.rows.items():
-            if not self._is_here(row):
-                continue
-            redo_until = load_meta(self._engine, row.data).redo_until
-            if redo_until:
-                self._redo_until = max(self._redo_until, Index(redo_until - row.offset))
-            data = row.data
-            if self._has_rows(EXPIRY, data) or self._has_rows(TRANSACTION, data) or load_seal(self._engine, data):
-                state = self.partition(partition)
-                assert state is not None, "its row was just read"
-                self._register(partition, state)
+            try:
+                if self._is_here(row):
+                    self._open_if_unfinished(partition, row)
+            except Corruption as error:
+                self.damage = error
+
+    def _open_if_unfinished(self, partition: GroupId, row: PartitionRow) -> None:
+        data = row.data
+        redo_until = load_meta(self._engine, data).redo_until
+        if redo_until:
+            self._redo_until = max(self._redo_until, Index(redo_until - row.offset))
+        if self._has_rows(EXPIRY, data) or self._has_rows(TRANSACTION, data) or load_seal(self._engine, data):
+            state = self._partition(partition)
+            assert state is not None, "its row was just read"
+            self._register(partition, state)
 
     def _is_here(self, row: PartitionRow) -> bool:
         """Whether the group has the partition's rows."""
@@ -165,10 +172,18 @@ class SharedState:
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
     def partition(self, partition: GroupId) -> PartitionState | None:
-        """Return the state of a partition as of the group's applied entry; None if it is not open. Raises Corruption.
+        """Return the state of a partition as of the group's applied entry; None if it is not open, or is damaged.
 
         After a restart it may be ahead of the group.
         """
+        try:
+            return self._partition(partition)
+        except Corruption as error:
+            self.damage = error
+            return None
+
+    def _partition(self, partition: GroupId) -> PartitionState | None:
+        """Return the same for an entry, which must not skip a damaged partition. Raises Corruption."""
         state = self._states.get(partition)
         if state is None:
             row = self.rows.get(partition)
@@ -305,7 +320,7 @@ class SharedState:
 
     def _state_for(self, share: Share) -> PartitionState | None:
         """Return the state of a share's partition, and count the share."""
-        state = self.partition(share.partition)
+        state = self._partition(share.partition)
         if state is not None:
             logged = self.logged[self.rows[share.partition].settings.keyspace]
             logged[0] += 1
@@ -351,7 +366,7 @@ class SharedState:
                 for partition in map(GroupId, range(change.first, change.first + change.count)):
                     self._drop(position.index, partition)
             case SealPartition() | UnsealPartition():
-                state = self.partition(change.partition)
+                state = self._partition(change.partition)
                 if state is None or (state.has_applied(position.index) and change.partition not in touched):
                     return
                 if state.apply_seal(position.index, entry.first_stamp, change):

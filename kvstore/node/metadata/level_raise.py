@@ -24,6 +24,8 @@ from kvstore.placement.shared_groups import single_partitions
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import LEVEL_HOLD
 
+_RELEASED = seal(b"released")
+
 
 class LevelStatus(msgspec.Struct, frozen=True):
     """The format level of the cluster, as known to one node."""
@@ -48,13 +50,16 @@ class LevelRaise:
         self._liveness, self._groups = liveness, groups
         metadata = groups.raft_group(METADATA_GROUP)
         is_old = is_embedded and metadata is not None and metadata.raft.last.index > 0
-        liveness.holds_level = is_old or engine.get(LEVEL_HOLD) is not None
+        self._is_embedded, row = is_embedded, engine.get(LEVEL_HOLD)
+        liveness.holds_level = row != _RELEASED if row is not None else is_old and self._is_behind
 
     def hold(self, tick: StepOutput, handle: int, *, held: bool) -> None:
         """Hold the level back at this node, or release it. The request is answered when this is on disk."""
         self._liveness.holds_level = held
         if held:
             tick.batch.put(LEVEL_HOLD, seal(b""))
+        elif self._is_embedded:  # it may be closed before the level has risen
+            tick.batch.put(LEVEL_HOLD, _RELEASED)
         else:
             tick.batch.delete(LEVEL_HOLD)
         tick.reply_after_fsync(handle, Told())

@@ -22,7 +22,8 @@ from kvstore.core.checksummed import unseal
 from kvstore.core.errors import Corruption, MalformedFrame, Unavailable
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.leader.flush import load_applied
+from kvstore.node.leader.client_table import WINDOW_STAMPS
+from kvstore.node.leader.flush import load_applied, load_meta
 from kvstore.node.leader.row_format import unpack_superseded
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.storage.engine import Batch, Engine, Snapshot
@@ -44,6 +45,7 @@ from kvstore.storage.partition_rows import PartitionRow, encode_row, load_partit
 DATA_ID_BYTES = 4
 PARTITION_KEY_BYTES = 5
 DELETED_ROWS_PER_BATCH = 1_000
+DELETED_STATES_PER_BATCH = 64
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
 _ROW_NAMES = {META: "state meta", VALUE: "value", OUTCOME: "outcomes", TRANSACTION: "open transaction"}
 
@@ -63,6 +65,8 @@ class _Image(NamedTuple):
     snapshot: Snapshot
     data: int
     partitions: list[tuple[GroupId, PartitionRow]]
+    stamp: int
+    """The time of the log at the mark, in a group that carries many partitions."""
     number: bytes
     """Identifies the engine's snapshot; empty for a group with a single partition."""
 
@@ -116,6 +120,9 @@ class Images:
         image = self._open[group, wanted.peer] = image._replace(snapshot=self._engine.snapshot(), number=self._number())
         if not set(load_partitions(image.snapshot)).issuperset(image.partitions):
             raise Unavailable("a partition has left the group")
+        if load_meta(image.snapshot, image.data).stamp - image.stamp > WINDOW_STAMPS // 2:
+            # The receiver repeats transactions over several partitions by the outcomes that the newer ones recorded.
+            raise Unavailable("the remaining partitions may have removed outcomes of entries after the mark")
         return self._part(image, wanted.cursor)
 
     def _number(self) -> bytes:
@@ -133,7 +140,8 @@ class Images:
                 for number, row in found
                 if row.group == group and not 0 < row.dropped_at <= mark.index  # later entries may need those
             ]
-            image = _Image(mark, snapshot, data, partitions, self._number() if with_partitions else b"")
+            stamp, number = (load_meta(snapshot, data).stamp, self._number()) if with_partitions else (0, b"")
+            image = _Image(mark, snapshot, data, partitions, stamp, number)
             part = self._part(image, b"") if image.mark.index >= max(1, wanted.mark_min) else None
         except Corruption:
             snapshot.close()
@@ -216,17 +224,27 @@ class Images:
         self._to_delete.append(data)
 
     def delete_some(self, batch: Batch) -> None:
-        """Delete the next slice of such a state."""
-        data = self._to_delete[0]
+        """Delete the next slice of such a state. Many small ones, as of a dropped keyspace, share a slice."""
+        rows_left = DELETED_ROWS_PER_BATCH
+        for _ in range(min(DELETED_STATES_PER_BATCH, 1 + len(self._to_delete) // 16)):
+            rows_left = self._delete_rows(batch, rows_left)
+            if not rows_left:
+                return
+
+    def _delete_rows(self, batch: Batch, rows_left: int) -> int:
+        """Delete up to this many rows of each table of the next state. Return how many more the slice can take."""
+        data, rows_max = self._to_delete[0], rows_left
         for table in STATE_TABLES:
             start, end = table_range(table, data)
             for count, (key, _) in enumerate(self._engine.scan(start, end)):
-                if count == DELETED_ROWS_PER_BATCH:
+                if count == rows_max:
                     batch.delete_range(start, key)
-                    return
+                    return 0
+                rows_left -= 1
             batch.delete_range(start, end)
         batch.delete(deletion_key(data))
         self._to_delete.popleft()
+        return max(0, rows_left)
 
 
 def _rows_of(snapshot: Snapshot, data: int, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:

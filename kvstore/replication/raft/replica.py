@@ -186,6 +186,13 @@ class RaftReplica:
         others = sum(progress.match >= index and not progress.recovering for progress in self.leader_state.followers)
         return others + (self.log.persisted >= index)
 
+    @property
+    def has_only_sound_state(self) -> bool:
+        """Leader: whether a follower needs a snapshot, and no other one is known to be able to send it."""
+        followers = () if self.leader_state is None else self.leader_state.followers
+        has_successor = any(progress.match and leader_transfer.can_lead(self, progress) for progress in followers)
+        return not has_successor and any(progress.needs_image is not None for progress in followers)
+
     def has_lease(self, now: Millis) -> bool:
         """Return whether no other leader can have been elected by now, so that this commit index is current."""
         leadership = self.leader_state

@@ -171,5 +171,5 @@ def test_an_embedded_database_rises_when_it_is_new_or_released(release: Callable
     embedded(trio)
     assert levels(trio) == [1] and waits_for(trio) == ["n1 holds it back"]
     assert trio.answer(N1, HoldLevelRequest(N1, held=False)) == Told()
-    trio.run(2_000)
+    embedded(trio)  # closed at once, and opened again
     assert levels(trio) == [2]
