@@ -42,7 +42,7 @@ PARTITION_COLUMNS = (
     Column("term", Shape.NUMBER),
     Column("commit", Shape.NUMBER),
     Column("lag", Shape.NUMBER),
-    Column("group", Shape.NUMBER),
+    Column("group", align_right=True),
     Column("hints", Shape.NUMBER),
     Column("topology"),
 )
@@ -156,7 +156,7 @@ WHERE_COLUMNS = (
     Column("partition"),
     Column("leader"),
     Column("replicas", Shape.REPLICAS),
-    Column("group", Shape.NUMBER),
+    Column("group", align_right=True),
 )
 
 

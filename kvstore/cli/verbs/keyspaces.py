@@ -139,7 +139,12 @@ def describe(context: Context, parsed: Parsed) -> Result:
     }
     rows = [(f"p{p.number:02d}", p.leader, Replicas(p.replicas, p.leader), p.group)
             for p in partitions]  # fmt: skip
-    columns = (Column("partition"), Column("leader"), Column("replicas", Shape.REPLICAS), Column("group", Shape.NUMBER))
+    columns = (
+        Column("partition"),
+        Column("leader"),
+        Column("replicas", Shape.REPLICAS),
+        Column("group", align_right=True),
+    )
     table = Table(columns=columns, rows=rows)
     lines = [Line(f"  {title.ljust(11)}{fact}") for title, fact in facts.items()]
     layout = [
