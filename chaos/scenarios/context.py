@@ -61,6 +61,12 @@ class ScenarioContext:
         """The leader of the scenario's group."""
         return self.cluster.leader_of(self.group)
 
+    def concerns_group(self, event: StepEvent) -> bool:
+        """Whether the event is one of the scenario's group, or of the Raft group that carries this partition."""
+        node = self.cluster.machines[event.node].node
+        host = node.groups.raft_group(self.group) if node is not None else None
+        return event.group == (self.group if host is None else host.group)
+
     def others(self, *nodes: NodeId) -> list[NodeId]:
         """Return all other voters, in random order."""
         others = [name for name in self.voters if name not in nodes]
@@ -78,7 +84,7 @@ class ScenarioContext:
         """
 
         def fits(event: StepEvent) -> bool:
-            if event.name != what or event.group != self.group or event.node == not_by:
+            if event.name != what or event.node == not_by or not self.concerns_group(event):
                 return False
             return by is None or event.node == by
 

@@ -66,7 +66,7 @@ def short_terms(context: ScenarioContext) -> Act:
         what = rng.choice(("a leader rises", "an entry is written", "an entry is decided"))
 
         def is_of_the_leader(event: StepEvent, what: str = what) -> bool:
-            return event.name == what and event.group == context.group and event.node == context.leader
+            return event.name == what and event.node == context.leader and context.concerns_group(event)
 
         if what == "an entry is written" and context.leader is not None:
             context.write(context.leader)
@@ -107,6 +107,9 @@ def delayed_responses(context: ScenarioContext) -> Act:
     rng, leader = context.rng, context.leader
     if leader is None:
         return
+    if rng.random() < 0.25:
+        yield from confirmation_across_transfer(context, leader)
+        return
     others = context.others(leader)
     context.read(leader)
     yield context.when("a leader speaks", 1, by=leader)
@@ -119,6 +122,23 @@ def delayed_responses(context: ScenarioContext) -> Act:
     yield from context.write_new_read_old(leader, rng.choice((0.05, 0.1, 0.2)))
     deliver()
     yield from context.write_new_read_old(leader, rng.uniform(0.2, 0.5))
+
+
+def confirmation_across_transfer(context: ScenarioContext, leader: NodeId) -> Act:
+    """A majority confirms a read round just before a transfer; the responses arrive after writes of the successor.
+
+    They confirm the reads that began the round, but not those that arrived since.
+    """
+    successor, *others = context.others(leader)
+    context.inject(words.LeaderTransfer(context.group, successor))
+    yield context.when("a leader hands over", 1, by=leader)
+    context.one_way([(successor, leader)], holds=False)
+    deliver = context.one_way([(node, leader) for node in others], holds=True)
+    context.read(leader)
+    yield context.when("a leader rises", 1, by=successor)
+    yield from context.write_new_read_old(leader, context.rng.uniform(0.1, 0.3))
+    deliver()
+    yield context.after(0.1, 0.2)
 
 
 def campaign_without_link(context: ScenarioContext) -> Act:
