@@ -358,12 +358,10 @@ class Invariants:
             )
 
     def _replicas_of(self, group: GroupId) -> tuple[NodeId, ...]:
-        for machine in self.machines.values():
-            ring = machine.node.ring if machine.node is not None else None
-            place = ring.place_of(group) if ring is not None else None
-            if place is not None:
-                return place.partition.replicas
-        return ()
+        """Return the replicas by the newest ring; none if it lacks the keyspace, whose logs may be deleted then."""
+        rings = [machine.node.ring for machine in self.machines.values() if machine.node and machine.node.ring]
+        place = max(rings, key=lambda ring: ring.epoch).place_of(group) if rings else None
+        return place.partition.replicas if place is not None else ()
 
     def _check_read(self, machine: Machine, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
         receipt, oracle = answer.receipt, self.oracle.group(request.group)
