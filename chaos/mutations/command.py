@@ -4,6 +4,7 @@ With `--write` each result is written to the table in `results.md`. Exit status:
 if not. The last line begins with `valid` or `invalid`.
 """
 
+import re
 import sys
 from collections.abc import Iterator
 from functools import partial
@@ -16,6 +17,9 @@ from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.process_pool import map_in_processes
 from chaos.simulation.run import run_seed
 
+_OUTDATED_PATCH = re.compile(r"\w+: (TypeError|AttributeError): ")
+"""A node ended because the patch no longer fits the code. That shows nothing about the rule."""
+
 
 def detect(name: str, first: int, seeds: int, seconds: int) -> Caught:
     """Run seeds with the rule broken until one is invalid."""
@@ -24,7 +28,7 @@ def detect(name: str, first: int, seeds: int, seconds: int) -> Caught:
         for number in range(seeds):
             with forbid_nondeterminism():
                 report = run_seed(first + number, seconds, mode=rule.mode)
-            if not report.valid:
+            if not report.valid and not _OUTDATED_PATCH.match(report.message):
                 return Caught(name, number + 1, report.seed, report.check, report.message)
     return Caught(name, seeds, None, "")
 

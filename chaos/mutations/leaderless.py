@@ -30,7 +30,7 @@ def _overwrite(known: Versions, sibling: Sibling, context: Context) -> Versions:
     return Versions(after_write(known, sibling, context).context, (sibling,))
 
 
-def _take_received(self: LeaderlessReplica, key: bytes, known: Versions, received: Versions) -> Versions:
+def _take_received(self: LeaderlessReplica, key: bytes, known: Versions, received: Versions, *_: Any) -> Versions:
     return received
 
 

@@ -146,7 +146,7 @@ RULES = (
     Rule(
         "image-is-an-instant",
         "All parts of a snapshot show the same instant.",
-        replace_with(MemoryEngine, "snapshot", _Live),
+        replace_with(MemoryEngine, "snapshot", lambda engine: _Live(engine)),
     ),
     Rule(
         "cut-only-what-is-flushed",

@@ -8,7 +8,7 @@ from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
 from kvstore.node.forwarding import Forwards
 from kvstore.node.leader import reads
-from kvstore.node.leader.client_table import Outcomes
+from kvstore.node.leader.client_table import Outcomes, Window
 from kvstore.node.leader.flush import Flush, PartitionMeta
 from kvstore.node.leader.memtable import NEVER, TtlIndex
 from kvstore.node.leader.mvcc_store import PartitionRows
@@ -22,11 +22,11 @@ from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch
 
 
-def _apply_separately(self: PartitionState, batch: WriteBatch, window: Any, first_stamp: int) -> list[Any]:
+def _apply_separately(self: PartitionState, batch: WriteBatch, window: Window, first_stamp: int) -> list[Any]:
     answers = []
     for stamp, command in enumerate(batch.commands, first_stamp):
         answers.append(self._apply_command(command, stamp))
-        window.answered(command.sequence, answers[-1])
+        window.record_answer(command.sequence, answers[-1])
     return answers
 
 
@@ -41,8 +41,8 @@ def _write_index_first(next_slice: Callable[..., int]) -> Callable[..., int]:
 
 
 def _forget_redo(init: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: PartitionState, *args: Any) -> None:
-        init(self, *args)
+    def broken(self: PartitionState, *args: Any, **options: Any) -> None:
+        init(self, *args, **options)
         self._meta = self._meta._replace(redo_until=Index(0))
 
     return broken

@@ -5,8 +5,10 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.mutations.command import detect
+from chaos.mutations.patching import Rule, replace_with
 from chaos.mutations.rules import RULES
 from chaos.mutations.table import read_table
+from chaos.simulation.run import run_seed
 from kvstore.replication.raft import election
 from kvstore.storage import hard_state
 
@@ -70,3 +72,11 @@ def test_the_command_tells_what_was_not_noticed() -> None:
     )
     assert result.exit_code == 1
     assert result.output.splitlines()[-1].startswith("invalid: 1 of 1")
+
+
+def test_a_patch_that_no_longer_fits_is_no_detection(monkeypatch: pytest.MonkeyPatch) -> None:
+    outdated = Rule("outdated", "Has too few parameters.", replace_with(hard_state, "put_hard_state", lambda: None))
+    monkeypatch.setitem(RULES, "outdated", outdated)
+    with outdated.broken():
+        assert "TypeError" in run_seed(0, 1).message
+    assert detect("outdated", 0, 1, seconds=1).seed is None
