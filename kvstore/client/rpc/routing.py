@@ -117,12 +117,15 @@ class ClusterMap:
         return self.epoch >= 0
 
     def check(self, cluster: str, timeline: int) -> None:
-        """Raise WrongCluster or WrongTimeline if this is not the cluster that the client belongs to."""
+        """Raise WrongCluster or WrongTimeline if this is not the cluster that the client belongs to.
+
+        The timeline is 0 while a node that has just started has no ring. Its first ring is checked again.
+        """
         if self.local is not None and not self.is_known:
             self.local.check(cluster, timeline)
         if self.cluster and cluster != self.cluster:
             raise WrongCluster(f"this is cluster {cluster!r}, the client belongs to {self.cluster!r}")
-        if self.timeline and timeline != self.timeline:
+        if self.timeline and timeline and timeline != self.timeline:
             raise WrongTimeline(
                 f"cluster {cluster!r} was restored: it is on timeline {timeline:08x}, the client on "
                 f"{self.timeline:08x}; create a new client"

@@ -177,3 +177,11 @@ def test_replicas_of_our_zone_are_asked_first_where_any_will_do() -> None:
     assert order(directory, notes.partitions[0].group)[:2] == [second, first]
     directory.zone = "there"
     assert order(directory, 1)[0] == "n1", "a leader is asked wherever it is"
+
+
+def test_a_node_without_a_ring_is_not_taken_for_a_restored_cluster() -> None:
+    cluster = FakeCluster()
+    directory = known(cluster)
+    directory.check(cluster.cluster, 0)
+    with pytest.raises(WrongCluster):
+        directory.check("other", 0)
