@@ -3,7 +3,7 @@
 import click
 
 from kvstore.core.ids import GroupId
-from kvstore.node.requests import Answer, CreateKeyspaceRequest, Told
+from kvstore.node.requests import AdminResult, Answer, CreateKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimCluster, SimSettings
 from kvstore.sim.scheduler import SECOND, Micros
@@ -30,6 +30,6 @@ def start_cluster(settings: SimSettings, keyspace: Settings) -> tuple[SimCluster
     )
     cluster.run_for(SETTLING_TIME)
     ring = cluster.ring
-    if not answers or not isinstance(answers[0], Told) or ring is None:
+    if not answers or not isinstance(answers[0], AdminResult) or ring is None:
         raise SimulationFailed(f"the keyspace was not created: {answers}")
     return cluster, GroupId(ring.partition_of(keyspace.name, b"").group)

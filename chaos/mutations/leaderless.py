@@ -69,10 +69,10 @@ def _read_one_replica(original: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _compact_too_early(self: LeaderlessPartition, tick: StepOutput) -> None:
+def _compact_too_early(self: LeaderlessPartition, out: StepOutput) -> None:
     """Compact the log as if all its entries had been flushed to the rows."""
     if self.state.is_flushing and self.state.end_slice():
-        entry_log.compact(tick.batch, self.group, Index(self.state.applied.index))
+        entry_log.compact(out.batch, self.group, Index(self.state.applied.index))
 
 
 def _skip_replay(self: QuorumState, entry: Entry) -> None:

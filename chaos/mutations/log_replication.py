@@ -81,15 +81,15 @@ def _keep_log_start(self: GroupMetadata, mark: LogPosition) -> GroupMetadata:
     return GroupMetadata(self.staging, self.log_start, self.standing)
 
 
-def _compact_unflushed(self: RaftGroup, tick: StepOutput, *, whole: bool = False) -> None:
+def _compact_unflushed(self: RaftGroup, out: StepOutput, *, whole: bool = False) -> None:
     state = self.state
     assert state is not None, "there is a state: it was just flushed"
     cut = min(state.applied.index, self.raft.last.index - 4)
     if cut > self.raft.log_start.index:
-        self.step_replica(tick, Compact(Index(cut)))
-        entry_log.compact(tick.batch, self.group, self.raft.log_start.index)
+        self.step_replica(out, Compact(Index(cut)))
+        entry_log.compact(out.batch, self.group, self.raft.log_start.index)
         self.place = self.place.with_log_start(self.raft.log_start)
-        put_metadata(tick.batch, self.group, self.place)
+        put_metadata(out.batch, self.group, self.place)
 
 
 class _Live:

@@ -42,7 +42,7 @@ def _write_only_rows(write: Function) -> Function:
     return lambda self, rows, groups: write(self, rows, groups) if rows else None
 
 
-def _open_without_later_entries(self: RaftGroup, tick: StepOutput) -> None:
+def _open_without_later_entries(self: RaftGroup, out: StepOutput) -> None:
     self._open_state()
     self._sizes.clear()
 
@@ -57,7 +57,7 @@ def _commit_while_installing(follow_leader_commit: Function) -> Function:
 
 
 def _confirm_without_age(serve: Function) -> Function:
-    return lambda self, tick, handle, request, age_ms: serve(self, tick, handle, request, 0)
+    return lambda self, out, handle, request, age_ms: serve(self, out, handle, request, 0)
 
 
 def _open_with_old_rows(open_store: Function) -> Function:

@@ -49,10 +49,10 @@ def _forget_redo(init: Callable[..., None]) -> Callable[..., None]:
 
 
 def _use_local_clock(finish: Callable[..., bool]) -> Callable[..., bool]:
-    def broken(self: PartitionGroup, tick: StepOutput, *, may_propose: bool) -> bool:
+    def broken(self: PartitionGroup, out: StepOutput, *, may_propose: bool) -> bool:
         if self.state is not None:
-            self.state.log_time = max(self.state.log_time, tick.now.wall)
-        return finish(self, tick, may_propose=may_propose)
+            self.state.log_time = max(self.state.log_time, out.now.wall)
+        return finish(self, out, may_propose=may_propose)
 
     return broken
 

@@ -20,7 +20,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.causal_partition import CausalPartition
 from kvstore.node.leaderless.merkle_tree import QuorumTree
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.requests import Answer, Scrubbed, ScrubRequest, Told
+from kvstore.node.requests import AdminResult, Answer, Scrubbed, ScrubRequest
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import build_versions
@@ -58,7 +58,7 @@ class LeaderlessConvergence(FinalChecks):
             self._run_for(self.timeout, lambda responses=responses: bool(responses))  # type: ignore[misc]
             if (
                 responses
-                and isinstance(responses[0], Told)
+                and isinstance(responses[0], AdminResult)
                 and not json.decode(responses[0].json, type=Scrubbed).damaged
             ):
                 machine.has_bit_rot = False

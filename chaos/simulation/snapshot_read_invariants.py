@@ -3,7 +3,7 @@
 from chaos.simulation.oracle import Oracle, Violation
 from kvstore.core.ids import GroupId
 
-Told = tuple[GroupId, bytes, int, tuple[int | bytes, ...] | None]
+AdminResult = tuple[GroupId, bytes, int, tuple[int | bytes, ...] | None]
 """(group, key, timestamp, returned version)."""
 
 
@@ -12,7 +12,7 @@ class PastWatch:
 
     def __init__(self, oracle: Oracle) -> None:
         self._oracle = oracle
-        self._reads: list[Told] = []
+        self._reads: list[AdminResult] = []
 
     def add(self, group: GroupId, key: bytes, as_of: int, version: tuple[int | bytes, ...] | None) -> None:
         """Record and check a result. Raises Violation."""
@@ -24,7 +24,7 @@ class PastWatch:
         for read in self._reads:
             self._check(read)
 
-    def _check(self, read: Told) -> None:
+    def _check(self, read: AdminResult) -> None:
         group, key, as_of, version = read
         expected = self._oracle.group(group).read_at(key, as_of)
         if expected != version:

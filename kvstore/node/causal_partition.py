@@ -41,29 +41,29 @@ RECOVERED, RECOVERING = 0, 1
 class EventDrivenReplica:
     """Steps its replica with each event and adds the effects to the output of the node's step."""
 
-    def step_replica(self, tick: StepOutput, event: Any) -> None:
+    def step_replica(self, out: StepOutput, event: Any) -> None:
         raise NotImplementedError
 
-    def receive(self, tick: StepOutput, sender: NodeId, message: Any) -> None:
+    def receive(self, out: StepOutput, sender: NodeId, message: Any) -> None:
         """Handle a message of a peer."""
-        self.step_replica(tick, Received(sender, message))
+        self.step_replica(out, Received(sender, message))
 
-    def on_persisted(self, tick: StepOutput, end: LogPosition) -> None:
+    def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
         """Handle that the log is on disk up to this entry."""
-        self.step_replica(tick, Persisted(end))
+        self.step_replica(out, Persisted(end))
 
-    def on_peer_up(self, tick: StepOutput, peer: NodeId, *, restarted: bool) -> None:
+    def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool) -> None:
         """Handle a peer that is up (again). A restarted one counts as down first, because it has lost its requests."""
         if restarted:
-            self.step_replica(tick, PeerDown(peer))
-        self.step_replica(tick, PeerUp(peer))
+            self.step_replica(out, PeerDown(peer))
+        self.step_replica(out, PeerUp(peer))
 
-    def on_peer_down(self, tick: StepOutput, peer: NodeId) -> None:
-        self.step_replica(tick, PeerDown(peer))
+    def on_peer_down(self, out: StepOutput, peer: NodeId) -> None:
+        self.step_replica(out, PeerDown(peer))
 
-    def on_time(self, tick: StepOutput) -> None:
+    def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`."""
-        self.step_replica(tick, TimePassed())
+        self.step_replica(out, TimePassed())
 
 
 class CausalPartition(EventDrivenReplica):
@@ -90,7 +90,7 @@ class CausalPartition(EventDrivenReplica):
         self._collected_writes: list[tuple[Any, int]] = []
         """Writes that the replica has not got yet (`WriteRequested` of the mode), and their bytes."""
 
-    def replicate(self, tick: StepOutput, writes: list[Any]) -> None:
+    def replicate(self, out: StepOutput, writes: list[Any]) -> None:
         """Pass writes to the replica, which replicates them together."""
         raise NotImplementedError
 
@@ -104,7 +104,7 @@ class CausalPartition(EventDrivenReplica):
         """Whether there are collected writes."""
         return bool(self._collected_writes)
 
-    def finish(self, tick: StepOutput, *, may_propose: bool) -> bool:
+    def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         """At the end of a step: pass the collected writes to the replica if allowed. Return whether there were any."""
         proposes = bool(self._collected_writes) and may_propose
         while self._collected_writes and may_propose:
@@ -114,7 +114,7 @@ class CausalPartition(EventDrivenReplica):
             ):
                 size += self._collected_writes[count][1]
                 count += 1
-            self.replicate(tick, [write for write, _ in self._collected_writes[:count]])
+            self.replicate(out, [write for write, _ in self._collected_writes[:count]])
             del self._collected_writes[:count]
         return proposes
 
@@ -138,17 +138,17 @@ class CausalPartition(EventDrivenReplica):
             return siblings
         return min(siblings, 1) if visible is None else most_siblings(filter(None, visible))
 
-    def on_damaged_row(self, tick: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
+    def on_damaged_row(self, out: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
         """Handle a damaged row found by a scrub. Return False if it cannot be repaired, as for results of
         operations, which other replicas do not have.
         """
         if table == VALUE and self.has_other_source:
-            self.step_replica(tick, RowDamaged(row))
+            self.step_replica(out, RowDamaged(row))
             return True
-        tick.damaged.append((self.group, str(error)))
-        return table == META and self.state.rewrite_meta(tick.rows)
+        out.damaged.append((self.group, str(error)))
+        return table == META and self.state.rewrite_meta(out.rows)
 
-    def flush_piece(self, tick: StepOutput, rows: Batch, rows_max: int) -> int:
+    def flush_piece(self, out: StepOutput, rows: Batch, rows_max: int) -> int:
         """Add some more rows of a flush, and begin one if necessary. Return their number.
 
         It is 0 if the flush has to wait: the log must be on disk as far as the rows are.
@@ -160,17 +160,17 @@ class CausalPartition(EventDrivenReplica):
             return 0
         return self.state.flush_slice(rows, rows_max)
 
-    def reclaim(self, tick: StepOutput, *, full: bool) -> None:
+    def reclaim(self, out: StepOutput, *, full: bool) -> None:
         """Do nothing: the flush removes outdated rows."""
 
-    def fail_open_requests(self, tick: StepOutput, error: KvError) -> None:
+    def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped."""
         for write, _ in self._collected_writes:
-            tick.reply(write.handle, Failure.of(error))
+            out.reply(write.handle, Failure.of(error))
         self._collected_writes = []
         unknown = OutcomeUnknown(str(error))
         for handle in self.replica.handles():
-            tick.reply(handle, Failure.of(unknown))
+            out.reply(handle, Failure.of(unknown))
 
 
 # ── accepted commands ─────────────────────────────────────────────────────────────────────────────────────────────────

@@ -90,24 +90,24 @@ class ConflictLedger:
 
     # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def record(self, tick: StepOutput) -> None:
+    def record(self, out: StepOutput) -> None:
         """Record the values that replicas dropped in this step."""
         before = self.size_bytes
-        for group, lost in tick.lost:
+        for group, lost in out.lost:
             log = self.refused if lost.reason.is_refusal else self.dropped
             expires = lost.loser.expires
-            if 0 < expires <= tick.now.wall or log.get(lost.id) is not None:
+            if 0 < expires <= out.now.wall or log.get(lost.id) is not None:
                 continue  # expired, so that no client could read it, or recorded already
             row = seal(_ENCODER.encode((group, lost)))
-            log.put(tick.batch, self._clock.reserve(tick.now.wall, 1), lost.id, row)
+            log.put(out.batch, self._clock.reserve(out.now.wall, 1), lost.id, row)
             self.counts[lost.reason] += 1
         if self.size_bytes > before:
-            self.sweep(tick, SWEEP_BYTES + self.size_bytes - before)
+            self.sweep(out, SWEEP_BYTES + self.size_bytes - before)
 
-    def sweep(self, tick: StepOutput, bytes_max: int = SWEEP_BYTES) -> None:
+    def sweep(self, out: StepOutput, bytes_max: int = SWEEP_BYTES) -> None:
         """Remove outdated entries, and the oldest if there are too many; up to this many bytes."""
         for log in (self.dropped, self.refused):
-            log.sweep(tick.batch, tick.now.wall, bytes_max)
+            log.sweep(out.batch, out.now.wall, bytes_max)
 
     @property
     def entries(self) -> int:
@@ -124,12 +124,12 @@ class ConflictLedger:
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def read_page(self, tick: StepOutput, request: ConflictsRequest) -> Page:
+    def read_page(self, out: StepOutput, request: ConflictsRequest) -> Page:
         """Return a page of entries. Damaged rows are left out and reported in the step's output."""
         found: list[LedgerEntry] = []
         size = 0
         for count, row in enumerate(self._rows(request), 1):
-            entry = _decode_entry(tick, row)
+            entry = _decode_entry(out, row)
             if entry is not None and entry.group in request.groups and entry.lost.key.startswith(request.prefix):
                 found.append(entry.without_values() if request.brief else entry)
             size += len(row[1])
@@ -146,13 +146,13 @@ class ConflictLedger:
         return merge(*rows, key=lambda row: parse_conflict_key(row[0])[0], reverse=True)
 
 
-def _decode_entry(tick: StepOutput, row: Row) -> LedgerEntry | None:
+def _decode_entry(out: StepOutput, row: Row) -> LedgerEntry | None:
     """Decode a row; None if it is damaged."""
     key, value = row
     try:
         group, lost = _ROW.decode(unseal(value, "a value in the conflict ledger"))
     except (Corruption, msgspec.DecodeError, msgspec.ValidationError) as error:
-        tick.damaged.append((METADATA_GROUP, str(error)))
+        out.damaged.append((METADATA_GROUP, str(error)))
         return None
     return LedgerEntry(parse_conflict_key(key)[0], group, lost)
 
@@ -328,12 +328,12 @@ class ClockRefusals:
         self._rejected.append(_Refused(Millis(now.monotonic + RETRY_WINDOW_MS), group, values, size))
         self._size_bytes += size
 
-    def report_lost(self, tick: StepOutput, replicas: Replicas) -> None:
+    def report_lost(self, out: StepOutput, replicas: Replicas) -> None:
         """Report values as lost if their time is over and no node has accepted them."""
-        while self._rejected and self._rejected[0].due <= tick.now.monotonic:
+        while self._rejected and self._rejected[0].due <= out.now.monotonic:
             refused = self._rejected.popleft()
             self._size_bytes -= refused.size_bytes
-            tick.lost += [
+            out.lost += [
                 (refused.group, lost) for lost in refused.values if not _is_known(replicas, refused.group, lost)
             ]
 

@@ -44,35 +44,35 @@ class Forwards:
 
     # ── from this node to peers ──
 
-    def forward(self, tick: StepOutput, handle: int, request: Request, to: NodeId, *, hops: int = 1) -> None:
+    def forward(self, out: StepOutput, handle: int, request: Request, to: NodeId, *, hops: int = 1) -> None:
         """Forward an open request to the node that should answer it."""
         if to not in self._liveness.peers:
-            tick.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
+            out.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
             return
         if not self._liveness.peers[to].up:
-            tick.reply(
+            out.reply(
                 handle, Failure.of(NoLeader(f"{to}, which should answer this request, is down; nothing was written"))
             )
             return
         self._number += 1
         self._open[self._number] = Forwarded(handle, to, request, hops)
-        left = self._open_requests.remaining_ms(handle, tick.now.monotonic)
-        tick.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
+        left = self._open_requests.remaining_ms(handle, out.now.monotonic)
+        out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
-    def notify(self, tick: StepOutput, request: Request, to: NodeId) -> None:
+    def notify(self, out: StepOutput, request: Request, to: NodeId) -> None:
         """Send a request of this node whose answer does not matter."""
         self._number += 1
-        tick.send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
+        out.send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
 
     def pop_request(self, number: int) -> Forwarded | None:
         """Remove and return the request with this number; None if it is closed already."""
         return self._open.pop(number, None)
 
-    def fail_requests_to(self, tick: StepOutput, to: NodeId) -> None:
+    def fail_requests_to(self, out: StepOutput, to: NodeId) -> None:
         """Answer all requests that were forwarded to a node that is down. It is unknown whether they were executed."""
         for number in [number for number, forwarded in self._open.items() if forwarded.to == to]:
             handle = self._open.pop(number).handle
-            tick.reply(handle, Failure.of(OutcomeUnknown(f"the connection to {to} was lost before it answered")))
+            out.reply(handle, Failure.of(OutcomeUnknown(f"the connection to {to} was lost before it answered")))
 
     def drop_closed(self) -> None:
         """Drop requests that have been answered in another way, as by their deadline."""

@@ -133,163 +133,163 @@ class Node:
 
     def step(self, now: Instant, events: list[Event]) -> Effects:
         """Handle all events since the last step, in order. The effects have one batch, and one frame for each peer."""
-        tick = StepOutput(now)
+        out = StepOutput(now)
         if self._initial_batch.operations:
-            tick.batch, self._initial_batch = self._initial_batch, Batch()
+            out.batch, self._initial_batch = self._initial_batch, Batch()
         try:
             for event in events:
-                self._on_event(tick, event)
-            heartbeats = self._on_time(tick)
+                self._on_event(out, event)
+            heartbeats = self._on_time(out)
             if self.identity.founded:
                 if heartbeats:
-                    self.level_raise.on_heartbeat(tick)
-                    if self.hand_over_coordinator.on_heartbeat(tick, self.groups.metadata_group):
+                    self.level_raise.on_heartbeat(out)
+                    if self.hand_over_coordinator.on_heartbeat(out, self.groups.metadata_group):
                         self.groups.touch(METADATA_GROUP)
                     self.transaction_coordinators.on_heartbeat(
-                        tick, self.groups.on_heartbeat(tick, self.open_requests.is_open)
+                        out, self.groups.on_heartbeat(out, self.open_requests.is_open)
                     )
                 if self.groups.hand_over is not None:
-                    self._hand_over_member.step(tick, self.groups.hand_over, repeat=heartbeats)
+                    self._hand_over_member.step(out, self.groups.hand_over, repeat=heartbeats)
                 if not self.transaction_coordinators.is_idle:
-                    self._complete_internal_requests(tick)
-                self.groups.finish(tick, disk_is_busy=len(self._pending_writes) >= BUSY_BATCHES_MIN)
-                self.feeds.finish(tick, self.groups)
-                self.scrubber.step(tick, self.groups)
-                self.flusher.step(tick, self.groups)
+                    self._complete_internal_requests(out)
+                self.groups.finish(out, disk_is_busy=len(self._pending_writes) >= BUSY_BATCHES_MIN)
+                self.feeds.finish(out, self.groups)
+                self.scrubber.step(out, self.groups)
+                self.flusher.step(out, self.groups)
                 if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
-                    self.groups.reclaim(tick, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
+                    self.groups.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
                     self.open_requests.needs_space = False
-                    self.clock_rejections.report_lost(tick, self.groups)
-                    self.ledger.sweep(tick)
-                    self.feeds.on_heartbeat(tick, self.groups.partition)
-                if tick.lost:
-                    self.ledger.record(tick)
+                    self.clock_rejections.report_lost(out, self.groups)
+                    self.ledger.sweep(out)
+                    self.feeds.on_heartbeat(out, self.groups.partition)
+                if out.lost:
+                    self.ledger.record(out)
         except Corruption as error:
-            tick.effects.failure = f"the node's own records are damaged: {error}"
+            out.effects.failure = f"the node's own records are damaged: {error}"
         self._set_alarms()
-        return self._build_effects(tick)
+        return self._build_effects(out)
 
-    def _on_event(self, tick: StepOutput, event: Event) -> None:
+    def _on_event(self, out: StepOutput, event: Event) -> None:
         match event:
             case FrameArrived():
-                self._on_frame(tick, event)
+                self._on_frame(out, event)
             case ClientRequest():
-                self._on_client_request(tick, event)
+                self._on_client_request(out, event)
             case Persisted():
-                self._on_persisted(tick, event.ticket)
+                self._on_persisted(out, event.ticket)
             case RowsWritten(ticket=number):
-                self._on_rows_written(tick, number)
+                self._on_rows_written(out, number)
             case LinkLost(peer=peer, incarnation=incarnation):
                 if incarnation is None or not self.liveness.is_stale(peer, incarnation):
-                    self._on_link_lost(tick, peer)
+                    self._on_link_lost(out, peer)
             case OfflineLeaderMessages(peer=peer, messages=messages):
-                self.groups.on_offline_leader_messages(tick, peer, messages)
+                self.groups.on_offline_leader_messages(out, peer, messages)
             case OfflineLeaderConnected(peer=peer):
                 self.refused_peers.pop(peer, None)
-                self.groups.on_peer_up(tick, peer)
+                self.groups.on_peer_up(out, peer)
             case OfflineLeaderDisconnected(peer=peer):
-                self.groups.on_peer_down(tick, peer)
+                self.groups.on_peer_down(out, peer)
             case PeerRefused(peer=peer, why=why):
                 self.refused_peers[peer] = why
             case Stopping():
                 self.open_requests.stopping = True
-                self.groups.transfer_leaderships(tick)
+                self.groups.transfer_leaderships(out)
                 if self.identity.founded:
-                    self._peer_disks.save(tick.batch, tick.now.monotonic, at_once=True)
+                    self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
             case TimePassed():
                 pass
 
-    def _build_effects(self, tick: StepOutput) -> Effects:
-        effects = tick.effects
-        if tick.damaged:
-            found = dict.fromkeys(f"group {group}: {damage}" for group, damage in tick.damaged)
+    def _build_effects(self, out: StepOutput) -> Effects:
+        effects = out.effects
+        if out.damaged:
+            found = dict.fromkeys(f"group {group}: {damage}" for group, damage in out.damaged)
             self.damage += [damage for damage in found if damage not in self.damage]
         if self.epoch_waiters:
-            self.epoch_waiters.answer_ready(tick, self.groups.metadata.epoch)
-        if effects.replies or tick.refusals:
-            self._answer(tick)
-        if tick.batch.operations or tick.snapshot_groups:
-            self.open_requests.allocate_for(tick.batch.size_bytes)  # entries of other nodes need space, too
-            self._peer_disks.save(tick.batch, tick.now.monotonic, at_once=self.open_requests.stopping)
-            self.history.advance(tick.batch)
-        self._pending_writes.open(tick)
+            self.epoch_waiters.answer_ready(out, self.groups.metadata.epoch)
+        if effects.replies or out.refusals:
+            self._answer(out)
+        if out.batch.operations or out.snapshot_groups:
+            self.open_requests.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
+            self._peer_disks.save(out.batch, out.now.monotonic, at_once=self.open_requests.stopping)
+            self.history.advance(out.batch)
+        self._pending_writes.open(out)
         if effects.send and self._position_report_at is not None:
-            self._add_position_reports(tick, self._position_report_at)
-        effects.wake_at = self._wake_at(tick.now.monotonic)
+            self._add_position_reports(out, self._position_report_at)
+        effects.wake_at = self._wake_at(out.now.monotonic)
         return effects
 
-    def _add_position_reports(self, tick: StepOutput, due: Millis) -> None:
-        now = tick.now.monotonic
+    def _add_position_reports(self, out: StepOutput, due: Millis) -> None:
+        now = out.now.monotonic
         if due - now <= POSITION_REPORT_DELAY_MS // 2:
             self._position_report_at = Millis(now + POSITION_REPORT_DELAY_MS)
             for peer in self.liveness.peers:
-                if peer in tick.effects.send:
-                    tick.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, tick.now, extra=True))
+                if peer in out.effects.send:
+                    out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now, extra=True))
 
-    def _on_persisted(self, tick: StepOutput, number: int) -> None:
+    def _on_persisted(self, out: StepOutput, number: int) -> None:
         self.history.on_persisted(number)
         if self._position_report_at is None and self.liveness.peers:
-            self._position_report_at = Millis(tick.now.monotonic + POSITION_REPORT_DELAY_MS)
-        done = self._pending_writes.on_persisted(number, tick.effects.send)
-        tick.effects.replies += done.replies
+            self._position_report_at = Millis(out.now.monotonic + POSITION_REPORT_DELAY_MS)
+        done = self._pending_writes.on_persisted(number, out.effects.send)
+        out.effects.replies += done.replies
         for group in done.snapshot_groups:
             host = self.groups.touch(group)
             if isinstance(host, RaftGroup):
-                host.on_snapshot_stored(tick)
+                host.on_snapshot_stored(out)
         for group, end in done.log_ends.items():
             keeper = self.groups.touch(group) or self.groups.touch_hint_store(group)
             if keeper is not None:
-                keeper.on_persisted(tick, end)
+                keeper.on_persisted(out, end)
 
-    def _on_rows_written(self, tick: StepOutput, number: int) -> None:
+    def _on_rows_written(self, out: StepOutput, number: int) -> None:
         for group in self._pending_writes.on_rows_written(number):
             self.flusher.on_slice_written(group)  # also for a group that was dropped in the meantime
             host = self.groups.touch(group)
             if host is not None:
-                host.on_slice_done(tick)
+                host.on_slice_done(out)
 
     # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _start_internal_request(self, tick: StepOutput, request: WriteRequest, deadline: Millis) -> int:
+    def _start_internal_request(self, out: StepOutput, request: WriteRequest, deadline: Millis) -> int:
         handle = self.forwards.new_handle()
         self.open_requests.admit_internal(handle, deadline)
-        self._try_to_serve(tick, handle, request, forwarded=False)
+        self._try_to_serve(out, handle, request, forwarded=False)
         return handle
 
-    def _report_hand_over(self, tick: StepOutput, report: HandOverReport) -> None:
+    def _report_hand_over(self, out: StepOutput, report: HandOverReport) -> None:
         """Send a report to the leader of group 0. No request waits for the answer: the report is repeated."""
         group = self.groups.metadata_group
         if group.raft.is_leader:
             self.groups.touch(METADATA_GROUP)
-            self.hand_over_coordinator.on_report(tick, group, report)
+            self.hand_over_coordinator.on_report(out, group, report)
         elif group.raft.leader is not None:
-            self.forwards.notify(tick, report, group.raft.leader)
+            self.forwards.notify(out, report, group.raft.leader)
 
-    def _complete_internal_requests(self, tick: StepOutput) -> None:
+    def _complete_internal_requests(self, out: StepOutput) -> None:
         """Pass answers to the transaction coordinator in this step, so that its next writes share the log entries."""
         while True:
-            replies, tick.effects.replies = tick.effects.replies, []
+            replies, out.effects.replies = out.effects.replies, []
             for handle, answer in replies:
                 if self.transaction_coordinators.accept_answer(handle, answer):
                     self.open_requests.close(handle)
                 else:
-                    tick.effects.replies.append((handle, answer))
-            self.transaction_coordinators.step(tick)
-            if len(tick.effects.replies) == len(replies):
+                    out.effects.replies.append((handle, answer))
+            self.transaction_coordinators.step(out)
+            if len(out.effects.replies) == len(replies):
                 return
 
     # ── peers ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _on_frame(self, tick: StepOutput, frame: FrameArrived) -> None:
+    def _on_frame(self, out: StepOutput, frame: FrameArrived) -> None:
         sender = frame.sender
         for _, message in frame.messages:
             if isinstance(message, NodeHeartbeat) and sender in self.liveness.peers:
-                self._on_heartbeat(tick, frame, message)
+                self._on_heartbeat(out, frame, message)
         if self.liveness.is_stale(sender, frame.incarnation):
             return
-        if self.liveness.on_frame(sender, tick.now) is PeerChange.UP:
+        if self.liveness.on_frame(sender, out.now) is PeerChange.UP:
             self.refused_peers.pop(sender, None)
-            self.groups.on_peer_up(tick, sender)
+            self.groups.on_peer_up(out, sender)
         spares_reserve = self.open_requests.is_disk_full and self.engine.is_exhausted(
             sum(self.flusher.unflushed_bytes(self.groups))
         )
@@ -299,56 +299,56 @@ class Node:
             if spares_reserve and brings_data(message):
                 continue
             if group != NODE_LEVEL:
-                self.groups.receive(tick, group, sender, message)
+                self.groups.receive(out, group, sender, message)
             elif not isinstance(message, NodeHeartbeat):
-                self._on_node_message(tick, sender, message)
+                self._on_node_message(out, sender, message)
 
-    def _on_link_lost(self, tick: StepOutput, peer: NodeId) -> None:
+    def _on_link_lost(self, out: StepOutput, peer: NodeId) -> None:
         if self.liveness.on_link_lost(peer):
-            self.groups.on_peer_down(tick, peer)
-        self.forwards.fail_requests_to(tick, peer)
+            self.groups.on_peer_down(out, peer)
+        self.forwards.fail_requests_to(out, peer)
 
-    def _on_heartbeat(self, tick: StepOutput, frame: FrameArrived, heartbeat: NodeHeartbeat) -> None:
+    def _on_heartbeat(self, out: StepOutput, frame: FrameArrived, heartbeat: NodeHeartbeat) -> None:
         if heartbeat.incarnation != frame.incarnation:
             return
         sender = frame.sender
         if heartbeat.seen is not None and is_rolled_back(self.history, heartbeat.seen):
-            tick.effects.rollback_proof = describe_rollback(self.history, sender, heartbeat.seen)
-        if self.liveness.on_heartbeat(sender, heartbeat, tick.now) is PeerChange.RESTARTED:
+            out.effects.rollback_proof = describe_rollback(self.history, sender, heartbeat.seen)
+        if self.liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
             self.forwards.on_peer_restarted(sender)
-            self.groups.on_peer_up(tick, sender, restarted=True)
+            self.groups.on_peer_up(out, sender, restarted=True)
         was_founded = self.identity.founded
         founding = self.liveness.founding()
         if founding is not None:
-            tick.effects.founding = founding
+            out.effects.founding = founding
             if not was_founded:
-                self.groups.open(tick.now, wiped=self.identity.wiped, batch=tick.batch)
+                self.groups.open(out.now, wiped=self.identity.wiped, batch=out.batch)
 
-    def _on_node_message(self, tick: StepOutput, sender: NodeId, message: PeerMessage) -> None:
+    def _on_node_message(self, out: StepOutput, sender: NodeId, message: PeerMessage) -> None:
         if isinstance(message, Forward) and not self.forwards.is_repeated(sender, message.id):
             handle = self.forwards.add_peer_request(sender, message.id)
-            deadline = Millis(tick.now.monotonic + message.deadline_ms)
-            self._on_client_request(tick, ClientRequest(handle, message.request, deadline), forwarded=True)
+            deadline = Millis(out.now.monotonic + message.deadline_ms)
+            self._on_client_request(out, ClientRequest(handle, message.request, deadline), forwarded=True)
         elif isinstance(message, ForwardReply):
             forwarded = self.forwards.pop_request(message.id)
             if forwarded is not None:
-                self._on_forward_reply(tick, forwarded, message.answer)
+                self._on_forward_reply(out, forwarded, message.answer)
 
-    def _on_forward_reply(self, tick: StepOutput, forwarded: Forwarded, answer: Answer) -> None:
+    def _on_forward_reply(self, out: StepOutput, forwarded: Forwarded, answer: Answer) -> None:
         """Handle the answer of another node. If it names another leader, it did nothing: forward the request there."""
         leader = answer.leader if isinstance(answer, Failure) else None
         if leader is None or forwarded.hops == HOPS_MAX or not self.open_requests.is_open(forwarded.handle):
-            tick.reply(forwarded.handle, answer)
+            out.reply(forwarded.handle, answer)
         elif leader != self.me:
-            self.forwards.forward(tick, forwarded.handle, forwarded.request, NodeId(leader), hops=forwarded.hops + 1)
+            self.forwards.forward(out, forwarded.handle, forwarded.request, NodeId(leader), hops=forwarded.hops + 1)
         else:
-            self._try_to_serve(tick, forwarded.handle, forwarded.request, forwarded=True)
+            self._try_to_serve(out, forwarded.handle, forwarded.request, forwarded=True)
 
     # ── time ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _on_time(self, tick: StepOutput) -> bool:
+    def _on_time(self, out: StepOutput) -> bool:
         """Run everything that is due. Return whether heartbeats were."""
-        now = tick.now.monotonic
+        now = out.now.monotonic
         while self._alarms and self._alarms[0][0] <= now:
             when, group = heappop(self._alarms)
             if self._alarm_of.get(group) != when:
@@ -357,29 +357,29 @@ class Node:
             # If the replica has a later `wake_at`, that is set at the end of the step.
             host = self.groups.touch(group) or self.groups.touch_hint_store(group)
             if host is not None and host.wake_at is not None and host.wake_at <= now:
-                host.on_time(tick)
-        due, silent = self.liveness.check_timeouts(tick.now)
+                host.on_time(out)
+        due, silent = self.liveness.check_timeouts(out.now)
         for peer in silent:
-            self.groups.on_peer_down(tick, peer)
-            self.forwards.fail_requests_to(tick, peer)
+            self.groups.on_peer_down(out, peer)
+            self.forwards.fail_requests_to(out, peer)
         if self._position_report_at is not None and self._position_report_at <= now:
             self._position_report_at = None
             if not due:
                 for peer in self.liveness.peers:
-                    tick.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, tick.now, extra=True))
+                    out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now, extra=True))
         if due:
-            self._send_heartbeats(tick)
+            self._send_heartbeats(out)
         return due
 
-    def _send_heartbeats(self, tick: StepOutput) -> None:
+    def _send_heartbeats(self, out: StepOutput) -> None:
         for peer in self.liveness.peers:
-            tick.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, tick.now))
-        self.open_requests.expire(tick)
+            out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now))
+        self.open_requests.expire(out)
         self.forwards.drop_closed()
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()
         self._update_capacity()
         if self.open_requests.clock_ahead_ms > self.config.limits.clock_ahead_ms_max:
-            self.groups.transfer_leaderships(tick)
+            self.groups.transfer_leaderships(out)
 
     def _update_capacity(self, more_bytes: int = 0) -> None:
         """Update how much more data the disk can take, and allocate space for the rows in memory that still have to be
@@ -431,41 +431,41 @@ class Node:
 
     # ── clients ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _on_client_request(self, tick: StepOutput, event: ClientRequest, *, forwarded: bool = False) -> None:
+    def _on_client_request(self, out: StepOutput, event: ClientRequest, *, forwarded: bool = False) -> None:
         try:
             if not forwarded and isinstance(event.request, WriteRequest):
                 check_client_batch(event.request.commands)
-            self.open_requests.admit(event.handle, event.request, event.deadline, tick.now.monotonic)
+            self.open_requests.admit(event.handle, event.request, event.deadline, out.now.monotonic)
         except KvError as error:
-            self._answer_unadmitted(tick, event.handle, Failure.of(error))
+            self._answer_unadmitted(out, event.handle, Failure.of(error))
             return
-        self._try_to_serve(tick, event.handle, event.request, forwarded)
+        self._try_to_serve(out, event.handle, event.request, forwarded)
 
-    def _try_to_serve(self, tick: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
+    def _try_to_serve(self, out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
         try:
-            route_request(self, tick, handle, request, forwarded)
+            route_request(self, out, handle, request, forwarded)
         except KvError as error:
-            tick.reply(handle, Failure.of(error))
+            out.reply(handle, Failure.of(error))
 
-    def _answer(self, tick: StepOutput) -> None:
+    def _answer(self, out: StepOutput) -> None:
         """Answer each open request once. Answers to requests of peers are sent to them as messages."""
         replies: list[tuple[int, Answer]] = []
-        for handle, answer in tick.effects.replies:
+        for handle, answer in out.effects.replies:
             if self.open_requests.close(handle):
                 if handle < 0 and self.transaction_coordinators.accept_answer(handle, answer):
                     continue
                 if handle < 0:
-                    self._answer_unadmitted(tick, handle, answer)
+                    self._answer_unadmitted(out, handle, answer)
                 else:
                     replies.append((handle, answer))
-        tick.effects.replies = replies + tick.refusals
+        out.effects.replies = replies + out.refusals
 
-    def _answer_unadmitted(self, tick: StepOutput, handle: int, answer: Answer) -> None:
+    def _answer_unadmitted(self, out: StepOutput, handle: int, answer: Answer) -> None:
         if handle < 0:
             peer, number = self.forwards.pop_peer_request(handle)
-            tick.send(NODE_LEVEL, peer, ForwardReply(number, answer))
+            out.send(NODE_LEVEL, peer, ForwardReply(number, answer))
         else:
-            tick.refusals.append((handle, answer))
+            out.refusals.append((handle, answer))
 
     # ── state ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -235,16 +235,16 @@ class OpenRequests:
         opened = self._open.get(handle)
         return (opened[0] if opened is not None else self._feeds.get(handle, now)) - now
 
-    def expire(self, tick: StepOutput) -> None:
+    def expire(self, out: StepOutput) -> None:
         """Answer requests whose deadline has passed."""
-        now = tick.now.monotonic
+        now = out.now.monotonic
         late = [handle for handle, (deadline, _) in self._open.items() if deadline <= now]
         if now - self._feeds_checked_at >= FEEDS_CHECK_INTERVAL_MS:
             self._feeds_checked_at = now
             late += [handle for handle, deadline in self._feeds.items() if deadline <= now]
         error = DeadlineExceeded("no answer within the deadline; a write may have happened: ask for its outcome")
         for handle in late:
-            tick.reply(handle, Failure.of(error))
+            out.reply(handle, Failure.of(error))
 
 
 def check_partition(keys: list[bytes], place: Place) -> None:

@@ -56,27 +56,27 @@ class PendingWrites:
         """Number of batches that are being written."""
         return len(self._batches)
 
-    def open(self, tick: StepOutput) -> None:
+    def open(self, out: StepOutput) -> None:
         """Move the disk writes of a step into its effects, and keep the messages that depend on them."""
-        effects, rows = tick.effects, tick.pending_rows
+        effects, rows = out.effects, out.pending_rows
         if rows is not None:
             self._rows_number += 1
             effects.rows, effects.rows_ticket = rows, self._rows_number
-            self._rows.append(PendingRows(self._rows_number, tick.flushing))
-        if tick.batch.operations or tick.snapshot_groups:
+            self._rows.append(PendingRows(self._rows_number, out.flushing))
+        if out.batch.operations or out.snapshot_groups:
             self._batch_number += 1
-            effects.batch, effects.ticket = tick.batch, self._batch_number
+            effects.batch, effects.ticket = out.batch, self._batch_number
             self._batches.append(
                 PendingBatch(
                     self._batch_number,
-                    tick.log_ends,
-                    tick.snapshot_groups,
-                    tick.messages_after_fsync,
-                    tick.replies_after_fsync,
+                    out.log_ends,
+                    out.snapshot_groups,
+                    out.messages_after_fsync,
+                    out.replies_after_fsync,
                 )
             )
-        elif tick.messages_after_fsync:
-            _add(self._batches[-1].messages if self._batches else effects.send, tick.messages_after_fsync)
+        elif out.messages_after_fsync:
+            _add(self._batches[-1].messages if self._batches else effects.send, out.messages_after_fsync)
 
     def on_persisted(self, number: int, send: Outboxes) -> CompletedWrites:
         """Complete the batches up to this number, and add the messages that waited for them to `send`."""

@@ -22,7 +22,7 @@ from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Place, Ring
 from kvstore.replication.leaderless.handoff.fallback_nodes import fallback_nodes_of
@@ -59,14 +59,14 @@ class ReplicaFactory:
         engine: Engine,
         clock: HybridClock,
         rng: Random,
-        images: Images,
+        snapshots: SnapshotStore,
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
         liveness: Liveness,
         functions: MergeFunctionRegistry,
     ) -> None:
         self._liveness, self.functions = liveness, functions
         self._config, self._me, self._engine, self._clock, self._rng = config, me, engine, clock, rng
-        self._snapshots, self._forward = images, forward
+        self._snapshots, self._forward = snapshots, forward
         self._settings = raft_settings(config)
         self._exchanges = ExchangeSettings(
             interval_ms=Millis(config.leaderless.exchange_interval_ms),
@@ -77,7 +77,7 @@ class ReplicaFactory:
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
         self._archive_headers: Headers = {}
-        self._context = GroupContext(images, self._limits, clock, config.raft.lease_reads, self.archive_of)
+        self._context = GroupContext(snapshots, self._limits, clock, config.raft.lease_reads, self.archive_of)
 
     def archive_of(self, group: GroupId) -> FeedArchive:
         """Return the feed archive of a group's partitions."""

@@ -31,7 +31,7 @@ from kvstore.node.replica_factory import (
     check_founders,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.ring import Place, Ring
 from kvstore.placement.shared_groups import single_partitions
@@ -65,7 +65,7 @@ class Replicas:
         functions: MergeFunctionRegistry,
     ) -> None:
         self._config, self._me, self._engine, self._rng = config, me, engine, rng
-        self._snapshots = Images(engine, config.raft.snapshot_chunk_bytes, places.next_data_id(engine))
+        self._snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, places.next_data_id(engine))
         self._factory = ReplicaFactory(config, me, engine, clock, rng, self._snapshots, forward, liveness, functions)
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
         self.hint_stores = HintStores(
@@ -172,7 +172,7 @@ class Replicas:
         if isinstance(host, PartitionGroup):
             self._leader_partitions[group] = self._factory.create_leader_partition(group, host, where)
 
-    def _assign_partitions(self, tick: StepOutput | None, metadata: Metadata, ring: Ring) -> None:
+    def _assign_partitions(self, out: StepOutput | None, metadata: Metadata, ring: Ring) -> None:
         """Let the groups that carry many partitions serve those that the metadata assigns to them."""
         shared = [
             (host, set(group.numbers()))
@@ -181,9 +181,9 @@ class Replicas:
         ]
         for host, wanted in shared:
             for partition in sorted(host.partitions.keys() - wanted):
-                assert tick is not None, "a node that starts has no partitions yet"
+                assert out is not None, "a node that starts has no partitions yet"
                 error = UnknownKeyspace(DROPPED) if ring.place_of(partition) is None else NoLeader(MOVED)
-                host.partitions.pop(partition).fail_open_requests(tick, error)
+                host.partitions.pop(partition).fail_open_requests(out, error)
                 del self._leader_partitions[partition]
         for host, wanted in shared:
             for partition in sorted(wanted - host.partitions.keys()):
@@ -205,7 +205,7 @@ class Replicas:
 
     # ── changes of the ring ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def _follow_ring(self, tick: StepOutput, notified_up_to: Index) -> None:
+    def _follow_ring(self, out: StepOutput, notified_up_to: Index) -> None:
         """Open the partitions that came to this node, and drop those that were removed, by changes after that index."""
         metadata = self.metadata
         if metadata.epoch == 0:
@@ -216,8 +216,8 @@ class Replicas:
             if group not in self._hosts:
                 place = places.load_metadata(self._engine, group)
                 if place is None:
-                    place = self._factory.create_metadata(tick.batch, group, self._initial_standing(notified_up_to))
-                self._create(tick.batch, group, place, replicas, tick.now, ring)
+                    place = self._factory.create_metadata(out.batch, group, self._initial_standing(notified_up_to))
+                self._create(out.batch, group, place, replicas, out.now, ring)
             elif isinstance(known := self._hosts[group], MultileaderPartition):
                 where = ring.place_of(group)
                 assert where is not None, "the ring names the partition"
@@ -227,12 +227,12 @@ class Replicas:
         assert state is not None, "the ring was just read from it"
         for host in [host for group, host in self._hosts.items() if group not in kept]:
             if isinstance(host, PartitionGroup) and self._was_emptied(metadata, host.group):
-                self._close_emptied(tick, host)
+                self._close_emptied(out, host)
             else:
-                self._close(tick, host, UnknownKeyspace(DROPPED))
+                self._close(out, host, UnknownKeyspace(DROPPED))
                 self._dropped.append((state.applied.index, host.group, host.place))
-        self._assign_partitions(tick, metadata, ring)
-        for group in self.hint_stores.remove_dropped(tick.batch, ring):
+        self._assign_partitions(out, metadata, ring)
+        for group in self.hint_stores.remove_dropped(out.batch, ring):
             self._touched.pop(group, None)
 
     def _initial_standing(self, notified_up_to: Index | None) -> Standing:
@@ -251,12 +251,12 @@ class Replicas:
             return not host.place.standing
         return not self.metadata_group.place.standing and self.ring is not None and self.ring.place_of(group) is None
 
-    def _close(self, tick: StepOutput, host: Host, error: KvError) -> None:
+    def _close(self, out: StepOutput, host: Host, error: KvError) -> None:
         """Close a replica, and answer its open requests with this error."""
         group = host.group
         partition = self._leader_partitions.pop(group, host)
         assert isinstance(partition, AnyPartition), "group 0 is never dropped"
-        partition.fail_open_requests(tick, error)
+        partition.fail_open_requests(out, error)
         self._snapshots.close_all(group)
         for hosts in (self._hosts, self._touched, self._gathering):
             hosts.pop(group, None)
@@ -269,12 +269,12 @@ class Replicas:
             return True
         return any(each.carries(group) for each in metadata.groups)
 
-    def _close_emptied(self, tick: StepOutput, host: PartitionGroup) -> None:
+    def _close_emptied(self, out: StepOutput, host: PartitionGroup) -> None:
         is_complete = host.flushed_seal(host.group) is not None
-        self._close(tick, host, NoLeader(MOVED))
-        self._sealed_rows.add_emptied(tick.batch, host.group, host.place, is_complete=is_complete)
+        self._close(out, host, NoLeader(MOVED))
+        self._sealed_rows.add_emptied(out.batch, host.group, host.place, is_complete=is_complete)
 
-    def _remove_emptied(self, tick: StepOutput) -> None:
+    def _remove_emptied(self, out: StepOutput) -> None:
         """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
         state, ring = self.metadata_group.state, self.ring
         if state is None or state.flushed != state.applied or ring is None:
@@ -285,17 +285,17 @@ class Replicas:
         if metadata.hand_over is not None:
             needed.add(metadata.hand_over.source)
         for group in [group for group in self._sealed_rows.emptied if group not in needed]:
-            self._sealed_rows.remove_emptied(tick.batch, group)
-            self._factory.archive_of(group).discard(tick.batch, group)
+            self._sealed_rows.remove_emptied(out.batch, group)
+            self._factory.archive_of(group).discard(out.batch, group)
 
-    def _remove_dropped(self, tick: StepOutput) -> None:
+    def _remove_dropped(self, out: StepOutput) -> None:
         """Delete the rows of dropped groups, once the ring on disk is without them. Otherwise a restart would open
         them again, without their votes.
         """
         state = self.metadata_group.state
         while self._dropped and state is not None and self._dropped[0][0] <= state.flushed.index:
             _, group, place = self._dropped.popleft()
-            self._remove_rows(tick.batch, group, place)
+            self._remove_rows(out.batch, group, place)
 
     def _remove_rows(self, batch: Batch, group: GroupId, place: places.GroupMetadata) -> None:
         self._snapshots.schedule_deletion(batch, place.data)
@@ -355,7 +355,7 @@ class Replicas:
         """Return the partitions in leader mode."""
         return iter(self._leader_partitions.values())
 
-    def on_heartbeat(self, tick: StepOutput, is_open: Callable[[int], bool]) -> list[LeaderPartition]:
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> list[LeaderPartition]:
         """At every heartbeat: release what closed requests held. Return the partitions led here with open
         transactions.
         """
@@ -363,7 +363,7 @@ class Replicas:
         for host in self._hosts.values():
             if not isinstance(host, PartitionGroup) or not host.raft.is_leader:
                 continue
-            if host.on_heartbeat(tick, is_open):
+            if host.on_heartbeat(out, is_open):
                 self._touched[host.group] = host
             for number in host.with_open_transactions():
                 partition = self._leader_partitions.get(number)
@@ -435,28 +435,28 @@ class Replicas:
             self._touched[group] = hint_store
         return hint_store
 
-    def receive(self, tick: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage) -> None:
+    def receive(self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage) -> None:
         """Pass a message to the replica of its group, or to a hint store for one of the group's replicas."""
         host = self.touch(group)
         if host is not None:
-            host.receive(tick, sender, message)  # type: ignore[arg-type]  # node-level ones are named so
+            host.receive(out, sender, message)  # type: ignore[arg-type]  # node-level ones are named so
             return
         if group not in self._hosts and self.hint_stores.get(group) is None:
             where = self.ring.place_of(group) if self.ring is not None else None
-            self.hint_stores.on_first_message(tick, group, sender, message, where)
+            self.hint_stores.on_first_message(out, group, sender, message, where)
         hint_store = self.touch_hint_store(group)
         if hint_store is not None:
-            hint_store.receive(tick, sender, message)
+            hint_store.receive(out, sender, message)
 
     def on_offline_leader_messages(
-        self, tick: StepOutput, peer: NodeId, messages: Sequence[tuple[GroupId, MultileaderMessage]]
+        self, out: StepOutput, peer: NodeId, messages: Sequence[tuple[GroupId, MultileaderMessage]]
     ) -> None:
         """Pass messages of an offline leader to the partitions."""
-        self.offline_leader_message_at[peer] = tick.now.wall
+        self.offline_leader_message_at[peer] = out.now.wall
         for group, message in messages:
             host = self.touch(group)
             if isinstance(host, MultileaderPartition):
-                host.receive(tick, peer, message)
+                host.receive(out, peer, message)
 
     def pop_dirtied(self) -> list[Host]:
         """Return the replicas with events in this step that have applied changes which are not on disk."""
@@ -474,9 +474,9 @@ class Replicas:
 
     # ── all replicas ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def finish(self, tick: StepOutput, *, disk_is_busy: bool) -> None:
+    def finish(self, out: StepOutput, *, disk_is_busy: bool) -> None:
         """Let every group with events in this step propose and answer."""
-        may_propose = self._may_propose(tick, disk_is_busy)
+        may_propose = self._may_propose(out, disk_is_busy)
         if may_propose:
             self.gathered_commands = 0
         if may_propose and self._gathering:
@@ -484,20 +484,20 @@ class Replicas:
             self._gathering.clear()
         for group, host in list(self._touched.items()):
             if isinstance(host, DataHost):
-                if host.finish(tick, may_propose=may_propose):
+                if host.finish(out, may_propose=may_propose):
                     self._proposed.append(host)
-                    self._proposed_at = tick.now.monotonic
+                    self._proposed_at = out.now.monotonic
                 if host.has_collected_writes:
                     self._gathering[group] = host
             elif isinstance(host, MetadataGroup):
-                host.finish(tick)
+                host.finish(out)
             if not isinstance(host, HintStoreHost) and host.dirty_since is not None:
                 self._dirtied.append(host)
         if METADATA_GROUP in self._touched:
-            self._store_floor(tick, self.metadata_group)
-            self._remove_dropped(tick)
+            self._store_floor(out, self.metadata_group)
+            self._remove_dropped(out)
 
-    def _may_propose(self, tick: StepOutput, disk_is_busy: bool) -> bool:
+    def _may_propose(self, out: StepOutput, disk_is_busy: bool) -> bool:
         """Whether collected writes become log entries now.
 
         They are held back while the disk is busy, since an entry could not be written any sooner; and while earlier
@@ -510,29 +510,29 @@ class Replicas:
         if disk_is_busy:
             return False
         enough = self.gathered_commands >= GATHER_COMMANDS
-        return not self._proposed or enough or tick.now.monotonic - self._proposed_at >= GATHER_MS
+        return not self._proposed or enough or out.now.monotonic - self._proposed_at >= GATHER_MS
 
     def propose_at(self, now: Millis) -> Millis | None:
         """Return when collected writes are proposed; None if there are none, or if only the disk delays them."""
         end = Millis(self._proposed_at + GATHER_MS)
         return end if self._gathering and end > now else None
 
-    def _store_floor(self, tick: StepOutput, host: MetadataGroup) -> None:
+    def _store_floor(self, out: StepOutput, host: MetadataGroup) -> None:
         """When group 0 has recovered, store its last index as the recovery floor (`metadata/group.py`)."""
         if host.has_recovered:
             host.has_recovered = False
             self._floor = host.raft.last.index
-            put_floor(tick.batch, self._floor)
+            put_floor(out.batch, self._floor)
 
-    def on_peer_up(self, tick: StepOutput, peer: NodeId, *, restarted: bool = False) -> None:
+    def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool = False) -> None:
         """Notify every group with a replica on this peer that it is up."""
         for host in self._touch_those_of(peer):
-            host.on_peer_up(tick, peer, restarted=restarted)
+            host.on_peer_up(out, peer, restarted=restarted)
 
-    def on_peer_down(self, tick: StepOutput, peer: NodeId) -> None:
+    def on_peer_down(self, out: StepOutput, peer: NodeId) -> None:
         """Notify every group with a replica on this peer that it is down."""
         for host in self._touch_those_of(peer):
-            host.on_peer_down(tick, peer)
+            host.on_peer_down(out, peer)
 
     def _touch_those_of(self, peer: NodeId) -> list[Host | HintStoreHost]:
         found: dict[GroupId, Host | HintStoreHost] = {
@@ -544,28 +544,28 @@ class Replicas:
         self._touched.update(found)
         return list(found.values())
 
-    def transfer_leaderships(self, tick: StepOutput) -> None:
+    def transfer_leaderships(self, out: StepOutput) -> None:
         """Transfer every leadership to another node."""
         for host in list(self.raft_groups()):
             if host.raft.is_leader and len(host.voters) > 1:
                 self._touched[host.group] = host
-                host.step_replica(tick, TransferLeadership())
+                host.step_replica(out, TransferLeadership())
 
-    def reclaim(self, tick: StepOutput, *, full: bool) -> None:
+    def reclaim(self, out: StepOutput, *, full: bool) -> None:
         """Remove old versions of one group, or of all while the disk is full, and a slice of the data to be deleted."""
         groups = list(self._hosts)
         self._reclaimed = (self._reclaimed + 1) % len(groups)
         for group in groups if full else groups[self._reclaimed : self._reclaimed + 1]:
-            self._hosts[group].reclaim(tick, full=full)
+            self._hosts[group].reclaim(out, full=full)
         if self._snapshots.has_deletions:
-            self._snapshots.delete_some(tick.rows)
+            self._snapshots.delete_some(out.rows)
         for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ places.KEPT_BIT))]:
             host = self.touch(GroupId(group ^ places.KEPT_BIT))
             begins_after = self._kept[group].log_start.index
-            if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(tick, group, begins_after)):
-                self._remove_rows(tick.batch, group, self._kept.pop(group))
+            if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(out, group, begins_after)):
+                self._remove_rows(out.batch, group, self._kept.pop(group))
         if self._sealed_rows.emptied:
-            self._remove_emptied(tick)
+            self._remove_emptied(out)
         self.hint_stores.update_disk_full()
-        for group in self.hint_stores.remove_done(tick.batch):
+        for group in self.hint_stores.remove_done(out.batch):
             self._touched.pop(group, None)

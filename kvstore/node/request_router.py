@@ -24,6 +24,8 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.open_requests import check_bound
 from kvstore.node.replica_factory import CausalHost
 from kvstore.node.requests import (
+    LEADERS_EPOCH,
+    AdminResult,
     ChangeRequest,
     ConflictsRequest,
     CreateKeyspaceRequest,
@@ -40,7 +42,6 @@ from kvstore.node.requests import (
     RingRequest,
     ScrubRequest,
     StatusRequest,
-    Told,
     TransferRequest,
     WhyNotGcRequest,
     WriteRequest,
@@ -57,13 +58,13 @@ if TYPE_CHECKING:
     from kvstore.node.node import Node
 
 
-def route_request(node: "Node", tick: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
+def route_request(node: "Node", out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
     """Route an admitted request to the component that answers it. Raises KvError: then nothing was done."""
     match request:
         case WriteRequest():
-            _write(node, tick, handle, request, forwarded)
+            _write(node, out, handle, request, forwarded)
         case ReadRequest():
-            _read(node, tick, handle, request, forwarded)
+            _read(node, out, handle, request, forwarded)
         case (
             StatusRequest(node=target)
             | OutcomeRequest(node=target)
@@ -75,63 +76,67 @@ def route_request(node: "Node", tick: StepOutput, handle: int, request: Request,
             | ConflictsRequest(node=target)
             | HoldLevelRequest(node=target)
         ) if target not in ("", node.me):
-            node.forwards.forward(tick, handle, request, NodeId(target))
+            node.forwards.forward(out, handle, request, NodeId(target))
         case PageRequest() | HistoryRequest() | OutcomeRequest():
-            _read(node, tick, handle, request, forwarded)
+            _read(node, out, handle, request, forwarded)
         case FeedRequest():
-            _feed(node, tick, handle, request, forwarded)
+            _feed(node, out, handle, request, forwarded)
         case RepairRequest():
             _leaderless_partition(node, request.group).compare(
-                tick, handle, request, node.open_requests.deadline_of(handle)
+                out, handle, request, node.open_requests.deadline_of(handle)
             )
         case WhyNotGcRequest():
             leader = node.groups.multileader_partition(request.group)
             if leader is not None:
-                tick.reply(handle, leader.why_not_gc(request.key, tick.now.wall))
+                out.reply(handle, leader.why_not_gc(request.key, out.now.wall))
             else:
                 _leaderless_partition(node, request.group).why_not_gc(
-                    tick, handle, request, node.open_requests.deadline_of(handle)
+                    out, handle, request, node.open_requests.deadline_of(handle)
                 )
         case ScrubRequest():
             if not node.identity.founded:
                 raise NotReady("the node has not been founded yet")
             node.scrubber.request_pass(handle)
+        case RingRequest(epoch=epoch) if epoch == LEADERS_EPOCH:
+            if not node.identity.founded:
+                raise NotReady("the node has not been founded yet")
+            out.reply(handle, AdminResult(b"%d" % node.groups.metadata_group.latest_epoch()))
         case RingRequest(epoch=epoch):
             node.epoch_waiters.add(handle, epoch)
         case HoldLevelRequest(held=held):
-            node.level_raise.hold(tick, handle, held=held)
+            node.level_raise.hold(out, handle, held=held)
         case ConflictsRequest():
-            tick.reply(handle, Told(msgspec.msgpack.encode(node.ledger.read_page(tick, request))))
+            out.reply(handle, AdminResult(msgspec.msgpack.encode(node.ledger.read_page(out, request))))
         case StatusRequest():
-            tick.reply(handle, Told(msgspec.json.encode(node_status(node, tick.now))))
+            out.reply(handle, AdminResult(msgspec.json.encode(node_status(node, out.now))))
         case _:
-            _change(node, tick, handle, request, forwarded)
+            _change(node, out, handle, request, forwarded)
 
 
-def _write(node: "Node", tick: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
+def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
     place = node.groups.place_of(request.group)
     host = node.groups.partition(request.group)
     if host is None or (isinstance(host, LeaderPartition) and not host.raft.is_leader):
         leader = host.raft.leader if host is not None else None
-        _forward(node, tick, handle, request, leader or _find_replica(node, tick, place), forwarded)
+        _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
         return
     batch = node.open_requests.check_write(request, place)
     if isinstance(batch, (Commit, Release)):
-        _on_transaction(node, tick, handle, host, batch)
+        _on_transaction(node, out, handle, host, batch)
         return
     try:
         node.open_requests.check_clock()
     except ClockTooFarAhead:
         if not place.keyspace.settings.merges and isinstance(batch, PLAIN_BATCHES):
-            node.clock_rejections.add(tick.now, place.partition.group, batch)
+            node.clock_rejections.add(out.now, place.partition.group, batch)
         raise
-    if not forwarded and _forward_if_recovering(node, tick, handle, request, host):
+    if not forwarded and _forward_if_recovering(node, out, handle, request, host):
         return
     if isinstance(host, CausalHost):
         assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
-        host.write(tick, handle, request, batch, node.open_requests.deadline_of(handle))
+        host.write(out, handle, request, batch, node.open_requests.deadline_of(handle))
     else:
-        host.write(tick, handle, request.commands, batch, request.acks)
+        host.write(out, handle, request.commands, batch, request.acks)
     count = len(batch)
     node.groups.gathered_commands += count
     node.operations["write"] += count
@@ -139,21 +144,21 @@ def _write(node: "Node", tick: StepOutput, handle: int, request: WriteRequest, f
 
 
 def _on_transaction(
-    node: "Node", tick: StepOutput, handle: int, host: LeaderPartition | CausalHost, batch: Commit | Release
+    node: "Node", out: StepOutput, handle: int, host: LeaderPartition | CausalHost, batch: Commit | Release
 ) -> None:
     """Handle a message of a transaction that is for the leader and does not go into the log."""
     assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
     if isinstance(batch, Commit):
-        if _commit_together(node, tick, handle, host, batch):
+        if _commit_together(node, out, handle, host, batch):
             return
-        node.transaction_coordinators.begin(tick, handle, host.group, batch, node.open_requests.deadline_of(handle))
+        node.transaction_coordinators.begin(out, handle, host.group, batch, node.open_requests.deadline_of(handle))
         return
-    host.release(tick, TransactionId(batch.client, batch.sequence))
+    host.release(out, TransactionId(batch.client, batch.sequence))
     node.groups.touch_partition(host.group)
-    tick.reply(handle, Written(msgspec.msgpack.encode([]), host.receipt()))
+    out.reply(handle, Written(msgspec.msgpack.encode([]), host.receipt()))
 
 
-def _commit_together(node: "Node", tick: StepOutput, handle: int, host: LeaderPartition, commit: Commit) -> bool:
+def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPartition, commit: Commit) -> bool:
     """Let one log entry decide a transaction, if the group of its first partition carries all others, too.
 
     Return False if that is not so. Raises the errors of `check_write`, ClockTooFarAhead, OperationExpired or
@@ -171,20 +176,20 @@ def _commit_together(node: "Node", tick: StepOutput, handle: int, host: LeaderPa
         data = msgspec.msgpack.encode(share)
         node.open_requests.check_transaction(share, node.groups.place_of(GroupId(number)), len(data))
         shares.append((group.partitions[GroupId(number)], share, data))
-    group.commit_together(tick, handle, shares)
+    group.commit_together(out, handle, shares)
     node.groups.touch(group.group)
     node.groups.gathered_commands += 1
     return True
 
 
-def _read(node: "Node", tick: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
+def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
     place = node.groups.place_of(request.group)
     node.open_requests.check_read(request, place)
     host = node.groups.partition(request.group)
     if host is None:
-        _forward(node, tick, handle, request, _find_replica(node, tick, place), forwarded)
+        _forward(node, out, handle, request, _find_replica(node, out, place), forwarded)
         return
-    if not forwarded and _forward_if_recovering(node, tick, handle, request, host):
+    if not forwarded and _forward_if_recovering(node, out, handle, request, host):
         return
     node.groups.touch_partition(request.group)
     match request:
@@ -196,30 +201,30 @@ def _read(node: "Node", tick: StepOutput, handle: int, request: AnyRead, forward
             node.operations["outcome"] += 1
     if isinstance(host, CausalHost):
         assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
-        host.read(tick, handle, request, node.open_requests.deadline_of(handle))
+        host.read(out, handle, request, node.open_requests.deadline_of(handle))
     else:
-        host.read(tick, handle, request, forwarded=forwarded)
+        host.read(out, handle, request, forwarded=forwarded)
 
 
-def _feed(node: "Node", tick: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
+def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
     place, host = node.groups.place_of(request.group), node.groups.partition(request.group)
     check_bound(request.prefix)
     if host is None or (isinstance(host, LeaderPartition) and not host.raft.is_leader):
         leader = host.raft.leader if host is not None else None
-        _forward(node, tick, handle, request, leader or _find_replica(node, tick, place), forwarded)
+        _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
     else:
-        node.feeds.on_request(tick, handle, request, host, place)
+        node.feeds.on_request(out, handle, request, host, place)
 
 
 def _forward_if_recovering(
-    node: "Node", tick: StepOutput, handle: int, request: Request, host: LeaderPartition | CausalHost
+    node: "Node", out: StepOutput, handle: int, request: Request, host: LeaderPartition | CausalHost
 ) -> bool:
     """Forward a request if this node's multileader replica is still recovering and another leader is up."""
     if not (isinstance(host, MultileaderPartition) and host.replica.is_recovering):
         return False
-    other = _preferred_replica(node, tick, tuple(host.replica.up))
+    other = _preferred_replica(node, out, tuple(host.replica.up))
     if other is not None:
-        node.forwards.forward(tick, handle, request, other)
+        node.forwards.forward(out, handle, request, other)
     return other is not None
 
 
@@ -237,37 +242,37 @@ def _leaderless_partition(node: "Node", group: GroupId) -> LeaderlessPartition:
     return host
 
 
-def _preferred_replica(node: "Node", tick: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
+def _preferred_replica(node: "Node", out: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
     """Return a replica that is up, preferably a fast one, then one in this zone. It leads, or knows the leader."""
     nodes, zone = node.ring.nodes if node.ring is not None else {}, node.config.node.zone
 
     def distance(peer: NodeId) -> tuple[float, bool]:
-        return node.liveness.slowness(peer, tick.now.monotonic), peer not in nodes or nodes[peer].zone != zone
+        return node.liveness.slowness(peer, out.now.monotonic), peer not in nodes or nodes[peer].zone != zone
 
     return min((peer for peer in replicas if node.liveness.is_up(peer)), key=distance, default=None)
 
 
-def _find_replica(node: "Node", tick: StepOutput, place: Place) -> NodeId | None:
+def _find_replica(node: "Node", out: StepOutput, place: Place) -> NodeId | None:
     """Return a replica that is up. Raises QuorumUnreachable if all are down and the mode has no elections."""
     replicas = place.partition.replicas
-    found = _preferred_replica(node, tick, replicas)
+    found = _preferred_replica(node, out, replicas)
     if found is None and place.keyspace.settings.mode != "leader":
         why = f"none of the key's replicas ({' '.join(replicas)}) is up; nothing was done"
         raise QuorumUnreachable(why, needed=1, got=0, replicas="")
     return found
 
 
-def _forward(node: "Node", tick: StepOutput, handle: int, request: Request, to: NodeId | None, forwarded: bool) -> None:
+def _forward(node: "Node", out: StepOutput, handle: int, request: Request, to: NodeId | None, forwarded: bool) -> None:
     if to is None or to == node.me:
         raise NoLeader("the group has no leader right now; nothing was written")
     if forwarded:
         raise NotLeader(f"{to} is the leader", leader=to)
-    node.forwards.forward(tick, handle, request, to)
+    node.forwards.forward(out, handle, request, to)
 
 
 def _change(
     node: "Node",
-    tick: StepOutput,
+    out: StepOutput,
     handle: int,
     request: ChangeRequest | TransferRequest | HandOverRequest | HandOverReport,
     forwarded: bool,
@@ -277,23 +282,23 @@ def _change(
     host = node.groups.touch_partition(request.group)
     if host is None and request.group != METADATA_GROUP:
         replicas = node.groups.place_of(request.group).partition.replicas
-        _forward(node, tick, handle, request, _preferred_replica(node, tick, replicas), forwarded)
+        _forward(node, out, handle, request, _preferred_replica(node, out, replicas), forwarded)
         return
     if host is None:
         raise NotReady("the node has not been founded yet")
     if isinstance(host, CausalHost):
         raise WrongMode("every replica of this partition accepts writes: there is no leadership to transfer")
     if not host.raft.is_leader:
-        _forward(node, tick, handle, request, host.raft.leader, forwarded)
+        _forward(node, out, handle, request, host.raft.leader, forwarded)
     elif isinstance(request, TransferRequest):
-        host.step_replica(tick, raft.TransferLeadership(NodeId(request.to) if request.to else None))
-        tick.reply(handle, Told())
+        host.step_replica(out, raft.TransferLeadership(NodeId(request.to) if request.to else None))
+        out.reply(handle, AdminResult())
     else:
         assert isinstance(host, MetadataGroup), "changes of the cluster go to group 0"
         if isinstance(request, HandOverRequest):
-            node.hand_over_coordinator.on_request(tick, handle, host, request)
+            node.hand_over_coordinator.on_request(out, handle, host, request)
         elif isinstance(request, HandOverReport):
-            node.hand_over_coordinator.on_report(tick, host, request)
-            tick.reply(handle, Told())
+            node.hand_over_coordinator.on_report(out, host, request)
+            out.reply(handle, AdminResult())
         else:
-            host.change(tick, handle, request)
+            host.change(out, handle, request)

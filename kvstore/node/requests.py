@@ -284,6 +284,10 @@ class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+LEADERS_EPOCH = 0
+"""Asks the leader of group 0 for its epoch, which the answer has as a decimal number. Nodes of level 1 leave it out."""
+
+
 class RingRequest(msgspec.Struct, frozen=True, gc=False):
     """Wait until `node` has the ring of this epoch, or a later one."""
 
@@ -449,10 +453,10 @@ class WhyNotGc(msgspec.Struct, frozen=True, gc=False):
     """By node, why it does not agree to the removal."""
 
 
-class Told(msgspec.Struct, frozen=True, gc=False):
+class AdminResult(msgspec.Struct, frozen=True, gc=False):
     """An admin request was executed. The result, if any, is JSON, unless the request says otherwise."""
 
     json: bytes = b""
 
 
-Answer = Written | Found | PageFound | OutcomeFound | FeedFound | Told | Failure
+Answer = Written | Found | PageFound | OutcomeFound | FeedFound | AdminResult | Failure

@@ -17,7 +17,7 @@ from kvstore.node.effects import (
     OfflineLeaderDisconnected,
     OfflineLeaderMessages,
 )
-from kvstore.node.requests import AdmitRequest, Answer, CreateKeyspaceRequest, Request, Told
+from kvstore.node.requests import AdminResult, AdmitRequest, Answer, CreateKeyspaceRequest, Request
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.offline_leaders import Home, OutsideLeader
 from kvstore.placement.ring import Ring
@@ -89,7 +89,7 @@ class OfflineMachine(Machine):
 
         def on_answer(answer: Answer | None) -> None:
             nonlocal is_told
-            if isinstance(answer, Told) and not is_told:
+            if isinstance(answer, AdminResult) and not is_told:
                 is_told = True
                 then()
 

@@ -17,6 +17,7 @@ from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.effects import DiskSeen, Forward, ForwardReply, NodeHeartbeat, PeerMessage
 from kvstore.node.requests import (
     AdminRequest,
+    AdminResult,
     AdmitRequest,
     ChangeHomeRequest,
     ConflictsRequest,
@@ -36,7 +37,6 @@ from kvstore.node.requests import (
     RingRequest,
     ScrubRequest,
     StatusRequest,
-    Told,
     TransferRequest,
     WhyNotGcRequest,
     WriteRequest,
@@ -335,7 +335,7 @@ def _admin_of(data: bytes) -> Request | None:
 def _put_forward_reply(addressed: pb.Addressed, message: ForwardReply) -> None:
     to = addressed.forward_reply
     to.id = message.id
-    if isinstance(message.answer, Told):
+    if isinstance(message.answer, AdminResult):
         to.told = message.answer.json
     else:
         put_reply(to.reply, message.id, message.answer)
@@ -343,7 +343,7 @@ def _put_forward_reply(addressed: pb.Addressed, message: ForwardReply) -> None:
 
 def _forward_reply_of(it: pb.ForwardReply) -> ForwardReply:
     if it.WhichOneof("answer") == "told":
-        return ForwardReply(it.id, Told(it.told))
+        return ForwardReply(it.id, AdminResult(it.told))
     return ForwardReply(it.id, decode_answer(it.reply))
 
 

@@ -384,7 +384,7 @@ class FakeLink:
             raise NotConnected(f"{self.address}: connection refused")
         return self.node
 
-    async def get_ring(self, timeout_s: float) -> ring_pb2.Ring:
+    async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
         if (await self._admin()).paused:
             await asyncio.sleep(timeout_s)
             raise DeadlineExceeded(f"{self.address} did not answer")

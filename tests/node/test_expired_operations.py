@@ -7,12 +7,12 @@ import pytest
 from kvstore.core.commands import Command, Kind, batch_of, decode_results, encode
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.requests import (
+    AdminResult,
     Answer,
     CreateKeyspaceRequest,
     Failure,
     OutcomeFound,
     OutcomeRequest,
-    Told,
     WriteRequest,
     Written,
 )
@@ -29,7 +29,7 @@ class Store:
         self.trio = Trio()
         self.trio.run(3_000)
         settings = Settings("carts", mode=mode, partitions=1, replicas=3)
-        assert isinstance(self.trio.answer("n1", CreateKeyspaceRequest(settings)), Told)
+        assert isinstance(self.trio.answer("n1", CreateKeyspaceRequest(settings)), AdminResult)
         self.trio.run(2_000)
         self.node = self.trio.leader_of(b"key", "carts") if mode == "leader" else self.trio.names[0]
         self.group = self.trio.group_of(b"key", "carts")

@@ -12,6 +12,7 @@ from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.requests import (
+    AdminResult,
     Answer,
     CreateKeyspaceRequest,
     Failure,
@@ -20,7 +21,6 @@ from kvstore.node.requests import (
     PageRequest,
     ReadLevel,
     ReadRequest,
-    Told,
     Written,
 )
 from kvstore.placement.keyspaces import Settings
@@ -37,7 +37,7 @@ def trio() -> Trio:
     nodes = Trio(storage=StorageConfig(flush_interval_ms=500))
     nodes.run(3_000)
     made = CreateKeyspaceRequest(Settings("brief", partitions=1, history_versions=0, history_seconds=0))
-    assert nodes.answer(nodes.names[0], made) == Told()
+    assert nodes.answer(nodes.names[0], made) == AdminResult()
     nodes.run(1_000)
     return nodes
 

@@ -12,6 +12,7 @@ from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader import log_retention
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.requests import (
+    AdminResult,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
@@ -21,7 +22,6 @@ from kvstore.node.requests import (
     HandOverRequest,
     ReadLevel,
     ReadRequest,
-    Told,
     TransferRequest,
     WriteRequest,
     Written,
@@ -49,8 +49,8 @@ def trio(request):
     """A cluster with a value, in which the next hand-over moves the partition of KEY."""
     trio = founded(single_groups=request.param == "from a single group")
     if trio.single_groups:
-        assert trio.answer("n1", DropKeyspaceRequest("default")) == Told()
-        assert trio.answer("n1", CreateKeyspaceRequest(Settings("default", partitions=1))) == Told()
+        assert trio.answer("n1", DropKeyspaceRequest("default")) == AdminResult()
+        assert trio.answer("n1", CreateKeyspaceRequest(Settings("default", partitions=1))) == AdminResult()
         trio.run(3_000)
     trio.first = trio.put(KEY, b"before")
     trio.written = write(trio, trio.first)
@@ -204,7 +204,7 @@ def test_a_new_leader_of_the_source_keeps_the_seal(trio):
     other = next(name for name in trio.names if name != leader)
     source = trio.nodes[other].groups.raft_group(partition)
     seals = source.seals()
-    assert trio.answer(leader, TransferRequest(partition, other)) == Told()
+    assert trio.answer(leader, TransferRequest(partition, other)) == AdminResult()
     trio.run(300)
     assert source.raft.is_leader and partition in seals and source.seals() == seals
 
@@ -246,7 +246,7 @@ def test_a_keyspace_can_be_dropped_in_every_stage(trio, stage):
     begin(trio)
     run_until_stage(trio, stage)
     trio.cut.add("n3")  # so that the stage lasts
-    assert write(trio, DropKeyspaceRequest("default")) == Told()
+    assert write(trio, DropKeyspaceRequest("default")) == AdminResult()
     trio.cut.clear()
     trio.run(5_000)
     assert metadata(trio).hand_over is None
@@ -263,7 +263,7 @@ def test_a_hand_over_needs_all_replicas():
 
 def test_a_raised_cluster_moves_each_keyspace_into_one_group():
     trio = founded(single_groups=True)
-    assert trio.answer("n1", CreateKeyspaceRequest(Settings("other", partitions=2))) == Told()
+    assert trio.answer("n1", CreateKeyspaceRequest(Settings("other", partitions=2))) == AdminResult()
     for key in KEYS:
         write(trio, trio.put(key, key))
     trio.raise_level()
@@ -279,7 +279,8 @@ def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
     trio = founded()
     for name in ("a", "b", "quiet"):  # the third one shares the group of the first keyspace
         assert (
-            trio.answer("n1", CreateKeyspaceRequest(Settings(name, partitions=8 if name != "quiet" else 1))) == Told()
+            trio.answer("n1", CreateKeyspaceRequest(Settings(name, partitions=8 if name != "quiet" else 1)))
+            == AdminResult()
         )
     trio.run(500)
     quiet = GroupId(trio.group_of(KEY, "quiet"))
@@ -320,7 +321,7 @@ def test_a_log_that_is_cut_in_pieces_loses_no_write_of_a_quiet_keyspace(monkeypa
     trio = Trio(1, raft=RaftConfig(log_entries_max=64), storage=StorageConfig(flush_interval_ms=200))
     trio.run(3_000)
     for name in ("quiet", "busy"):
-        assert write(trio, CreateKeyspaceRequest(Settings(name, replicas=1, partitions=1))) == Told()
+        assert write(trio, CreateKeyspaceRequest(Settings(name, replicas=1, partitions=1))) == AdminResult()
     _, cursor = changes(trio, b"", keyspace="quiet")
     for sequence in range(1, 400):
         keyspace = "busy" if sequence % 43 else "quiet"

@@ -6,7 +6,7 @@ import pytest
 from kvstore.core.commands import Command, Kind, StoredVersion
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.leader import read_results
-from kvstore.node.requests import CreateKeyspaceRequest, Failure, HistoryRequest, PageFound, ReadLevel, Told
+from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, Failure, HistoryRequest, PageFound, ReadLevel
 from kvstore.placement.keyspaces import Settings
 from tests.node.three_nodes import Trio
 
@@ -66,7 +66,7 @@ def test_a_page_is_bounded_by_bytes_and_has_one_version_at_least(trio: Trio, mon
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_other_modes_say_what_they_have_instead(trio: Trio, mode: str) -> None:
-    assert trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("carts", mode=mode, partitions=1))) == Told()
+    assert trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("carts", mode=mode, partitions=1))) == AdminResult()
     trio.run(1_000)
     answer = trio.answer(NodeId("n1"), HistoryRequest(GroupId(trio.group_of(KEY, "carts")), KEY))
     assert isinstance(answer, Failure) and answer.code == "WrongMode" and "siblings" in answer.message

@@ -7,12 +7,12 @@ from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.node.effects import Event, FrameArrived
 from kvstore.node.requests import (
+    AdminResult,
     ComparedPeer,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
     RepairRequest,
-    Told,
     Written,
 )
 from kvstore.placement.keyspaces import Settings
@@ -51,8 +51,8 @@ FROM_BEFORE: list[Message] = [
 def again(carts: Carts) -> GroupId:
     """Drop the keyspace and make one of the same name; returns the group that its keys were in before."""
     before = carts.group()
-    assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), Told)
-    assert isinstance(carts.answer(N1, CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1))), Told)
+    assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), AdminResult)
+    assert isinstance(carts.answer(N1, CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1))), AdminResult)
     carts.run(500)
     return before
 
@@ -81,7 +81,7 @@ def test_a_repair_goes_on_while_other_keyspaces_come_and_go() -> None:
     made = carts.ask(N3, CreateKeyspaceRequest(Settings("other", "leaderless", 3, 4)))
     carts.run(1_000)
     told, other = carts.answers[handle], carts.answers[made]
-    assert isinstance(told, Told) and isinstance(other, Told)
+    assert isinstance(told, AdminResult) and isinstance(other, AdminResult)
     assert [one.failed for one in msgspec.json.decode(told.json, type=list[ComparedPeer])] == ["", ""]
 
 
@@ -91,7 +91,7 @@ def test_a_repair_of_a_keyspace_that_is_dropped_meanwhile_says_so() -> None:
     carts.run(1_000)
     carts.cut = {N3}  # whose answer is waited for
     handle = carts.ask(N1, RepairRequest(carts.group(), N1, [N3]), 4_000)
-    assert isinstance(carts.answer(N2, DropKeyspaceRequest("carts")), Told)
+    assert isinstance(carts.answer(N2, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(300)
     failure = carts.answers[handle]
     assert isinstance(failure, Failure) and "the keyspace was dropped" in failure.message

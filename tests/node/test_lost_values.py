@@ -6,7 +6,7 @@ from kvstore.core.commands import Status, decode_results
 from kvstore.core.dropped_values import Reason
 from kvstore.core.ids import NodeId
 from kvstore.node.conflict_ledger import RETRY_WINDOW_MS, WAITING_BYTES_MAX, LedgerEntry, Page
-from kvstore.node.requests import ConflictsRequest, Failure, Told, Written
+from kvstore.node.requests import AdminResult, ConflictsRequest, Failure, Written
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
 from tests.node.three_nodes import Trio
 
@@ -15,7 +15,7 @@ def noted(trio: Trio, name: NodeId, group: int) -> list[LedgerEntry]:
     """What a node has, asked through another one."""
     asked = next((other for other in trio.nodes if other != name), name)
     answer = trio.answer(asked, ConflictsRequest(name, [group]))
-    assert isinstance(answer, Told), answer
+    assert isinstance(answer, AdminResult), answer
     return msgspec.msgpack.decode(answer.json, type=Page).noted
 
 

@@ -14,12 +14,12 @@ from kvstore.core.merge_functions.merger import SURPLUS_SIBLINGS, MergeFunctionR
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests import (
+    AdminResult,
     CreateKeyspaceRequest,
     Failure,
     Found,
     OutcomeFound,
     OutcomeRequest,
-    Told,
     WriteRequest,
     Written,
 )
@@ -138,7 +138,7 @@ def test_puts_that_travel_by_columns_are_merged_as_well() -> None:
 def test_with_several_leaders_it_is_the_same() -> None:
     trio = Carts()
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
-    assert isinstance(trio.answer(N1, CreateKeyspaceRequest(made)), Told)
+    assert isinstance(trio.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
     trio.run(300)
     group = GroupId(trio.group_of(b"k", "notes"))
     for number in range(150):
@@ -156,7 +156,7 @@ def test_with_several_leaders_it_is_the_same() -> None:
 def test_a_retry_beside_a_pile_gets_the_first_answer() -> None:
     trio = Carts()
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
-    assert isinstance(trio.answer(N1, CreateKeyspaceRequest(made)), Told)
+    assert isinstance(trio.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
     trio.run(300)
     group = GroupId(trio.group_of(b"k", "notes"))
     for number in range(1, SURPLUS_SIBLINGS + 1):
@@ -207,4 +207,4 @@ def test_a_node_without_the_function_keeps_what_it_is_told_and_serves_nobody() -
 def test_every_node_has_the_built_in_ones(name: str) -> None:
     carts = Carts()
     made = Settings("more", "leaderless", conflicts=f"merge:{name}@1")
-    assert isinstance(carts.answer(N2, CreateKeyspaceRequest(made)), Told)
+    assert isinstance(carts.answer(N2, CreateKeyspaceRequest(made)), AdminResult)

@@ -8,6 +8,7 @@ from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
 from kvstore.node.effects import NODE_LEVEL, FrameArrived, LinkLost
 from kvstore.node.requests import (
+    AdminResult,
     Answer,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
@@ -20,7 +21,6 @@ from kvstore.node.requests import (
     ReadLevel,
     ReadRequest,
     StatusRequest,
-    Told,
     TransferRequest,
     Written,
 )
@@ -267,7 +267,7 @@ def test_a_keyspace_created_after_a_recovery_is_new_to_the_recovered_node(trio: 
     trio.start(trio.names[0])
     trio.run(6_000)
     settings = Settings("fresh", partitions=4)
-    assert trio.answer("n2", CreateKeyspaceRequest(settings)) == Told()
+    assert trio.answer("n2", CreateKeyspaceRequest(settings)) == AdminResult()
     trio.run(100)
     ring = trio.nodes[trio.names[0]].ring
     assert ring is not None
@@ -331,20 +331,20 @@ def test_a_keyspace_with_too_many_partitions_is_refused_and_one_that_exists_is_n
     trio = Trio(1, single_groups=True, limits=LimitsConfig(partitions_max=12))
     trio.run(FOUNDED_MS)
     small, large = Settings("small", partitions=4, replicas=1), Settings("large", partitions=2, replicas=1)
-    assert isinstance(trio.answer("n1", CreateKeyspaceRequest(small)), Told)
+    assert isinstance(trio.answer("n1", CreateKeyspaceRequest(small)), AdminResult)
     assert code(trio.answer("n1", CreateKeyspaceRequest(large))) == "InvalidRequest"
-    assert isinstance(trio.answer("n1", CreateKeyspaceRequest(small, if_absent=True)), Told)
+    assert isinstance(trio.answer("n1", CreateKeyspaceRequest(small, if_absent=True)), AdminResult)
 
 
 def test_keyspaces_come_and_go_at_run_time(trio: Trio) -> None:
     settings = Settings("carts", partitions=2, replicas=2)
-    assert trio.answer("n3", CreateKeyspaceRequest(settings)) == Told()
+    assert trio.answer("n3", CreateKeyspaceRequest(settings)) == AdminResult()
     assert code(trio.answer("n2", CreateKeyspaceRequest(settings))) == "KeyspaceExists"
-    assert trio.answer("n1", CreateKeyspaceRequest(settings, if_absent=True)) == Told()
+    assert trio.answer("n1", CreateKeyspaceRequest(settings, if_absent=True)) == AdminResult()
     trio.run(2_000)
     assert trio.nodes[trio.names[0]].ring.keyspace("carts").settings.replicas == 2  # type: ignore[union-attr]
     group = trio.group_of(b"k", "carts")
-    assert trio.answer("n2", DropKeyspaceRequest("carts")) == Told()
+    assert trio.answer("n2", DropKeyspaceRequest("carts")) == AdminResult()
     trio.run(3_000)
     assert code(trio.answer("n1", DropKeyspaceRequest("carts"))) == "UnknownKeyspace"
     read = ReadRequest(group, [b"k"])  # type: ignore[arg-type]
@@ -427,7 +427,7 @@ def test_leadership_moves_on_request(trio: Trio) -> None:
     leader = trio.leader_of(b"key")
     other = next(name for name in trio.names if name != leader)
     request = TransferRequest(trio.group_of(b"key"), other)  # type: ignore[arg-type]
-    assert trio.answer("n1", request) == Told()
+    assert trio.answer("n1", request) == AdminResult()
     trio.run(500)
     assert trio.leader_of(b"key") == other
 
@@ -453,7 +453,7 @@ def test_a_scan_page_stops_at_its_limits_and_says_so(trio: Trio) -> None:
 def test_a_node_reports_on_itself_and_on_others(trio: Trio) -> None:
     for asked in trio.names:
         answer = trio.answer("n1", StatusRequest(asked))
-        assert isinstance(answer, Told)
+        assert isinstance(answer, AdminResult)
         report = msgspec.json.decode(answer.json)
         assert report["node"] == asked and report["healthy"] and report["problems"] == []
         assert len(report["groups"]) == 9

@@ -108,9 +108,9 @@ def test_too_many_requests_and_too_many_bytes_are_overload_with_a_time_to_come_b
 def test_those_whose_deadline_has_passed_are_told_so(gate: OpenRequests) -> None:
     gate.admit(1, ReadRequest(GROUP, []), Millis(1_500), NOW)
     gate.admit(2, ReadRequest(GROUP, []), Millis(1_501), NOW)
-    tick = StepOutput(Instant(Millis(1_500), Millis(0)))
-    gate.expire(tick)
-    [(handle, answer)] = tick.effects.replies
+    out = StepOutput(Instant(Millis(1_500), Millis(0)))
+    gate.expire(out)
+    [(handle, answer)] = out.effects.replies
     assert handle == 1 and isinstance(answer, Failure)
     assert (answer.code, answer.definite) == ("DeadlineExceeded", False), "a write may have happened"
 
@@ -121,9 +121,9 @@ def test_who_only_waits_for_news_is_in_nobodys_way(gate: OpenRequests) -> None:
     assert (gate.requests_open, gate.bytes_open) == (0, 0)
     assert gate.is_open(4) and gate.remaining_ms(4, NOW) == 1_000
     assert gate.close(4) and not gate.close(4) and not gate.is_open(4)
-    tick = StepOutput(Instant(Millis(NOW + FEEDS_CHECK_INTERVAL_MS), Millis(0)))
-    gate.expire(tick)
-    assert [handle for handle, _ in tick.effects.replies] == [handle for handle in range(10) if handle != 4]
+    out = StepOutput(Instant(Millis(NOW + FEEDS_CHECK_INTERVAL_MS), Millis(0)))
+    gate.expire(out)
+    assert [handle for handle, _ in out.effects.replies] == [handle for handle in range(10) if handle != 4]
 
 
 # ── writes ──

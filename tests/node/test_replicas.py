@@ -6,7 +6,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.group import put_floor
 from kvstore.node.metadata.state import MetadataState
-from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Told
+from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.effects import Standing
 from kvstore.storage import group_metadata
@@ -46,8 +46,8 @@ def test_a_node_that_dies_right_after_an_image_told_it_of_its_groups_opens_them_
     trio = Trio(single_groups=True, **parts)  # type: ignore[arg-type]
     trio.run(FOUNDED_MS)
     for _ in range(12):
-        assert trio.answer("n1", CreateKeyspaceRequest(Settings("come-and-go", partitions=1))) == Told()
-        assert trio.answer("n1", DropKeyspaceRequest("come-and-go")) == Told()
+        assert trio.answer("n1", CreateKeyspaceRequest(Settings("come-and-go", partitions=1))) == AdminResult()
+        assert trio.answer("n1", DropKeyspaceRequest("come-and-go")) == AdminResult()
     trio.run(1_000)
     name = trio.names[2]
     trio.wipe(name)
@@ -83,7 +83,7 @@ def test_a_group_that_may_be_older_than_a_loss_recovers_even_if_younger_news_com
     trio.engines[name].commit(floor)
     trio.run(2_000)
     for keyspace in ("old", "young"):
-        assert trio.answer(other, CreateKeyspaceRequest(Settings(keyspace, partitions=1))) == Told()
+        assert trio.answer(other, CreateKeyspaceRequest(Settings(keyspace, partitions=1))) == AdminResult()
     (old,) = groups_of(trio, "old", other)
     trio.start(name)
     node = trio.nodes[name]
@@ -117,10 +117,10 @@ def test_a_replica_whose_ballot_is_damaged_forgets_its_log_and_remembers_that_it
 
 def dropped(trio: Trio) -> GroupId:
     """A keyspace comes and goes, everywhere; its only group."""
-    assert trio.answer("n1", CreateKeyspaceRequest(Settings("gone", partitions=1))) == Told()
+    assert trio.answer("n1", CreateKeyspaceRequest(Settings("gone", partitions=1))) == AdminResult()
     trio.run(1_000)
     (group,) = groups_of(trio, "gone", trio.names[0])
-    assert trio.answer("n1", DropKeyspaceRequest("gone")) == Told()
+    assert trio.answer("n1", DropKeyspaceRequest("gone")) == AdminResult()
     step_until(trio, lambda: all(node.groups.get(group) is None for node in trio.nodes.values()))
     return group
 

@@ -9,6 +9,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
 from kvstore.node.config import MultileaderConfig
 from kvstore.node.requests import (
+    AdminResult,
     CreateKeyspaceRequest,
     Failure,
     Found,
@@ -16,7 +17,6 @@ from kvstore.node.requests import (
     PageRequest,
     ReadLevel,
     ReadRequest,
-    Told,
     Written,
 )
 from kvstore.placement.keyspaces import Settings
@@ -75,7 +75,7 @@ class Notes:
     def __init__(self, trio: Trio) -> None:
         self.trio = trio
         settings = Settings("notes", mode="multileader", replicas=3, partitions=1)
-        assert isinstance(trio.answer(NodeId("n1"), CreateKeyspaceRequest(settings)), Told)
+        assert isinstance(trio.answer(NodeId("n1"), CreateKeyspaceRequest(settings)), AdminResult)
         trio.run(500)
         self.group = GroupId(trio.group_of(KEY, "notes"))
 

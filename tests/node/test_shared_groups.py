@@ -11,6 +11,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.requests import (
+    AdminResult,
     Answer,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
@@ -21,10 +22,9 @@ from kvstore.node.requests import (
     ReadLevel,
     ReadRequest,
     ScrubRequest,
-    Told,
     Written,
 )
-from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import SnapshotChunk
@@ -86,7 +86,7 @@ def test_one_entry_has_what_all_partitions_get_in_a_step(trio: Trio) -> None:
 
 def test_a_new_keyspace_needs_no_election_and_no_group(trio: Trio) -> None:
     before = [sorted(host.group for host in node.groups.all()) for node in trio.nodes.values()]
-    assert create(trio, "more", 64) == Told()
+    assert create(trio, "more", 64) == AdminResult()
     trio.run(250)
     ring = trio.nodes[trio.names[2]].ring
     assert ring is not None
@@ -118,7 +118,7 @@ def test_a_dropped_keyspace_leaves_no_rows_and_no_entry_for_it(trio: Trio) -> No
     assert isinstance(written, Written)
     trio.run(500)
     data = {row.data for _, row in load_partitions(trio.engines[trio.names[0]])}
-    assert trio.answer(trio.names[0], DropKeyspaceRequest("brief")) == Told()
+    assert trio.answer(trio.names[0], DropKeyspaceRequest("brief")) == AdminResult()
     trio.run(5_000)
     failed = trio.answer(trio.names[0], type(put)(partition, put.commands))
     assert isinstance(failed, Failure) and failed.code == "UnknownKeyspace"
@@ -194,7 +194,7 @@ def test_a_snapshot_begins_again_when_outcomes_after_its_mark_may_be_gone(trio: 
     put_all(trio, b"old" * 10)
     trio.run(1_000)
     group, engine = group_of(trio), trio.engines[trio.leader_of(KEYS[0])]
-    images, views, take_view = Images(engine, 1_024, 1_000), [], engine.snapshot
+    images, views, take_view = SnapshotStore(engine, 1_024, 1_000), [], engine.snapshot
     engine.snapshot = lambda: views.append(take_view()) or views[-1]
     part = images.read(group.group, SnapshotChunkRequest("n9", None, b"", 0), group.place.data, with_partitions=True)
     for minutes, continues in ((1, True), (16, False)):
@@ -247,7 +247,7 @@ def test_a_damaged_meta_row_of_an_idle_partition_is_repaired(trio: Trio, found_b
 def test_the_rows_of_many_dropped_partitions_go_soon(trio: Trio) -> None:
     create(trio, "many", 256)
     trio.run(500)
-    assert trio.answer(trio.names[0], DropKeyspaceRequest("many")) == Told()
+    assert trio.answer(trio.names[0], DropKeyspaceRequest("many")) == AdminResult()
     trio.run(8_000)
     assert not list(trio.engines[trio.names[0]].scan(DELETING, DELETING + b"\xff"))
 
@@ -285,14 +285,14 @@ def test_partitions_are_scrubbed(trio: Trio) -> None:
     put_all(trio, b"v")
     trio.run(1_000)
     done = trio.answer(trio.names[0], ScrubRequest(trio.names[0]))
-    assert isinstance(done, Told) and msgspec.json.decode(done.json)["rows"] > len(KEYS)
+    assert isinstance(done, AdminResult) and msgspec.json.decode(done.json)["rows"] > len(KEYS)
 
 
 @pytest.mark.parametrize(("nodes", "replicas", "groups"), [(3, 3, 1), (3, 1, 3), (5, 3, 5), (9, 3, 8)])
 def test_every_node_stores_a_part_of_a_keyspace(nodes: int, replicas: int, groups: int) -> None:
     cluster = Trio(nodes)
     cluster.run(FOUNDED_MS)
-    assert cluster.answer(cluster.names[0], CreateKeyspaceRequest(Settings("wide", replicas=replicas))) == Told()
+    assert cluster.answer(cluster.names[0], CreateKeyspaceRequest(Settings("wide", replicas=replicas))) == AdminResult()
     metadata = cluster.nodes[cluster.names[0]].groups.metadata
     partitions = metadata.ring().keyspace("wide").partitions
     assert sum(any(group.carries(each.group) for each in partitions) for group in metadata.groups) == groups

@@ -4,7 +4,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import Effects
 from kvstore.node.leader.flush import load_applied
-from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Found, ReadRequest, Told
+from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Found, ReadRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch
@@ -117,14 +117,14 @@ def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_bat
     trio.run(3_000)
     trio.cut.clear()
     trio.run(2_000)
-    assert trio.answer(trio.names[0], CreateKeyspaceRequest(Settings("brief", partitions=2))) == Told()
+    assert trio.answer(trio.names[0], CreateKeyspaceRequest(Settings("brief", partitions=2))) == AdminResult()
     trio.crash(trio.names[1])
     trio.run(2_000)
     for key in keys * 3:
         trio.answer(trio.leader_of(key), trio.put(key, b"w" * 40))
     trio.start(trio.names[1])  # needs images
     trio.run(5_000)
-    assert trio.answer(trio.names[0], DropKeyspaceRequest("brief")) == Told()
+    assert trio.answer(trio.names[0], DropKeyspaceRequest("brief")) == AdminResult()
     trio.wipe(trio.names[2])
     trio.start(trio.names[2])
     trio.run(10_000)

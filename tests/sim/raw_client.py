@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.requests import Answer, DataRequest, Failure, ReadLevel, ReadRequest, Request, Told
+from kvstore.node.requests import AdminResult, Answer, DataRequest, Failure, ReadLevel, ReadRequest, Request
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.scheduler import MILLI, Micros, happens
 from kvstore.wire.client_messages import encode_call, encode_reply
@@ -203,4 +203,6 @@ def _size_of_request(request: Request) -> int:
 
 
 def _size_of_answer(answer: Answer | None) -> int:
-    return ADMIN_REQUEST_BYTES if answer is None or isinstance(answer, Told) else encode_reply(0, answer).ByteSize()
+    return (
+        ADMIN_REQUEST_BYTES if answer is None or isinstance(answer, AdminResult) else encode_reply(0, answer).ByteSize()
+    )

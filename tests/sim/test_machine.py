@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.effects import Effects
-from kvstore.node.requests import Answer, Failure, StatusRequest, Told
+from kvstore.node.requests import AdminResult, Answer, Failure, StatusRequest
 from kvstore.sim.cluster import SimCluster, SimSettings
 from kvstore.sim.faults import Crash, Heal, Pause, Restart, Resume, Stop, Suspend, WipeDisk
 from kvstore.sim.machine import Machine, NullObserver
@@ -167,7 +167,7 @@ def test_a_request_is_answered_once_refused_or_cut_off() -> None:
     answers: list[Answer | None] = []
     machine.request(cluster.new_handle(), StatusRequest("n1"), 1_000, answers.append)
     cluster.run_for(SECOND)
-    assert len(answers) == 1 and isinstance(answers[0], Told)
+    assert len(answers) == 1 and isinstance(answers[0], AdminResult)
     machine.request(cluster.new_handle(), StatusRequest("n1"), 1_000, answers.append)
     cluster.inject(Crash((machine.name,)))
     assert answers[1:] == [None], "the connection broke"

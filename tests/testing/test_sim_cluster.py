@@ -10,7 +10,7 @@ import pytest
 
 import kvstore
 from kvstore import AsyncClient
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, LockHeld
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, LockHeld, UnknownKeyspace
 from kvstore.testing import SimCluster, Stuck
 
 ROOT = Path(__file__).parents[2]
@@ -217,3 +217,18 @@ def test_one_seed_is_one_run_whatever_python_hashes() -> None:
     assert first.startswith("b'5' 20 ")
     assert first == _told(7, "2")
     assert first != _told(8, "1")
+
+
+def test_a_node_that_missed_a_keyspace_does_not_deny_it() -> None:
+    with SimCluster(seed=5) as cluster:
+        cluster.sleep(5)
+        cluster.partition(["n3"])
+        cluster.client(near="n1").create_keyspace("carts")
+        cut_off = cluster.client(near="n3", keyspace="carts", timeout=2)
+        with pytest.raises(KvError) as raised:
+            cut_off.get("a")
+        assert raised.value.retryable and not isinstance(raised.value, UnknownKeyspace)
+        cluster.heal()
+        assert cut_off.get("a", timeout=10) is None
+        with pytest.raises(UnknownKeyspace):
+            cut_off.describe_keyspace("cards")

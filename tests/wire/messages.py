@@ -106,7 +106,7 @@ DATA_ANSWERS = st.one_of(
         requests.Written, requests.Found, requests.PageFound, requests.OutcomeFound, requests.FeedFound,
         requests.Failure)]
 )  # fmt: skip
-ANSWERS = DATA_ANSWERS | drawn(requests.Told)
+ANSWERS = DATA_ANSWERS | drawn(requests.AdminResult)
 
 RECORDS = st.lists(st.tuples(BLOBS, BLOBS), max_size=3)
 NODES = st.lists(U32, max_size=3)

@@ -5,7 +5,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvstore.core.errors import MalformedFrame, NotLeader
-from kvstore.node.requests import Answer, DataRequest, Failure, Told
+from kvstore.node.requests import AdminResult, Answer, DataRequest, Failure
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import (
     decode_answer,
@@ -58,7 +58,7 @@ def test_a_call_that_asks_nothing_and_a_reply_that_answers_nothing() -> None:
 
 def test_news_of_the_cluster_has_no_place_in_a_session() -> None:
     with pytest.raises(MalformedFrame, match="cannot be sent in a session"):
-        encode_reply(1, Told(b"{}"))
+        encode_reply(1, AdminResult(b"{}"))
 
 
 def test_a_failure_keeps_its_facts() -> None:

@@ -21,7 +21,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
-from kvstore.client.rpc.admin_requests import fetch_ring, request_any_node
+from kvstore.client.rpc.admin_requests import fetch_ring, find_route, request_any_node
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.transport import DirectNode, Transport
 from kvstore.client.url import Target, parse_url
@@ -206,8 +206,9 @@ class AsyncClient(AsyncSpace[bytes]):
 
     async def describe_keyspace(self, name: str, *, timeout: float | str | None = None) -> KeyspaceInfo:
         """Return the settings of a keyspace. Raises UnknownKeyspace."""
-        await fetch_ring(self._dispatcher, self._deadline(timeout))
-        return self._dispatcher.cluster_map.route(name).info
+        deadline = self._deadline(timeout)
+        await fetch_ring(self._dispatcher, deadline)
+        return (await find_route(self._dispatcher, name, deadline)).info
 
     async def explain(self, name: str, *, timeout: float | str | None = None) -> Explanation:
         """Explain in words what the settings of a keyspace guarantee, and how stale its replicas were found. Raises

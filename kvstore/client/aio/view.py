@@ -12,7 +12,7 @@ from kvstore.client.deadlines import timeout as time_limit
 from kvstore.client.keys import Key, stored_key
 from kvstore.client.options import Options, seconds_of
 from kvstore.client.records import Receipt, Record, expiry_time
-from kvstore.client.rpc.admin_requests import fetch_ring
+from kvstore.client.rpc.admin_requests import find_route
 from kvstore.client.rpc.batching import ReadBatcher, WriteBatcher
 from kvstore.client.rpc.bulk import acquire_capacity
 from kvstore.client.rpc.direct_puts import DirectPut
@@ -28,7 +28,6 @@ from kvstore.core.errors import (
     KvError,
     NotReady,
     NotYetAvailable,
-    UnknownKeyspace,
     ValueTooLarge,
 )
 from kvstore.core.hybrid_clock import Stamp
@@ -79,11 +78,7 @@ class View(Generic[V]):
         dispatch = self._dispatcher
         if dispatch.closed or not dispatch.cluster_map.is_known:
             await dispatch.ready(deadline)
-        try:
-            route = dispatch.cluster_map.route(self._keyspace)
-        except UnknownKeyspace:
-            await fetch_ring(dispatch, deadline)  # it may have been created just now
-            route = dispatch.cluster_map.route(self._keyspace)
+        route = await find_route(dispatch, self._keyspace, deadline)
         if route.info.mode not in SERVED_MODES:
             raise NotYetAvailable(f"keyspace {self._keyspace!r} is in mode {route.info.mode}, unknown to this client")
         if self._options.session is not None:

@@ -7,8 +7,9 @@ from typing import Final, TypeVar
 from kvstore.client.rpc.connection import State
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.retry_policy import Fail, retry_decision
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.transport import Transport
-from kvstore.core.errors import KvError, NotConnected, NotLeader
+from kvstore.core.errors import KvError, NotConnected, NotLeader, UnknownKeyspace
 
 T = TypeVar("T")
 POLL_INTERVAL_S: Final = 0.005
@@ -64,10 +65,21 @@ async def _open_transport(
         await sleep(POLL_INTERVAL_S)
 
 
-async def fetch_ring(dispatcher: RequestDispatcher, deadline: float) -> None:
+async def fetch_ring(dispatcher: RequestDispatcher, deadline: float, *, latest: bool = False) -> None:
     """Fetch the ring from some node and update the cluster map."""
 
     async def get_ring(transport: Transport, left_s: float) -> None:
-        dispatcher.update_ring(await transport.get_ring(left_s))
+        dispatcher.update_ring(await transport.get_ring(left_s, latest=latest))
 
     await request_any_node(dispatcher, get_ring, deadline, repeatable=True)
+
+
+async def find_route(dispatcher: RequestDispatcher, keyspace: str, deadline: float) -> Route:
+    """Return the route of a keyspace. Raises UnknownKeyspace only if the latest ring lacks it, too: it may have been
+    created just now, or while the node that sent the ring was down.
+    """
+    try:
+        return dispatcher.cluster_map.route(keyspace)
+    except UnknownKeyspace:
+        await fetch_ring(dispatcher, deadline, latest=True)
+    return dispatcher.cluster_map.route(keyspace)

@@ -63,7 +63,9 @@ class Transport(Protocol):
         """Close the transport. The listener is not called any more, not even `on_lost`."""
         ...
 
-    async def get_ring(self, timeout_s: float) -> ring_pb2.Ring: ...
+    async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
+        """Return the node's ring. With `latest` the node first catches up with the leader of the metadata group."""
+        ...
 
     async def create_keyspace(
         self, request: admin_pb2.CreateKeyspaceRequest, timeout_s: float

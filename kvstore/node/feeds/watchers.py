@@ -161,58 +161,58 @@ class Feeds:
         """Number of waiting requests."""
         return len(self._waiting)
 
-    def on_request(self, tick: StepOutput, handle: int, request: FeedRequest, host: AnyPartition, place: Place) -> None:
+    def on_request(self, out: StepOutput, handle: int, request: FeedRequest, host: AnyPartition, place: Place) -> None:
         """Answer a request at once, or when there are changes. Raises KvError."""
-        now = tick.now.monotonic
+        now = out.now.monotonic
         watched = self._watched.get(request.group)
         if watched is not None and watched.feed.host is not host:
-            self._fail(tick, watched, NotReady("this node has opened the partition again"))
+            self._fail(out, watched, NotReady("this node has opened the partition again"))
         if watched is None or watched.feed.host is not host:
             feed = feed_of(host, self._me, place)
             feed.check(now)
             watched = self._watched[request.group] = WatchedPartition(feed, now, place.partition.replicas)
             self._watched_by_log.setdefault(_log_of(host), set()).add(request.group)
         watched.requested_at = now
-        self._send_changes(tick, watched)
+        self._send_changes(out, watched)
         watched.feed.check(now)
         key_filter = (request.prefix, request.is_key)
         if not request.after:
-            tick.reply(handle, self._empty_answer(watched))
+            out.reply(handle, self._empty_answer(watched))
             return
         found = self._find_changes(watched.feed, decode_position(request.after), key_filter)
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
-            tick.reply(handle, found)
+            out.reply(handle, found)
             return
         until = Millis(now + min(request.wait_ms, WAIT_MS_MAX))
         self._waiting[handle] = WaitingPoll(request.group, key_filter, until)
         self._due.setdefault(until // 1_000, set()).add(handle)
         watched.add(handle, key_filter)
 
-    def finish(self, tick: StepOutput, groups: Replicas) -> None:
+    def finish(self, out: StepOutput, groups: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""
         for log in groups.touched if self._waiting else ():
             for group in list(self._watched_by_log.get(log, ())):
                 watched = self._watched.get(group)
                 if watched is not None and watched.waiting:
-                    self._send_changes(tick, watched)
+                    self._send_changes(out, watched)
 
-    def on_heartbeat(self, tick: StepOutput, groups: Callable[[GroupId], AnyPartition | None]) -> None:
+    def on_heartbeat(self, out: StepOutput, groups: Callable[[GroupId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""
-        now = tick.now.monotonic
+        now = out.now.monotonic
         for second in [second for second in self._due if second < now // 1_000]:
             for handle in list(self._due.get(second, ())):
-                self._end_wait(tick, handle)
+                self._end_wait(out, handle)
         for group, watched in list(self._watched.items()):
             if groups(group) is not watched.feed.host:
-                self._fail(tick, watched, NotReady("the partition is not on this node any more"))
-            self._notify_if_cut_off(tick, watched)
+                self._fail(out, watched, NotReady("the partition is not on this node any more"))
+            self._notify_if_cut_off(out, watched)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
                 del self._watched[group]
                 self._watched_by_log[_log_of(watched.feed.host)].discard(group)
 
-    def _notify_if_cut_off(self, tick: StepOutput, watched: WatchedPartition) -> None:
+    def _notify_if_cut_off(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Without a majority: answer all requests with the time for which this node may have missed changes."""
-        now = tick.now.monotonic
+        now = out.now.monotonic
         if reaches_majority(watched.replicas, self._liveness):
             watched.majority_at = watched.cut_off_notified_at = now
         elif now - watched.cut_off_notified_at >= CUT_OFF_NOTICE_MS:
@@ -220,24 +220,24 @@ class Feeds:
             found = self._empty_answer(watched, behind_ms=now - watched.majority_at)
             for handle in [handle for handles in watched.waiting.values() for handle in handles]:
                 self._remove_waiting(handle)
-                tick.reply(handle, found)
+                out.reply(handle, found)
 
-    def _end_wait(self, tick: StepOutput, handle: int) -> None:
+    def _end_wait(self, out: StepOutput, handle: int) -> None:
         """Answer a request whose wait is over, with changes if there are any by now."""
         if handle in self._waiting:
             watched = self._watched[self._waiting[handle].group]
-            self._send_changes(tick, watched)
+            self._send_changes(out, watched)
         if handle in self._waiting:
-            tick.reply(handle, self._empty_answer(watched))
+            out.reply(handle, self._empty_answer(watched))
             self._remove_waiting(handle)
 
     # ── answers ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _send_changes(self, tick: StepOutput, watched: WatchedPartition) -> None:
+    def _send_changes(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Answer waiting requests with the changes that were applied since the last call."""
         feed = watched.feed
         try:
-            feed.check(tick.now.monotonic)
+            feed.check(out.now.monotonic)
             if feed.end == watched.end:
                 return
             since, watched.position, watched.end = watched.position, feed.end_position, feed.end
@@ -253,9 +253,9 @@ class Feeds:
                 found = self._find_changes(feed, since, key_filter)
                 for handle in list(watched.waiting[key_filter]):
                     self._remove_waiting(handle)
-                    tick.reply(handle, found)
+                    out.reply(handle, found)
         except KvError as error:
-            self._fail(tick, watched, error)
+            self._fail(out, watched, error)
 
     def _find_changes(self, feed: Feed, position: Context, key_filter: KeyFilter) -> FeedFound:
         """Return the changes after a position that match. Raises KvError."""
@@ -289,8 +289,8 @@ class Feeds:
         if not due:
             del self._due[parked.until // 1_000]
 
-    def _fail(self, tick: StepOutput, watched: WatchedPartition, error: KvError) -> None:
+    def _fail(self, out: StepOutput, watched: WatchedPartition, error: KvError) -> None:
         failure = Failure.of(error)
         for handle in [handle for handles in watched.waiting.values() for handle in handles]:
             self._remove_waiting(handle)
-            tick.reply(handle, failure)
+            out.reply(handle, failure)

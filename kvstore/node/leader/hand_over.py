@@ -26,7 +26,7 @@ class HandOverMember:
         self._flush_until: Index | None = None
         """PREPARING: what the source had applied when the stage began."""
 
-    def step(self, tick: StepOutput, hand_over: HandOver, *, repeat: bool) -> None:
+    def step(self, out: StepOutput, hand_over: HandOver, *, repeat: bool) -> None:
         """`repeat`: report again, because a report may be lost, or the leader of group 0 may have changed."""
         if self._stage != (hand_over.number, hand_over.stage):
             self._stage, self._is_reported, self._flush_until = (hand_over.number, hand_over.stage), False, None
@@ -40,15 +40,15 @@ class HandOverMember:
         elif not isinstance(source, PartitionGroup):
             return
         elif hand_over.stage == Stage.PREPARING:
-            is_done = self._is_prepared(tick, hand_over, source, target)
+            is_done = self._is_prepared(out, hand_over, source, target)
         else:
-            seal = self._flushed_seal(tick, hand_over, source)
+            seal = self._flushed_seal(out, hand_over, source)
             is_done = seal is not None
         if is_done:
             self._is_reported = True
-            self._report(tick, HandOverReport(node.me, hand_over.number, hand_over.stage, seal))
+            self._report(out, HandOverReport(node.me, hand_over.number, hand_over.stage, seal))
 
-    def _is_prepared(self, tick: StepOutput, hand_over: HandOver, source: PartitionGroup, target: SharedGroup) -> bool:
+    def _is_prepared(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup, target: SharedGroup) -> bool:
         """Write all that can be written before the seal, so that the partition is closed only for a moment."""
         state, partition = source.state, hand_over.partition
         if state is None or source.state_of(partition) is None or not (source.is_healthy and target.is_healthy):
@@ -57,17 +57,17 @@ class HandOverMember:
             return False  # it carried the partition before, and has not removed it yet
         if self._flush_until is None:
             self._flush_until = state.applied.index
-        is_archived = archive_next_piece(tick.batch, source, partition, self._flush_until + source.offset_of(partition))
+        is_archived = archive_next_piece(out.batch, source, partition, self._flush_until + source.offset_of(partition))
         if state.flushed.index < self._flush_until:
             self._node.flusher.flush_now(source)
             return False
         return is_archived
 
-    def _flushed_seal(self, tick: StepOutput, hand_over: HandOver, source: PartitionGroup) -> Seal | None:
+    def _flushed_seal(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup) -> Seal | None:
         seal = source.seals().get(hand_over.partition)
         if seal is None or seal.hand_over != hand_over.number or source.state is None:
             return None
-        is_archived = archive_next_piece(tick.batch, source, hand_over.partition, seal.position)
+        is_archived = archive_next_piece(out.batch, source, hand_over.partition, seal.position)
         if source.flushed_seal(hand_over.partition) != seal:
             self._node.flusher.flush_now(source, is_urgent=True)
             return None

@@ -33,7 +33,7 @@ class JointCommit:
         """Whether it has to wait until another transaction releases a key."""
         return any(write.partition.must_wait(write.batch) for write in self.writes)
 
-    def on_applied(self, tick: StepOutput, index: Index, results: Answers | None) -> bool:
+    def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
         """Handle the answer of the next partition. Return False after the last one if the commit must be repeated."""
         self._answers.append(results[0] if isinstance(results, list) else None)
         if len(self._answers) < len(self.writes):
@@ -44,7 +44,7 @@ class JointCommit:
             if answer is None:
                 return False
             assert isinstance(write.batch, PrepareRequest), "a commit has shares"
-            write.partition.on_validated(tick, write.batch, [answer], is_counted=not place)
+            write.partition.on_validated(out, write.batch, [answer], is_counted=not place)
         refused = [place for place, answer in enumerate(answers) if answer is not None and answer[0] != _WRITTEN]
         # the partition that refused it names the key; the others only have that it was aborted
         chosen = min(refused, key=lambda place: (answers[place] or (0,))[0] == _ABORTED, default=0)
@@ -52,5 +52,5 @@ class JointCommit:
         assert answer is not None and isinstance(share, PrepareRequest), "all partitions have answered"
         context = share.key_at(answer[1]) if answer[0] not in (_WRITTEN, _ABORTED) else b""
         result = Result(answer[0], answer[1], 0 if answer[0] == _WRITTEN else answer[-1], context)
-        tick.reply(self.handle, Written(encode([result]), self.writes[0].partition.receipt(index)))
+        out.reply(self.handle, Written(encode([result]), self.writes[0].partition.receipt(index)))
         return True

@@ -100,7 +100,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def write(self, tick: StepOutput, handle: int, data: bytes, batch: LogBatch, acks: int) -> None:
+    def write(self, out: StepOutput, handle: int, data: bytes, batch: LogBatch, acks: int) -> None:
         """Queue a checked write for the next log entry of the group.
 
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
@@ -110,12 +110,12 @@ class LeaderPartition(LeaderPartitionReads):
             try:
                 state.check_rows(batch)
             except Corruption as error:
-                self.fail(tick, [handle], error)
-                self.carrier.on_damage(tick, error)
+                self.fail(out, [handle], error)
+                self.carrier.on_damage(out, error)
                 return
         acks = acks or self._default_acks
         if not isinstance(batch, PLAIN_BATCHES):
-            self.admit_transaction(tick, batch)
+            self.admit_transaction(out, batch)
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
             acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
         write = QueuedWrite(self, handle, data, batch, len(batch), acks)
@@ -125,7 +125,7 @@ class LeaderPartition(LeaderPartitionReads):
             self._collected_writes.append(write)
             self.carrier.writing[self.group] = self.carrier.active[self.group] = self
 
-    def take_writes(self, tick: StepOutput) -> list[QueuedWrite]:
+    def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
         """Return the collected writes for a log entry, except retries that are older than all kept answers.
 
         Called when everything in the log is applied.
@@ -133,7 +133,7 @@ class LeaderPartition(LeaderPartitionReads):
         writes, self._collected_writes = self._collected_writes, []
         state = self.carrier.state_of(self.group)
         if not self.carrier.accepts_writes(self.group, state):
-            self.fail(tick, [write.handle for write in writes], self.not_leader())
+            self.fail(out, [write.handle for write in writes], self.not_leader())
             return []
         if state is None:
             return writes  # the entry that opens the partition is not applied yet
@@ -142,16 +142,16 @@ class LeaderPartition(LeaderPartitionReads):
             batch = write.batch
             if not isinstance(batch, PLAIN_BATCHES):
                 taken.append(_with_writes(write, state))
-            elif state.is_new(batch) or not self._is_expired(tick, write.handle, batch, state):
+            elif state.is_new(batch) or not self._is_expired(out, write.handle, batch, state):
                 taken.append(write)
         return taken
 
-    def _is_expired(self, tick: StepOutput, handle: int, batch: WriteBatch, state: PartitionState) -> bool:
+    def _is_expired(self, out: StepOutput, handle: int, batch: WriteBatch, state: PartitionState) -> bool:
         """Refuse a retry that is older than all kept answers."""
         try:
-            state.check_age(batch, max(stamp_at(tick.now.wall), state.stamp))
+            state.check_age(batch, max(stamp_at(out.now.wall), state.stamp))
         except OperationExpired as error:
-            self.fail(tick, [handle], error)
+            self.fail(out, [handle], error)
             return True
         return False
 
@@ -169,7 +169,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     # ── transactions ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def admit_transaction(self, tick: StepOutput, batch: TransactionBatch) -> None:
+    def admit_transaction(self, out: StepOutput, batch: TransactionBatch) -> None:
         """Check a transaction before it waits for its entry.
 
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
@@ -177,8 +177,8 @@ class LeaderPartition(LeaderPartitionReads):
         before = Stamp(latest_earlier_stamp(batch))
         if isinstance(batch, PrepareRequest):
             if (state := self.state) is not None:
-                state.check_age(batch, max(stamp_at(tick.now.wall), state.stamp))
-            self._clock.check(tick.now.wall, before)
+                state.check_age(batch, max(stamp_at(out.now.wall), state.stamp))
+            self._clock.check(out.now.wall, before)
             self.admission.admit(batch)
         self._clock.observe(before)
 
@@ -224,12 +224,12 @@ class LeaderPartition(LeaderPartitionReads):
         if not self._blocked_writes:
             self.carrier.blocked.pop(self.group, None)
 
-    def release(self, tick: StepOutput, transaction: TransactionId) -> None:
+    def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
-        if self.admission.locks.end(transaction, tick.now.monotonic):
+        if self.admission.locks.end(transaction, out.now.monotonic):
             self.carrier.resume_blocked()
 
-    def on_heartbeat(self, tick: StepOutput, is_open: Callable[[int], bool]) -> bool:
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """At every heartbeat: drop locks and waiting requests whose clients have given up.
 
         Return whether other requests can continue.
@@ -237,7 +237,7 @@ class LeaderPartition(LeaderPartitionReads):
         self._blocked_writes = [write for write in self._blocked_writes if is_open(write.handle)]
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
         self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
-        if not self.admission.locks.expire(tick.now.monotonic):
+        if not self.admission.locks.expire(out.now.monotonic):
             return False
         self.resume_blocked()
         return True
@@ -252,10 +252,10 @@ class LeaderPartition(LeaderPartitionReads):
         return self.carrier.is_writing(self, keys, until)
 
     def on_validated(
-        self, tick: StepOutput, share: PrepareRequest, answers: Answers, *, is_counted: bool = True
+        self, out: StepOutput, share: PrepareRequest, answers: Answers, *, is_counted: bool = True
     ) -> None:
         """Handle that the log has validated a share of a transaction. One partition counts the transaction."""
-        self.admission.on_validated(share, answers, tick.now.monotonic, is_counted=is_counted)
+        self.admission.on_validated(share, answers, out.now.monotonic, is_counted=is_counted)
 
     # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -268,29 +268,29 @@ class LeaderPartition(LeaderPartitionReads):
         count, number = replicas or raft.replicas_with(index), self._partition_place.number
         return Receipt("leader", self.group, number, raft.term, self._me, count, count, position, self._clock.latest)
 
-    def on_leadership_lost(self, tick: StepOutput) -> None:
+    def on_leadership_lost(self, out: StepOutput) -> None:
         """Refuse what waits here, and drop all locks."""
-        self.fail_waiting(tick, self.not_leader())
+        self.fail_waiting(out, self.not_leader())
         self.admission.drop_locks()
         self._arrival_stamps.clear()
 
-    def fail_waiting(self, tick: StepOutput, error: KvError) -> None:
+    def fail_waiting(self, out: StepOutput, error: KvError) -> None:
         """Answer the requests that wait here and are in no log entry."""
-        self.fail(tick, [write.handle for write in self._collected_writes + self._blocked_writes], error)
-        self.fail(tick, [handle for handle, _ in self._reads + self._blocked_reads], error)
+        self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes], error)
+        self.fail(out, [handle for handle, _ in self._reads + self._blocked_reads], error)
         self._collected_writes, self._blocked_writes = [], []
         self._reads, self._blocked_reads = [], []
 
-    def fail_open_requests(self, tick: StepOutput, error: KvError) -> None:
+    def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped or has left its group."""
         self._is_dropped = True
-        self.fail_waiting(tick, error)
-        self.carrier.forget(tick, self, error)
+        self.fail_waiting(out, error)
+        self.carrier.forget(out, self, error)
 
     # ── damage ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def on_damaged_row(self, tick: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
+    def on_damaged_row(self, out: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
         """Handle a damaged row found by a scrub. Return False if it cannot be repaired."""
         if self.carrier.state is not None:
-            self.carrier.on_damaged_read(tick, error)
+            self.carrier.on_damaged_read(out, error)
         return not self._is_single_replica

@@ -48,7 +48,7 @@ from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import MetadataView, Stage
 from kvstore.replication.raft.effects import Damaged, Effects, Propose, ReadRequested, Received
 from kvstore.replication.raft.messages import Message
@@ -101,7 +101,7 @@ NO_ROUND = ReadIndexRound(Millis(0), [])
 class GroupContext(NamedTuple):
     """What all groups of partitions on a node share."""
 
-    images: Images
+    snapshots: SnapshotStore
     limits: LogLimits
     clock: HybridClock
     lease_reads: bool
@@ -120,7 +120,7 @@ class PartitionGroup(RaftGroup):
         open_state: Callable[[int], PartitionState | SharedState],
     ) -> None:
         """`open_state` opens the state with the rows of a data id."""
-        super().__init__(group, raft, place, context.images, context.limits)
+        super().__init__(group, raft, place, context.snapshots, context.limits)
         self._clock, self.lease_reads, self.archive = context.clock, context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
         self._is_single_replica = len(raft.voters) == 1
@@ -221,7 +221,7 @@ class PartitionGroup(RaftGroup):
                 return True
         return False
 
-    def finish(self, tick: StepOutput, *, may_propose: bool) -> bool:
+    def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         """At the end of a step: propose its writes (or keep collecting them), and answer or confirm its reads.
 
         Return whether writes were proposed.
@@ -235,67 +235,67 @@ class PartitionGroup(RaftGroup):
             return False
         wait_ms, is_catching_up = 0, self._is_catching_up
         if self._state is not None and not is_catching_up:
-            wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, tick.now.wall)
+            wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)
         proposes = may_propose and not wait_ms and not is_catching_up and self.has_collected_writes
         if self._is_outdated and not wait_ms and not is_catching_up:
-            proposes = self._propose_changes(tick) and proposes
+            proposes = self._propose_changes(out) and proposes
         if proposes:
-            self._propose(tick)
+            self._propose(out)
         if self.reading:
-            self._start_reads(tick)
+            self._start_reads(out)
         if wait_ms:
-            self._set_alarm(Millis(tick.now.monotonic + wait_ms))
+            self._set_alarm(Millis(out.now.monotonic + wait_ms))
             return False
         if self.closed_timestamps.needs_entry and self.raft.is_leader and not self._is_catching_up:
-            self._propose_entry(tick, [])
+            self._propose_entry(out, [])
         if self._state is not None and self._state.is_expiring:
-            self._propose_time(tick, self._state)
+            self._propose_time(out, self._state)
         elif self._alarm is not None:
             self._set_alarm(None)
         return proposes
 
-    def _propose_time(self, tick: StepOutput, state: PartitionState | SharedState) -> None:
+    def _propose_time(self, out: StepOutput, state: PartitionState | SharedState) -> None:
         """Propose an entry without writes if a value expires now; otherwise set an alarm for the next one."""
         if not self.raft.is_leader or self._is_catching_up:
             self._set_alarm(None)
             return
-        wall, due = tick.now.wall, state.next_expiry()
+        wall, due = out.now.wall, state.next_expiry()
         if due == NEVER or due <= self._proposed_time or self.writing:  # an entry with that time is on its way
             self._set_alarm(None)
             return
         if not any(partition.has_blocked_reads for partition in self.blocked.values()):
             due = max(due, Millis(self._proposed_time + TIME_ENTRY_INTERVAL_MS))
         if due <= wall:
-            self._propose_entry(tick, [])
+            self._propose_entry(out, [])
             due = Millis(wall + TIME_ENTRY_INTERVAL_MS)
-        self._set_alarm(Millis(tick.now.monotonic + due - wall))
+        self._set_alarm(Millis(out.now.monotonic + due - wall))
 
     @property
     def _is_catching_up(self) -> bool:
         return self._state is None or self._state.applied.term != self.raft.term
 
-    def _propose(self, tick: StepOutput) -> None:
+    def _propose(self, out: StepOutput) -> None:
         partitions, self.writing = self.writing, {}
-        writes = [write for partition in partitions.values() for write in partition.take_writes(tick)]
+        writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
         while writes:
             size = taken = 0
             while taken < len(writes) and (not taken or size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX):
                 size += len(writes[taken].data)
                 taken += 1
-            self._propose_entry(tick, writes[:taken])
+            self._propose_entry(out, writes[:taken])
             writes = writes[taken:]
 
     def _propose_entry(
-        self, tick: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
+        self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
     ) -> bool:
         """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
         count = sum([write.stamps for write in writes])
         if self._state is not None:
             self._clock.observe(Stamp(self._state.stamp))
             self.closed_timestamps.begin_term(self.raft.term, self._state.closed_timestamp)
-        first = self._clock.reserve(tick.now.wall, max(1, count))
-        payload = self._encode_entry(first, writes, self.closed_timestamps.next_to_close(tick.now.wall), changes)
-        effects = self.step_replica(tick, Propose((payload,)))
+        first = self._clock.reserve(out.now.wall, max(1, count))
+        payload = self._encode_entry(first, writes, self.closed_timestamps.next_to_close(out.now.wall), changes)
+        effects = self.step_replica(out, Propose((payload,)))
         if effects.accepted is not None:
             term, index = effects.accepted
             self._proposed[index] = ProposedEntry(term, writes, first)
@@ -304,9 +304,9 @@ class PartitionGroup(RaftGroup):
         self.closed_timestamps.on_entry_refused()
         if effects.overloaded:
             error = Overloaded("the partition's log is full of uncommitted writes", retry_after_ms=50)
-            self._fail(tick, writes, error)
+            self._fail(out, writes, error)
         else:
-            self._refuse(tick, writes)
+            self._refuse(out, writes)
         return False
 
     def _encode_entry(
@@ -330,7 +330,7 @@ class PartitionGroup(RaftGroup):
     def _has_unapplied_changes(self) -> bool:
         return self._state is None or self._state.applied.index < self._changes_end
 
-    def _propose_changes(self, tick: StepOutput) -> bool:
+    def _propose_changes(self, out: StepOutput) -> bool:
         """Propose the changes that the log lacks. Return whether it has them, so that writes may follow.
 
         The state shows what is missing, so the previous entry with changes has to be applied first.
@@ -338,19 +338,19 @@ class PartitionGroup(RaftGroup):
         if self._has_unapplied_changes:
             return False
         self._is_outdated = False
-        changes = self._missing_changes(tick)
+        changes = self._missing_changes(out)
         if not changes:
             return True
-        if not self._propose_entry(tick, [], changes):
+        if not self._propose_entry(out, [], changes):
             self._is_outdated = True
             return False
         self._changes_end = self.raft.last.index
         self._sealing = next((change.partition for change in changes if isinstance(change, SealPartition)), None)
         if self._sealing in self.active:
-            self.active[self._sealing].on_leadership_lost(tick)
+            self.active[self._sealing].on_leadership_lost(out)
         return True
 
-    def _missing_changes(self, tick: StepOutput) -> list[PartitionChange]:
+    def _missing_changes(self, out: StepOutput) -> list[PartitionChange]:
         """Return the changes that unseal the partitions of cancelled hand-overs, and seal that of the present one."""
         seals, hand_over = self.seals(), self._metadata.hand_over
         cancelled = [
@@ -383,7 +383,7 @@ class PartitionGroup(RaftGroup):
 
     # ── committed entries ────────────────────────────────────────────────────────────────────────────────────────
 
-    def _on_committed(self, tick: StepOutput, entries: list[Entry]) -> None:
+    def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
         for entry in entries:
             state = self._state
             if state is None:
@@ -393,23 +393,23 @@ class PartitionGroup(RaftGroup):
             proposed = self._proposed.pop(entry.index, None)
             if proposed is not None and proposed.term != entry.term:
                 # The entry of another leader has this index, so this leader's entry can never be committed.
-                self._refuse(tick, proposed.writes)
+                self._refuse(out, proposed.writes)
                 proposed = None
             batches = [write.batch for write in proposed.writes] if proposed is not None else None
             try:
                 answers = state.apply(entry, batches)
             except Corruption as error:
                 if proposed is not None:
-                    self._fail(tick, proposed.writes, OutcomeUnknown(f"a damaged record was found: {error}"))
-                self.on_damage(tick, error)
+                    self._fail(out, proposed.writes, OutcomeUnknown(f"a damaged record was found: {error}"))
+                self.on_damage(out, error)
                 return
             if proposed is not None:
-                self._answer_writes(tick, entry.index, proposed, answers)
+                self._answer_writes(out, entry.index, proposed, answers)
             if self.dirty_since is None:
-                self.dirty_since = tick.now.monotonic
+                self.dirty_since = out.now.monotonic
         if self._changes_end and not self._has_unapplied_changes:
             self._changes_end = Index(0)
-            self.announce_commit(tick)  # a hand-over waits for every replica
+            self.announce_commit(out)  # a hand-over waits for every replica
         self.resume_blocked()
 
     def resume_blocked(self) -> None:
@@ -418,49 +418,49 @@ class PartitionGroup(RaftGroup):
             partition.resume_blocked()
 
     def _answer_writes(
-        self, tick: StepOutput, index: Index, proposed: ProposedEntry, answers: list[Answers | None]
+        self, out: StepOutput, index: Index, proposed: ProposedEntry, answers: list[Answers | None]
     ) -> None:
         partition: LeaderPartition | None = None
         receipt: Receipt | None = None
         replicas = self.raft.replicas_with(index)
         for write, results in zip(proposed.writes, answers, strict=True):
             if write.joint is not None:
-                if not write.joint.on_applied(tick, index, results):
+                if not write.joint.on_applied(out, index, results):
                     self.block_joint(write.joint)
                 continue
             if results is None:
                 write.partition.block(write)
                 continue
             if isinstance(write.batch, PrepareRequest):
-                write.partition.on_validated(tick, write.batch, results)
+                write.partition.on_validated(out, write.batch, results)
             if write.acks == _ALL and self.raft.stored_on_all < index:
                 self._awaiting_all_replicas.append((index, write, results))
             elif write.acks != _LEADER or write.handle:
                 if receipt is None or write.partition is not partition:
                     partition, receipt = write.partition, write.partition.receipt(index, replicas)
-                tick.reply(write.handle, Written(encode(results), receipt))
+                out.reply(write.handle, Written(encode(results), receipt))
 
     def block_joint(self, joint: JointCommit) -> None:
         """Let a transaction over several partitions of this group wait until others release its keys."""
         raise AssertionError("the group has one partition")
 
-    def _answer_fully_replicated(self, tick: StepOutput) -> None:
+    def _answer_fully_replicated(self, out: StepOutput) -> None:
         """Answer the writes that waited for every replica."""
         while self._awaiting_all_replicas and self._awaiting_all_replicas[0][0] <= self.raft.stored_on_all:
             index, write, results = self._awaiting_all_replicas.popleft()
-            tick.reply(write.handle, Written(encode(results), write.partition.receipt(index)))
+            out.reply(write.handle, Written(encode(results), write.partition.receipt(index)))
 
-    def on_persisted(self, tick: StepOutput, end: LogPosition) -> None:
-        super().on_persisted(tick, end)
+    def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
+        super().on_persisted(out, end)
         early: list[tuple[Index, ProposedEntry]] = []
         for index, proposed in self._proposed.items():
             if index > end.index or proposed.term != end.term:
                 break
             early.append((index, proposed))
         if any(proposed.answers_early for _, proposed in early):
-            self._answer_early(tick, early)
+            self._answer_early(out, early)
 
-    def _answer_early(self, tick: StepOutput, entries: list[tuple[Index, ProposedEntry]]) -> None:
+    def _answer_early(self, out: StepOutput, entries: list[tuple[Index, ProposedEntry]]) -> None:
         """Answer writes with `acks=leader`, since they are on this disk. The receipt counts one replica.
 
         A write that may be a retry waits until it is applied, because its answer is that of the first attempt. That one
@@ -480,92 +480,92 @@ class PartitionGroup(RaftGroup):
                 is_new = batch.first > seen.get(client, 0) and state.is_new(batch)
                 if is_new and write.acks == Acks.LEADER and write.handle:
                     receipt = write.partition.receipt(index)
-                    tick.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
+                    out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
                     proposed.writes[position] = write._replace(handle=0)
                 seen[client] = max(seen.get(client, 0), batch.last)
                 stamp += len(batch)
 
     # ── reads ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _start_reads(self, tick: StepOutput) -> None:
+    def _start_reads(self, out: StepOutput) -> None:
         """Serve the reads of all partitions under the lease, or begin a round that confirms this leader for them."""
         reading, self.reading = self.reading, {}
         reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
-        if self.lease_reads and self.raft.has_lease(tick.now.monotonic):
+        if self.lease_reads and self.raft.has_lease(out.now.monotonic):
             for partition, handle, request in reads:
-                partition.serve_latest(tick, handle, request, by_lease=True)
+                partition.serve_latest(out, handle, request, by_lease=True)
             return
         self._last_round += 1
-        self._read_index_rounds[self._last_round] = ReadIndexRound(tick.now.monotonic, reads)
-        self.step_replica(tick, ReadRequested(self._last_round))
+        self._read_index_rounds[self._last_round] = ReadIndexRound(out.now.monotonic, reads)
+        self.step_replica(out, ReadRequested(self._last_round))
 
-    def _on_reads(self, tick: StepOutput, effects: Effects) -> None:
+    def _on_reads(self, out: StepOutput, effects: Effects) -> None:
         for context in effects.reads_failed:
             for partition, handle, _ in self._read_index_rounds.pop(context, NO_ROUND).reads:
-                partition.fail(tick, [handle], partition.not_leader())
+                partition.fail(out, [handle], partition.not_leader())
         for context, index in effects.reads_ready:
             begun, reads = self._read_index_rounds.pop(context, NO_ROUND)
-            age_ms = min(tick.now.monotonic - begun, UNPROVEN_MS)
+            age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
             for partition, handle, request in reads:
                 if self._state is None or self._state.applied.index < index:
-                    partition.fail(tick, [handle], partition.not_leader())
+                    partition.fail(out, [handle], partition.not_leader())
                 else:
-                    partition.serve_confirmed(tick, handle, request, age_ms)
+                    partition.serve_confirmed(out, handle, request, age_ms)
 
     # ── messages and time ────────────────────────────────────────────────────────────────────────────────────────
 
-    def receive(self, tick: StepOutput, sender: NodeId, message: Message) -> None:
-        self.step_replica(tick, Received(sender, message))
+    def receive(self, out: StepOutput, sender: NodeId, message: Message) -> None:
+        self.step_replica(out, Received(sender, message))
         if self._awaiting_all_replicas:
-            self._answer_fully_replicated(tick)
+            self._answer_fully_replicated(out)
 
-    def on_heartbeat(self, tick: StepOutput, is_open: Callable[[int], bool]) -> bool:
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """At every heartbeat of a leader: drop locks and waiting requests whose clients have given up.
 
         Return whether other requests can continue.
         """
         can_continue = False
         for group, partition in list(self.active.items()):
-            can_continue |= partition.on_heartbeat(tick, is_open)
+            can_continue |= partition.on_heartbeat(out, is_open)
             if partition.is_idle:
                 del self.active[group]
         return can_continue
 
-    def reclaim(self, tick: StepOutput, *, full: bool) -> None:
-        super().reclaim(tick, full=full)
+    def reclaim(self, out: StepOutput, *, full: bool) -> None:
+        super().reclaim(out, full=full)
         if self._state is not None and not self._state.is_flushing:
-            self._state.reclaim(tick.rows, everything=full)
+            self._state.reclaim(out.rows, everything=full)
 
-    def flush_piece(self, tick: StepOutput, rows: Batch, rows_max: int) -> int:
+    def flush_piece(self, out: StepOutput, rows: Batch, rows_max: int) -> int:
         try:
-            return super().flush_piece(tick, rows, rows_max)
+            return super().flush_piece(out, rows, rows_max)
         except Corruption as error:
-            self.on_damage(tick, error)
+            self.on_damage(out, error)
             return 1
 
     # ── damage, loss of leadership ────────────────────────────────────────────────────────────────────────────────────
 
-    def on_damage(self, tick: StepOutput, error: Corruption) -> None:
+    def on_damage(self, out: StepOutput, error: Corruption) -> None:
         """Handle a damaged row. Other replicas repair the state with a snapshot; without them, reads of the row
         fail.
         """
         if not error.facts.get("is_missing"):
-            tick.damaged.append((self.group, str(error)))
+            out.damaged.append((self.group, str(error)))
         if self._is_single_replica:
             return
         self._drop_state()
-        self.step_replica(tick, Damaged())
+        self.step_replica(out, Damaged())
 
-    def _on_role_changed(self, tick: StepOutput) -> None:
+    def _on_role_changed(self, out: StepOutput) -> None:
         self._is_outdated, self._changes_end = True, Index(0)
         if self.raft.is_leader:
             return
         lost = OutcomeUnknown("leadership moved while the write was in progress")
         for proposed in self._proposed.values():
-            self._fail(tick, proposed.writes, lost)
-        self._fail(tick, [write for _, write, _ in self._awaiting_all_replicas], lost)
+            self._fail(out, proposed.writes, lost)
+        self._fail(out, [write for _, write, _ in self._awaiting_all_replicas], lost)
         for partition in self.active.values():
-            partition.on_leadership_lost(tick)
+            partition.on_leadership_lost(out)
         self._proposed_time = Millis(0)
         self.closed_timestamps.on_entry_refused()  # entries in progress may never be committed
         for partitions in (self.writing, self.reading, self.blocked, self.active):
@@ -573,26 +573,26 @@ class PartitionGroup(RaftGroup):
         self._proposed.clear()
         self._awaiting_all_replicas.clear()
 
-    def forget(self, tick: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+    def forget(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the requests of a dropped partition that are in log entries or wait for a confirmation."""
         for partitions in (self.writing, self.reading, self.blocked, self.active):
             partitions.pop(partition.group, None)
         for confirming in self._read_index_rounds.values():
-            partition.fail(tick, [handle for each, handle, _ in confirming.reads if each is partition], error)
+            partition.fail(out, [handle for each, handle, _ in confirming.reads if each is partition], error)
         unknown = OutcomeUnknown(str(error))
         for proposed in self._proposed.values():
-            self._fail(tick, [write for write in proposed.writes if write.partition is partition], unknown)
+            self._fail(out, [write for write in proposed.writes if write.partition is partition], unknown)
         waiting = [write for _, write, _ in self._awaiting_all_replicas if write.partition is partition]
-        self._fail(tick, waiting, unknown)
+        self._fail(out, waiting, unknown)
 
-    def _refuse(self, tick: StepOutput, writes: list[QueuedWrite]) -> None:
+    def _refuse(self, out: StepOutput, writes: list[QueuedWrite]) -> None:
         """Answer writes that are in no log and never will be, because this node does not lead."""
         for write in writes:
-            write.partition.fail(tick, [write.handle], write.partition.not_leader())
+            write.partition.fail(out, [write.handle], write.partition.not_leader())
 
-    def _fail(self, tick: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:
+    def _fail(self, out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:
         """Answer writes that still wait for their answer with an error."""
         failure = Failure.of(error)
         for write in writes:
             if write.handle:
-                tick.reply(write.handle, failure)
+                out.reply(write.handle, failure)

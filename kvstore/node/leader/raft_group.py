@@ -10,7 +10,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import Images, decode_part
+from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.replication.raft.effects import (
     ChunkRead,
     Compact,
@@ -66,10 +66,10 @@ class RaftGroup:
     """Common part of both kinds of groups: rows, messages, flushes, snapshots and log compaction."""
 
     def __init__(
-        self, group: GroupId, raft: RaftReplica, place: GroupMetadata, images: Images, limits: LogLimits
+        self, group: GroupId, raft: RaftReplica, place: GroupMetadata, snapshots: SnapshotStore, limits: LogLimits
     ) -> None:
         self.group, self.raft, self.place = group, raft, place
-        self._snapshots, self._limits = images, limits
+        self._snapshots, self._limits = snapshots, limits
         self.voters: tuple[NodeId, ...] = ()
         self.wake_at: Millis | None = Millis(0)
         self._replica_wake_at: Millis | None = Millis(0)
@@ -105,47 +105,47 @@ class RaftGroup:
         """Close the state, because a snapshot replaces it or it is damaged."""
         raise NotImplementedError
 
-    def on_damage(self, tick: StepOutput, error: Corruption) -> None:
+    def on_damage(self, out: StepOutput, error: Corruption) -> None:
         """Handle a damaged row of the state."""
         raise NotImplementedError
 
-    def on_damaged_read(self, tick: StepOutput, error: Corruption) -> None:
+    def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
         """Handle a damaged row that was only read, so that the state in memory is still right."""
-        self.on_damage(tick, error)
+        self.on_damage(out, error)
 
-    def _on_committed(self, tick: StepOutput, entries: list[Entry]) -> None:
+    def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
         raise NotImplementedError
 
-    def _on_role_changed(self, tick: StepOutput) -> None:
+    def _on_role_changed(self, out: StepOutput) -> None:
         raise NotImplementedError
 
-    def _on_reads(self, tick: StepOutput, effects: Effects) -> None:
+    def _on_reads(self, out: StepOutput, effects: Effects) -> None:
         raise NotImplementedError
 
     # ── the replica's effects ────────────────────────────────────────────────────────────────────────────────────
 
-    def step_replica(self, tick: StepOutput, event: Event) -> Effects:
+    def step_replica(self, out: StepOutput, event: Event) -> Effects:
         """Step the replica and add its effects to the output of the node's step."""
-        effects = self.raft.step(tick.now.monotonic, event)
-        self._persist(tick, effects)
+        effects = self.raft.step(out.now.monotonic, event)
+        self._persist(out, effects)
         group = self.group
         for peer, message in effects.send:
-            tick.send(group, peer, message)
+            out.send(group, peer, message)
         for peer, message in effects.send_after_fsync:
-            tick.send_after_fsync(group, peer, message)
+            out.send_after_fsync(group, peer, message)
         self._replica_wake_at = self.wake_at = effects.wake_at
         if self._alarm is not None:
             self._set_alarm(self._alarm)
         if effects.committed and self.state is not None:
-            self._on_committed(tick, effects.committed)
+            self._on_committed(out, effects.committed)
         if effects.reads_ready or effects.reads_failed:
-            self._on_reads(tick, effects)
+            self._on_reads(out, effects)
         if effects.role_changed:
             self.leader_changes += 1
-            tick.effects.ring_changed = True
-            self._on_role_changed(tick)
+            out.effects.ring_changed = True
+            self._on_role_changed(out)
         for wanted in effects.chunks_wanted:
-            self._read_chunk(tick, wanted)
+            self._read_chunk(out, wanted)
         for peer in effects.snapshots_done:
             self._snapshots.close(self.group, peer)
         return effects
@@ -156,50 +156,50 @@ class RaftGroup:
         if alarm is not None and (self.wake_at is None or alarm < self.wake_at):
             self.wake_at = alarm
 
-    def _persist(self, tick: StepOutput, effects: Effects) -> None:
+    def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.hard_state is not None:
-            hard_state.put_hard_state(tick.batch, self.group, effects.hard_state)
+            hard_state.put_hard_state(out.batch, self.group, effects.hard_state)
         if effects.standing is not None:
             self.has_recovered = effects.standing == Standing.VOTER
             self.place = self.place.with_standing(effects.standing)
-            put_metadata(tick.batch, self.group, self.place)
+            put_metadata(out.batch, self.group, self.place)
         if effects.append or effects.truncate_from is not None:
-            entry_log.append(tick.batch, self.group, effects.append, effects.truncate_from)
+            entry_log.append(out.batch, self.group, effects.append, effects.truncate_from)
             for entry in effects.append:
                 self._appended_bytes += len(entry.payload)
             if effects.append:
                 last = effects.append[-1]
-                tick.log_ends[self.group] = LogPosition(last.term, last.index)
+                out.log_ends[self.group] = LogPosition(last.term, last.index)
         if effects.store_chunk is not None:
-            self._store_chunk(tick, effects.store_chunk)
+            self._store_chunk(out, effects.store_chunk)
         if effects.install is not None:
-            self._install(tick, effects.install)
+            self._install(out, effects.install)
 
-    def on_persisted(self, tick: StepOutput, end: LogPosition) -> None:
+    def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
         """Handle that the log is on disk up to this entry (or snapshot)."""
-        self.step_replica(tick, Persisted(end))
+        self.step_replica(out, Persisted(end))
 
-    def on_peer_up(self, tick: StepOutput, peer: NodeId, *, restarted: bool) -> None:
+    def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool) -> None:
         """Handle a peer that is up (again)."""
-        self.step_replica(tick, PeerUp(peer, restarted=restarted))
+        self.step_replica(out, PeerUp(peer, restarted=restarted))
 
-    def on_peer_down(self, tick: StepOutput, peer: NodeId) -> None:
+    def on_peer_down(self, out: StepOutput, peer: NodeId) -> None:
         """Handle a peer that is down."""
-        self.step_replica(tick, PeerDown(peer))
+        self.step_replica(out, PeerDown(peer))
 
-    def on_time(self, tick: StepOutput) -> None:
+    def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`."""
-        self.step_replica(tick, TimePassed())
+        self.step_replica(out, TimePassed())
 
-    def announce_commit(self, tick: StepOutput) -> None:
+    def announce_commit(self, out: StepOutput) -> None:
         """Send heartbeats now and not at the next tick, so that followers apply at once what was just committed."""
         if self.raft.is_leader:
-            self.raft.wake_at = tick.now.monotonic
-            self.step_replica(tick, TimePassed())
+            self.raft.wake_at = out.now.monotonic
+            self.step_replica(out, TimePassed())
 
     # ── flushes and compaction ────────────────────────────────────────────────────────────────────────────────────────
 
-    def flush_piece(self, tick: StepOutput, rows: Batch, rows_max: int) -> int:
+    def flush_piece(self, out: StepOutput, rows: Batch, rows_max: int) -> int:
         """Add some more rows of this group's flush, and begin one if necessary. Return their number.
 
         It is 0 if the flush has to wait: this node's log must be on disk as far as the rows are. (An entry may be
@@ -213,19 +213,19 @@ class RaftGroup:
             return 0
         return self.state.flush_slice(rows, rows_max)
 
-    def on_snapshot_stored(self, tick: StepOutput) -> None:
+    def on_snapshot_stored(self, out: StepOutput) -> None:
         """Handle that an installed snapshot is on disk."""
         self._pending_snapshots -= 1
         if not self._pending_snapshots:  # no newer one is being installed
-            self._open_snapshot(tick)
+            self._open_snapshot(out)
 
-    def on_slice_done(self, tick: StepOutput) -> None:
+    def on_slice_done(self, out: StepOutput) -> None:
         """Handle that a slice of a flush is on disk."""
         if self.state is not None and self.state.is_flushing and self.state.end_slice():
             self._sizes.append((self.state.flushed.index, self._appended_bytes))
-            self._compact(tick)
+            self._compact(out)
 
-    def _open_snapshot(self, tick: StepOutput) -> None:
+    def _open_snapshot(self, out: StepOutput) -> None:
         """Open the snapshot as the state, and apply the entries that were committed while it was written."""
         self._open_state()
         self._sizes.clear()
@@ -233,7 +233,7 @@ class RaftGroup:
         assert state is not None, "the state was just opened"
         missing = self.raft.log.between(state.applied.index, self.raft.commit)
         if missing:
-            self._on_committed(tick, missing)
+            self._on_committed(out, missing)
 
     @property
     def _log_bytes_max(self) -> int:
@@ -243,7 +243,7 @@ class RaftGroup:
         """Return the index after which followers that are catching up need the log; None: the limits alone count."""
         return None
 
-    def _compact(self, tick: StepOutput, *, whole: bool = False) -> None:
+    def _compact(self, out: StepOutput, *, whole: bool = False) -> None:
         """Cut the log, but leave as much as the limits allow; `whole`: leave only what is not flushed."""
         assert self.state is not None, "there is a state: it was just flushed"
         flushed = self.state.flushed.index
@@ -258,55 +258,55 @@ class RaftGroup:
             if index > cut and self._appended_bytes - appended <= factor * self._log_bytes_max:
                 break
             cut = max(cut, self._sizes.pop(0)[0])
-        self._cut_log(tick, Index(cut), whole=whole)
+        self._cut_log(out, Index(cut), whole=whole)
 
-    def _cut_log(self, tick: StepOutput, cut: Index, *, whole: bool = False) -> None:
+    def _cut_log(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
         if cut <= self.raft.log_start.index:
             return
-        self.step_replica(tick, Compact(cut))
+        self.step_replica(out, Compact(cut))
         if self.raft.log_start != self.place.log_start:
-            entry_log.compact(tick.batch, self.group, self.raft.log_start.index)
+            entry_log.compact(out.batch, self.group, self.raft.log_start.index)
             self.place = self.place.with_log_start(self.raft.log_start)
-            put_metadata(tick.batch, self.group, self.place)
+            put_metadata(out.batch, self.group, self.place)
 
-    def reclaim(self, tick: StepOutput, *, full: bool) -> None:
+    def reclaim(self, out: StepOutput, *, full: bool) -> None:
         """Free space: on a full disk, cut the log as far as possible. Subclasses also delete outdated rows."""
         if (full or self._is_log_needed) and self.state is not None and not self.state.is_flushing:
-            self._compact(tick, whole=full)
+            self._compact(out, whole=full)
 
     # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _read_chunk(self, tick: StepOutput, wanted: SnapshotChunkRequest) -> None:
+    def _read_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> None:
         if self.state is None:
             return  # damaged or being replaced: not fit for others
         try:
             part = self._snapshots.read(self.group, wanted, self.place.data, with_partitions=self.carries_partitions)
         except Corruption as error:
-            self.on_damaged_read(tick, error)
+            self.on_damaged_read(out, error)
             return
         if part is not None:
             self.step_replica(
-                tick, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done)
+                out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done)
             )
 
-    def _store_chunk(self, tick: StepOutput, chunk: SnapshotChunk) -> None:
+    def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         if not chunk.cursor or not self.place.staging:
             if self.place.staging:
-                self._snapshots.schedule_deletion(tick.batch, self.place.staging)
+                self._snapshots.schedule_deletion(out.batch, self.place.staging)
             self.place = self.place.with_staging(self._snapshots.new_data_id(), chunk.mark)
-            put_metadata(tick.batch, self.group, self.place)
-        self._store_rows(tick.batch, decode_part(chunk.data))
+            put_metadata(out.batch, self.group, self.place)
+        self._store_rows(out.batch, decode_part(chunk.data))
 
     def _store_rows(self, batch: Batch, rows: list[tuple[bytes, bytes]]) -> None:
         """Store received rows of a snapshot."""
         self._snapshots.store(batch, self.place.staging, rows)
 
-    def _install(self, tick: StepOutput, mark: LogPosition) -> None:
-        self._snapshots.schedule_deletion(tick.batch, self.place.data)
-        entry_log.compact(tick.batch, self.group, mark.index)
+    def _install(self, out: StepOutput, mark: LogPosition) -> None:
+        self._snapshots.schedule_deletion(out.batch, self.place.data)
+        entry_log.compact(out.batch, self.group, mark.index)
         self.place = self.place.with_installed_snapshot(mark)
-        put_metadata(tick.batch, self.group, self.place)
-        tick.log_ends[self.group] = mark
-        tick.snapshot_groups.append(self.group)
+        put_metadata(out.batch, self.group, self.place)
+        out.log_ends[self.group] = mark
+        out.snapshot_groups.append(self.group)
         self._pending_snapshots += 1
         self._drop_state()

@@ -102,33 +102,33 @@ class LeaderPartitionReads:
             )
         return NotLeader(f"{leader} is the leader", leader=leader)
 
-    def fail(self, tick: StepOutput, handles: list[int], error: KvError) -> None:
+    def fail(self, out: StepOutput, handles: list[int], error: KvError) -> None:
         """Answer requests with an error."""
         failure = Failure.of(error)
         for handle in handles:
-            tick.reply(handle, failure)
+            out.reply(handle, failure)
 
-    def read(self, tick: StepOutput, handle: int, request: AnyRead, *, forwarded: bool) -> None:
+    def read(self, out: StepOutput, handle: int, request: AnyRead, *, forwarded: bool) -> None:
         """Serve a read at its level, or forward it to the leader."""
         level = ReadLevel.LINEARIZABLE if isinstance(request, OutcomeRequest) else request.level
         state = self.state
         if level == _FOLLOWER and not isinstance(request, OutcomeRequest):
-            staleness = self._staleness_ms(tick)
+            staleness = self._staleness_ms(out)
             fresh_enough = not request.max_staleness_ms or staleness <= request.max_staleness_ms
             if state is not None and state.is_consistent and fresh_enough and self._has_applied(request):
-                self._serve(tick, handle, request, staleness_ms=staleness, by_lease=False)
+                self._serve(out, handle, request, staleness_ms=staleness, by_lease=False)
                 return
         if self.raft.is_leader and state is not None:
             if level == _LEADER and state.is_consistent and self._has_applied(request):
-                self._serve(tick, handle, request, staleness_ms=0, by_lease=False)
+                self._serve(out, handle, request, staleness_ms=0, by_lease=False)
             else:
                 self._queue_read(handle, request)
             return
         leader = self.raft.leader
         if forwarded or leader is None or leader == self._me:
-            self.fail(tick, [handle], self.not_leader())
+            self.fail(out, [handle], self.not_leader())
         else:
-            self._forward(tick, handle, request, leader)
+            self._forward(out, handle, request, leader)
 
     def _has_applied(self, request: AnyRead) -> bool:
         """Whether everything that the client has seen (`core/session_token.py`) is applied here. If not, the leader
@@ -139,11 +139,11 @@ class LeaderPartitionReads:
         state = self.state
         return state is None or decode_position(request.after).get(LOG, 0) <= state.applied.index
 
-    def _staleness_ms(self, tick: StepOutput) -> int:
+    def _staleness_ms(self, out: StepOutput) -> int:
         """Return an upper bound, by this node's clock; very large if nothing is proven, or clocks are not trusted."""
         if not self.carrier.lease_reads:
             return UNPROVEN_MS
-        now = tick.now.monotonic
+        now = out.now.monotonic
         if self.raft.is_leader and self.raft.has_lease(now):
             return 0
         fresh, state = self.raft.fresh, self.state
@@ -151,20 +151,20 @@ class LeaderPartitionReads:
             return UNPROVEN_MS
         return min(now - fresh[0], UNPROVEN_MS)
 
-    def serve_confirmed(self, tick: StepOutput, handle: int, request: AnyRead, age_ms: int) -> None:
+    def serve_confirmed(self, out: StepOutput, handle: int, request: AnyRead, age_ms: int) -> None:
         """Serve a read after a round that confirmed the leader as of its begin, `age_ms` ago.
 
         This is fresh enough for reads that need the state as of their request. A limit of staleness counts back from
         the answer (the process may have been stopped for a while): a read that exceeds it needs another round.
         """
         if isinstance(request, OutcomeRequest) or request.level != ReadLevel.FOLLOWER:
-            self.serve_latest(tick, handle, request, by_lease=False)
+            self.serve_latest(out, handle, request, by_lease=False)
         elif request.max_staleness_ms and age_ms > request.max_staleness_ms:
             self._queue_read(handle, request)
         else:
-            self._serve(tick, handle, request, staleness_ms=age_ms, by_lease=False)
+            self._serve(out, handle, request, staleness_ms=age_ms, by_lease=False)
 
-    def serve_latest(self, tick: StepOutput, handle: int, request: AnyRead, *, by_lease: bool) -> None:
+    def serve_latest(self, out: StepOutput, handle: int, request: AnyRead, *, by_lease: bool) -> None:
         """Serve a read that needs the leader, unless it has to wait (see the module docstring)."""
         state = self.state
         try:
@@ -173,23 +173,23 @@ class LeaderPartitionReads:
             elif isinstance(request, HistoryRequest):
                 is_late = finds_undecided(state, request)
             elif request.level == _SNAPSHOT:
-                request = self._with_stamp(tick, handle, state, request)
-                is_late = not request.as_of or self._is_snapshot_open(tick, state, request)
+                request = self._with_stamp(out, handle, state, request)
+                is_late = not request.as_of or self._is_snapshot_open(out, state, request)
             elif isinstance(request, ReadRequest) and request.lock:
-                request = self._with_start(tick, state, request)
-                is_late = self._must_wait_for_lock(tick, state, request)
+                request = self._with_start(out, state, request)
+                is_late = self._must_wait_for_lock(out, state, request)
             else:
-                is_late = finds_expired(state, request, tick.now.wall) or finds_undecided(state, request)
+                is_late = finds_expired(state, request, out.now.wall) or finds_undecided(state, request)
         except KvError as error:
-            self.fail(tick, [handle], error)
+            self.fail(out, [handle], error)
             return
         if is_late:
             self._block_read(handle, request)
         else:
-            self._serve(tick, handle, request, staleness_ms=0, by_lease=by_lease)
+            self._serve(out, handle, request, staleness_ms=0, by_lease=by_lease)
 
     def _with_stamp(
-        self, tick: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest
+        self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest
     ) -> ReadRequest | PageRequest:
         """Choose the stamp of a read that wants a snapshot of the present; it stays 0 if the read has to wait first.
 
@@ -202,40 +202,40 @@ class LeaderPartitionReads:
         if any(prepared.stamp <= arrival_stamp for prepared in state.open.locks.prepared.values()):
             return request
         del self._arrival_stamps[handle]
-        return replace(request, as_of=self.carrier.closed_timestamps.now(tick.now.wall, state.stamp))
+        return replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
 
-    def _is_snapshot_open(self, tick: StepOutput, state: PartitionState, request: ReadRequest | PageRequest) -> bool:
+    def _is_snapshot_open(self, out: StepOutput, state: PartitionState, request: ReadRequest | PageRequest) -> bool:
         """Whether the snapshot is not final yet. Raises ClockTooFarAhead."""
         as_of = request.as_of
         closed_timestamp = max(state.closed_timestamp, state.stamp)
-        if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, tick.now.wall):
+        if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, out.now.wall):
             return True
         keys = request.keys if isinstance(request, ReadRequest) else None
         return self.is_writing(keys, as_of) or finds_undecided(state, request, as_of)
 
-    def _with_start(self, tick: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
+    def _with_start(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
         """Set the first stamp of the transaction, if this is its first request here. Raises MalformedFrame."""
         lock_request = decode_lock_request(request.lock)
         if lock_request.started:
             return request
         return replace(
             request,
-            lock=encode(replace(lock_request, started=self.carrier.closed_timestamps.now(tick.now.wall, state.stamp))),
+            lock=encode(replace(lock_request, started=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))),
         )
 
-    def _must_wait_for_lock(self, tick: StepOutput, state: PartitionState, request: ReadRequest) -> bool:
+    def _must_wait_for_lock(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> bool:
         """Whether the lock has to wait for others. Raises TransactionConflict if the transaction has to restart."""
-        answer = self.admission.locks.acquire(decode_lock_request(request.lock), request.keys, tick.now.monotonic)
+        answer = self.admission.locks.acquire(decode_lock_request(request.lock), request.keys, out.now.monotonic)
         if answer is LockAnswer.WOUNDED:
             raise TransactionConflict("an older transaction took a lock of this one: run it again")
         if answer is LockAnswer.WAIT:
             return True
         return self.is_writing(request.keys, STAMP_MAX) or finds_undecided(state, request)
 
-    def _serve(self, tick: StepOutput, handle: int, request: AnyRead, *, staleness_ms: int, by_lease: bool) -> None:
+    def _serve(self, out: StepOutput, handle: int, request: AnyRead, *, staleness_ms: int, by_lease: bool) -> None:
         state = self.state
         if state is None:
-            self.fail(tick, [handle], self.not_leader())
+            self.fail(out, [handle], self.not_leader())
             return
         receipt = Receipt(
             mode="leader",
@@ -251,12 +251,12 @@ class LeaderPartitionReads:
         try:
             if not self._has_applied(request):  # the leader is confirmed, so no replica has more
                 raise InvalidRequest(UNKNOWN_WRITES)
-            tick.reply(handle, build_answer(state, request, receipt))
+            out.reply(handle, build_answer(state, request, receipt))
         except Corruption as error:
-            self.fail(tick, [handle], error)
-            self.carrier.on_damaged_read(tick, error)
+            self.fail(out, [handle], error)
+            self.carrier.on_damaged_read(out, error)
         except KvError as error:
-            self.fail(tick, [handle], error)
+            self.fail(out, [handle], error)
 
 
 def _stamp_of(request: AnyRead) -> int:

@@ -12,7 +12,7 @@ from kvstore.core.group_entries import AdoptPartition
 from kvstore.core.ids import GroupId
 from kvstore.node.leader.shared_state import SharedState, rows_missing
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.group_metadata import EMPTIED, GroupMetadata, delete_metadata, put_metadata
@@ -29,12 +29,12 @@ class SealedRows:
     def __init__(
         self,
         engine: Engine,
-        images: Images,
+        snapshots: SnapshotStore,
         open_group: "Callable[[GroupId], PartitionGroup | None]",
         close_group: "Callable[[StepOutput, PartitionGroup], None]",
     ) -> None:
         """`close_group` closes the replica of a group with a single partition, and calls `add_emptied`."""
-        self._engine, self._images, self._open_group, self._close_group = engine, images, open_group, close_group
+        self._engine, self._snapshots, self._open_group, self._close_group = engine, snapshots, open_group, close_group
         self.emptied: dict[GroupId, int] = {}
         """Emptied groups, with the data id of their rows."""
 
@@ -53,22 +53,22 @@ class SealedRows:
             raise rows_missing(adoption.partition)
         return data
 
-    def take(self, tick: StepOutput, adoption: AdoptPartition) -> None:
+    def take(self, out: StepOutput, adoption: AdoptPartition) -> None:
         """Remove the rows from the source group, in the batch that gives them to the target."""
         source = self._open_group(adoption.source)
         shared = None if source is None else source.state
         if isinstance(shared, SharedState):
-            put_partition(tick.batch, adoption.partition, shared.give_away(adoption.partition))
+            put_partition(out.batch, adoption.partition, shared.give_away(adoption.partition))
             return
         if source is not None:
-            self._close_group(tick, source)
-        self._put(tick.batch, adoption.source, NO_DATA)
+            self._close_group(out, source)
+        self._put(out.batch, adoption.source, NO_DATA)
 
     def add_emptied(self, batch: Batch, group: GroupId, place: GroupMetadata, *, is_complete: bool) -> None:
         """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
         for data in (place.staging, NO_DATA if is_complete else place.data):
             if data:
-                self._images.schedule_deletion(batch, data)
+                self._snapshots.schedule_deletion(batch, data)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
         self._put(batch, group, place.data if is_complete else NO_DATA)
@@ -77,7 +77,7 @@ class SealedRows:
         """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
         data = self.emptied.pop(group)
         if data:
-            self._images.schedule_deletion(batch, data)
+            self._snapshots.schedule_deletion(batch, data)
         delete_metadata(batch, group)
 
     def _put(self, batch: Batch, group: GroupId, data: int) -> None:

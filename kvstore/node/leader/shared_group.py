@@ -79,7 +79,7 @@ class SharedGroup(PartitionGroup):
 
         def open_state(data: int) -> SharedState:
             alone = len(raft.voters) == 1
-            state = SharedState(group, engine, data, rows, context.images, alone=alone, sealed_rows=sealed_rows.find)
+            state = SharedState(group, engine, data, rows, context.snapshots, alone=alone, sealed_rows=sealed_rows.find)
             self._usage = LogUsage(context.limits, state.applied.index)
             return state
 
@@ -123,7 +123,7 @@ class SharedGroup(PartitionGroup):
         row = self._rows.get(partition)
         return None if row is None or self._state is None else row.data or None
 
-    def _missing_changes(self, tick: StepOutput) -> list[PartitionChange]:
+    def _missing_changes(self, out: StepOutput) -> list[PartitionChange]:
         """Return the changes that give the log the partitions of the metadata."""
         state, hand_over = self.shared_state, self._metadata.hand_over
         assert state is not None, "the leader has applied its log"
@@ -134,8 +134,8 @@ class SharedGroup(PartitionGroup):
         return [
             *(OpenPartitions(first, count, self.partitions[GroupId(first)].settings) for first, count in new),
             *(DropPartitions(first, count) for first, count in _ranges(gone)),
-            *super()._missing_changes(tick),
-            *self._missing_adoption(tick, state),
+            *super()._missing_changes(out),
+            *self._missing_adoption(out, state),
         ]
 
     def _has_left(self, partition: GroupId, row: PartitionRow) -> bool:
@@ -146,7 +146,7 @@ class SharedGroup(PartitionGroup):
         is_leaving = hand_over is not None and (hand_over.partition, hand_over.source) == (partition, self.group)
         return not is_leaving and metadata.is_over(row.hand_over)
 
-    def _missing_adoption(self, tick: StepOutput, state: SharedState) -> list[AdoptPartition]:
+    def _missing_adoption(self, out: StepOutput, state: SharedState) -> list[AdoptPartition]:
         """Return the adoption that is due. Its stamp must be beyond all that the source has used or closed."""
         hand_over = self._metadata.hand_over
         if hand_over is None or hand_over.target != self.group or hand_over.stage != Stage.ADOPTING:
@@ -154,31 +154,31 @@ class SharedGroup(PartitionGroup):
         seal = hand_over.seal
         if seal is None or state.adopted >= hand_over.number:
             return []
-        if wait_ms := self.closed_timestamps.ms_until(seal.closed_timestamp, tick.now.wall):
-            self._adopt_at = Millis(tick.now.monotonic + wait_ms)
+        if wait_ms := self.closed_timestamps.ms_until(seal.closed_timestamp, out.now.wall):
+            self._adopt_at = Millis(out.now.monotonic + wait_ms)
             return []
         self._clock.observe(Stamp(max(seal.stamp, seal.closed_timestamp)))
         return [AdoptPartition(hand_over.partition, hand_over.source, hand_over.settings, seal)]
 
-    def finish(self, tick: StepOutput, *, may_propose: bool) -> bool:
+    def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         state = self.shared_state
         if state is not None and state.damage is not None:
             error, state.damage = state.damage, None
-            self.on_damage(tick, error)
-        if self._adopt_at is not None and self._adopt_at <= tick.now.monotonic:
+            self.on_damage(out, error)
+        if self._adopt_at is not None and self._adopt_at <= out.now.monotonic:
             self._adopt_at, self._is_outdated = None, True
         if self._cut_wanted:
-            self._cut_log(tick, self._cut_wanted)
-        proposes = super().finish(tick, may_propose=may_propose)
-        soon = Millis(tick.now.monotonic + CUT_INTERVAL_MS) if self._cut_wanted else self._adopt_at
+            self._cut_log(out, self._cut_wanted)
+        proposes = super().finish(out, may_propose=may_propose)
+        soon = Millis(out.now.monotonic + CUT_INTERVAL_MS) if self._cut_wanted else self._adopt_at
         if soon is not None and (self._alarm is None or soon < self._alarm):
             self._set_alarm(soon)
         return proposes
 
-    def _on_role_changed(self, tick: StepOutput) -> None:
-        super()._on_role_changed(tick)
+    def _on_role_changed(self, out: StepOutput) -> None:
+        super()._on_role_changed(out)
         if not self.raft.is_leader:
-            self._refuse(tick, [joint.writes[0] for joint in (*self._joints, *self._blocked_joints)])
+            self._refuse(out, [joint.writes[0] for joint in (*self._joints, *self._blocked_joints)])
             self._joints, self._blocked_joints = [], []
 
     # ── log entries ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -208,7 +208,7 @@ class SharedGroup(PartitionGroup):
     # ── transactions over several of its partitions ──────────────────────────────────────────────────────────────
 
     def commit_together(
-        self, tick: StepOutput, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest, bytes]]
+        self, out: StepOutput, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest, bytes]]
     ) -> None:
         """Queue a transaction for the next log entry. Its shares are checked and encoded.
 
@@ -221,10 +221,10 @@ class SharedGroup(PartitionGroup):
             for partition, share, _ in shares:
                 if partition.admission.is_locked_by_others(share):
                     raise TransactionConflict(KEY_IS_LOCKED)
-                partition.admit_transaction(tick, share)
+                partition.admit_transaction(out, share)
         except KvError:
             for partition, share, _ in shares:
-                partition.release(tick, TransactionId(share.client, share.sequence))
+                partition.release(out, TransactionId(share.client, share.sequence))
             raise
         joint = JointCommit(handle, shares)
         (self._blocked_joints if joint.must_wait() else self._joints).append(joint)
@@ -233,22 +233,22 @@ class SharedGroup(PartitionGroup):
     def has_collected_writes(self) -> bool:
         return bool(self.writing or self._joints)
 
-    def _propose(self, tick: StepOutput) -> None:
+    def _propose(self, out: StepOutput) -> None:
         """Propose the collected writes, and then the transactions, with as many in each entry as fit."""
-        super()._propose(tick)
+        super()._propose(out)
         collected, self._joints = self._joints, []
         joints = []
         for joint in collected:
             if all(self.accepts_writes(write.partition.group, write.partition.state) for write in joint.writes):
                 joints.append(joint)
             else:
-                self._refuse(tick, joint.writes[:1])
+                self._refuse(out, joint.writes[:1])
         while joints:
             size = taken = 0
             while taken < len(joints) and (not taken or size + joints[taken].size_bytes <= PAYLOAD_BYTES_MAX):
                 size += joints[taken].size_bytes
                 taken += 1
-            self._propose_entry(tick, [write for joint in joints[:taken] for write in joint.writes])
+            self._propose_entry(out, [write for joint in joints[:taken] for write in joint.writes])
             joints = joints[taken:]
 
     def block_joint(self, joint: JointCommit) -> None:
@@ -260,43 +260,43 @@ class SharedGroup(PartitionGroup):
         for joint in held:
             (self._blocked_joints if joint.must_wait() else self._joints).append(joint)
 
-    def on_heartbeat(self, tick: StepOutput, is_open: Callable[[int], bool]) -> bool:
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         self._blocked_joints = [joint for joint in self._blocked_joints if is_open(joint.handle)]
-        can_continue = super().on_heartbeat(tick, is_open)
+        can_continue = super().on_heartbeat(out, is_open)
         if can_continue and self._blocked_joints:
             self.resume_blocked()
         return can_continue
 
-    def forget(self, tick: StepOutput, partition: LeaderPartition, error: KvError) -> None:
-        super().forget(tick, partition, error)
+    def forget(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+        super().forget(out, partition, error)
         for joint in [*self._joints, *self._blocked_joints]:
             if _concerns(joint, partition):
-                partition.fail(tick, [joint.handle], error)
+                partition.fail(out, [joint.handle], error)
         self._joints = [joint for joint in self._joints if not _concerns(joint, partition)]
         self._blocked_joints = [joint for joint in self._blocked_joints if not _concerns(joint, partition)]
 
     # ── rows of partitions ───────────────────────────────────────────────────────────────────────────────────────
 
-    def _on_committed(self, tick: StepOutput, entries: list[Entry]) -> None:
+    def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
         state = self.shared_state  # damage in a later entry drops it, but the earlier ones count
-        super()._on_committed(tick, entries)
+        super()._on_committed(out, entries)
         if state is None or not state.changed_rows:
             return
         for adoption, adopted in state.adoptions:
-            self._sealed_rows.take(tick, adoption)
-            adopted.put_adopted(tick.batch)
-            self.archive.take_over(tick.batch, adoption.partition, adoption.source, adoption.seal.position)
+            self._sealed_rows.take(out, adoption)
+            adopted.put_adopted(out.batch)
+            self.archive.take_over(out.batch, adoption.partition, adoption.source, adoption.seal.position)
         for partition, row in state.changed_rows.items():
-            put_partition(tick.batch, partition, row)
+            put_partition(out.batch, partition, row)
             if not row.dropped_at and not row.adopted_at:
-                self.archive.add(tick.batch, partition, 0, 0)
+                self.archive.add(out.batch, partition, 0, 0)
         state.adoptions, state.changed_rows = [], {}
-        tick.effects.ring_changed = True  # clients learn that the partitions have a leader
+        out.effects.ring_changed = True  # clients learn that the partitions have a leader
 
-    def on_slice_done(self, tick: StepOutput) -> None:
-        super().on_slice_done(tick)
+    def on_slice_done(self, out: StepOutput) -> None:
+        super().on_slice_done(out)
         for partition, row in (self.shared_state.pop_removable() if self.shared_state is not None else {}).items():
-            self._remove(tick.batch, partition, row)
+            self._remove(out.batch, partition, row)
             self.archive.forget(partition)
 
     def _remove(self, batch: Batch, partition: GroupId, row: PartitionRow) -> None:
@@ -306,12 +306,12 @@ class SharedGroup(PartitionGroup):
         if row.data != NO_DATA:
             self._snapshots.schedule_deletion(batch, row.data)
 
-    def on_damaged_read(self, tick: StepOutput, error: Corruption) -> None:
+    def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
         """Keep the last state of the group, because all its other partitions depend on it. Reads of the row fail."""
         if self.raft.has_only_sound_state:
-            tick.damaged.append((self.group, str(error)))
+            out.damaged.append((self.group, str(error)))
         else:
-            self.on_damage(tick, error)
+            self.on_damage(out, error)
 
     # ── compaction ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -327,7 +327,7 @@ class SharedGroup(PartitionGroup):
         matches = [each.match for each in self.raft.followers() if not each.down and each.match >= start]
         return min(marks + matches, default=None)
 
-    def _cut_log(self, tick: StepOutput, cut: Index, *, whole: bool = False) -> None:
+    def _cut_log(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
         """Cut the log, as far as one step can archive the writes of quiet keyspaces. A full disk gets no archives."""
         state, start = self.shared_state, self.raft.log_start.index
         cut, self._cut_wanted = min(max(cut, self._cut_wanted), self.raft.commit, self.raft.persisted), Index(0)
@@ -343,11 +343,11 @@ class SharedGroup(PartitionGroup):
             entries = next_piece(self.raft.log.between(start, cut))
             if entries[-1].index < cut:
                 cut, self._cut_wanted = entries[-1].index, cut
-            self._archive_quiet(tick.batch, entries, busy)
+            self._archive_quiet(out.batch, entries, busy)
         for partition, row in rows.items():
             if row.settings.keyspace in busy:
-                self.archive.discard(tick.batch, partition, unless_upto=None if whole else cut + row.offset)
-        super()._cut_log(tick, cut)
+                self.archive.discard(out.batch, partition, unless_upto=None if whole else cut + row.offset)
+        super()._cut_log(out, cut)
 
     def _archive_quiet(self, batch: Batch, entries: list[Entry], busy: set[int]) -> None:
         def position_of(partition: GroupId, index: Index) -> int | None:
@@ -362,13 +362,13 @@ class SharedGroup(PartitionGroup):
 
     # ── snapshots ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _store_chunk(self, tick: StepOutput, chunk: SnapshotChunk) -> None:
+    def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         if not chunk.cursor or not self.place.staging:
             for row in self._received.values():
                 if row.data != NO_DATA:
-                    self._snapshots.schedule_deletion(tick.batch, row.data)
+                    self._snapshots.schedule_deletion(out.batch, row.data)
             self._received = {}
-        super()._store_chunk(tick, chunk)
+        super()._store_chunk(out, chunk)
 
     def _store_rows(self, batch: Batch, rows: list[tuple[bytes, bytes]]) -> None:
         own = [row for row in rows if row[0][:1] != PARTITION]
@@ -383,20 +383,20 @@ class SharedGroup(PartitionGroup):
                 self._snapshots.schedule_deletion(batch, earlier.data)
             self._received[partition] = row.with_data(row.data and self._snapshots.reserve(batch))
 
-    def _install(self, tick: StepOutput, mark: LogPosition) -> None:
+    def _install(self, out: StepOutput, mark: LogPosition) -> None:
         for partition, row in self._rows.items():
-            self._remove(tick.batch, partition, row)
+            self._remove(out.batch, partition, row)
         for partition, row in self._received.items():
-            put_partition(tick.batch, partition, row)
+            put_partition(out.batch, partition, row)
             if row.data != NO_DATA:
-                self._snapshots.keep(tick.batch, row.data)
+                self._snapshots.keep(out.batch, row.data)
                 start = max(mark.index, row.adopted_at - 1) + row.offset
-                self.archive.add(tick.batch, partition, start, start)
+                self.archive.add(out.batch, partition, start, start)
         self._cut_wanted = Index(0)
         self._rows.clear()
         self._rows.update(self._received)
         self._received = {}
-        super()._install(tick, mark)
+        super()._install(out, mark)
 
 
 def _concerns(joint: JointCommit, partition: LeaderPartition) -> bool:

@@ -47,7 +47,7 @@ from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare, apply_together
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Batch, Engine, Reader
 from kvstore.storage.keys import EXPIRY, HISTORY, TRANSACTION, meta_key, table_range
 from kvstore.storage.partition_rows import NO_DATA, PartitionRow, load_seal
@@ -103,14 +103,14 @@ class SharedState:
         engine: Engine,
         data: int,
         rows: dict[GroupId, PartitionRow],
-        images: Images,
+        snapshots: SnapshotStore,
         *,
         alone: bool,
         sealed_rows: Callable[[AdoptPartition], int],
     ) -> None:
         """`sealed_rows` returns the data id of a partition to adopt. Raises Corruption."""
         self._sealed_rows = sealed_rows
-        self._group, self._engine, self.data, self.rows, self._images = group, engine, data, rows, images
+        self._group, self._engine, self.data, self.rows, self._snapshots = group, engine, data, rows, snapshots
         self._is_single_replica = alone
         self._flushed = load_group_meta(engine, data)
         self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted = self._flushed
@@ -377,7 +377,7 @@ class SharedState:
     def _open_partitions(self, change: OpenPartitions) -> None:
         for partition in map(GroupId, range(max(change.first, self.opened + 1), change.first + change.count)):
             if partition not in self.rows:
-                row = PartitionRow(self._group, self._images.new_data_id(), change.settings)
+                row = PartitionRow(self._group, self._snapshots.new_data_id(), change.settings)
                 self.rows[partition] = self.changed_rows[partition] = row
         self.opened = max(self.opened, change.first + change.count - 1)
 

@@ -77,51 +77,51 @@ class Coordination:
 
     # ── requests of clients ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def begin(self, tick: StepOutput, handle: int, group: GroupId, commit: Commit, deadline: Millis) -> None:
+    def begin(self, out: StepOutput, handle: int, group: GroupId, commit: Commit, deadline: Millis) -> None:
         """Run a transaction, and answer when it is decided. Raises MalformedFrame or InvalidRequest."""
         coordinator = Coordinator.of(group, commit)
         known = self._running.get(coordinator.id)
         if known is None:
             self._running[coordinator.id] = RunningTransaction(coordinator, handle, deadline)
-            self._send_requests(tick, coordinator, coordinator.begin())
+            self._send_requests(out, coordinator, coordinator.begin())
         else:  # the client has repeated its request: the later one gets the answer
             self._running[coordinator.id] = known._replace(handle=handle, deadline=deadline)
-            self._check_progress(tick, coordinator.id)
+            self._check_progress(out, coordinator.id)
 
-    def _send_requests(self, tick: StepOutput, coordinator: Coordinator, requests: list[LogRequest]) -> None:
+    def _send_requests(self, out: StepOutput, coordinator: Coordinator, requests: list[LogRequest]) -> None:
         phase = coordinator.phase
         for group, batch in requests:
 
-            def on_result(tick: StepOutput, result: Result, receipt: Receipt, group: int = group) -> None:
+            def on_result(out: StepOutput, result: Result, receipt: Receipt, group: int = group) -> None:
                 running = self._running.get(coordinator.id)
                 if running is not None and not coordinator.is_decided:
                     self._running[coordinator.id] = running._replace(receipt=receipt)
-                self._send_requests(tick, coordinator, coordinator.on_answer(group, result, phase))
-                self._check_progress(tick, coordinator.id)
+                self._send_requests(out, coordinator, coordinator.on_answer(group, result, phase))
+                self._check_progress(out, coordinator.id)
 
-            def failed(tick: StepOutput, error: KvError, group: int = group) -> None:
+            def failed(out: StepOutput, error: KvError, group: int = group) -> None:
                 if isinstance(error, UnknownKeyspace) and phase is Phase.NOTIFYING:  # no participant is left
                     coordinator.on_answer(group, Result(Status.WRITTEN.value, 0), phase)
-                    self._check_progress(tick, coordinator.id)
+                    self._check_progress(out, coordinator.id)
                 else:
-                    self._on_failure(tick, coordinator, error, phase)
+                    self._on_failure(out, coordinator, error, phase)
 
-            until = Millis(tick.now.monotonic + REQUEST_TIMEOUT_MS)
-            self._send(tick, InternalRequest(WriteRequest(GroupId(group), batch), on_result, failed, until))
+            until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
+            self._send(out, InternalRequest(WriteRequest(GroupId(group), batch), on_result, failed, until))
 
-    def _on_failure(self, tick: StepOutput, coordinator: Coordinator, error: KvError, request_phase: Phase) -> None:
+    def _on_failure(self, out: StepOutput, coordinator: Coordinator, error: KvError, request_phase: Phase) -> None:
         """Handle that a log did not answer in spite of many attempts, or rejected the request."""
         if coordinator.phase is not request_phase:
             return
         requests = coordinator.give_up(error)
         if requests:
-            self._send_requests(tick, coordinator, requests)
+            self._send_requests(out, coordinator, requests)
             return
         running = self._running.pop(coordinator.id, None)  # participants without the decision will query the anchor
         if running is not None and running.handle:
-            tick.reply(running.handle, Failure.of(OutcomeUnknown(f"the transaction may have happened: {error}")))
+            out.reply(running.handle, Failure.of(OutcomeUnknown(f"the transaction may have happened: {error}")))
 
-    def _check_progress(self, tick: StepOutput, transaction: TransactionId) -> None:
+    def _check_progress(self, out: StepOutput, transaction: TransactionId) -> None:
         """Answer the client as soon as the transaction is decided, and drop it when it is finished."""
         running = self._running.get(transaction)
         if running is None or not running.coordinator.is_decided:
@@ -129,30 +129,30 @@ class Coordination:
         coordinator, result = running.coordinator, running.coordinator.result
         if running.handle and result is not None and running.receipt is not None:
             answer = Failure.of(result) if isinstance(result, KvError) else Written(encode([result]), running.receipt)
-            tick.reply(running.handle, answer)
+            out.reply(running.handle, answer)
             self._running[transaction] = running._replace(handle=0)
         if coordinator.phase is Phase.DONE:
             del self._running[transaction]
             if coordinator.committed:
-                self._forget_later(tick, GroupId(coordinator.anchor), transaction)
+                self._forget_later(out, GroupId(coordinator.anchor), transaction)
 
-    def _forget_later(self, tick: StepOutput, anchor: GroupId, transaction: TransactionId) -> None:
+    def _forget_later(self, out: StepOutput, anchor: GroupId, transaction: TransactionId) -> None:
         """Let the anchor delete the decision, together with others."""
         waiting = self._forgettable.setdefault(anchor, [])
         waiting.append(transaction)
         if len(waiting) >= FORGOTTEN_PER_ENTRY:
-            self._send_forgotten(tick, anchor)
+            self._send_forgotten(out, anchor)
 
-    def _send_forgotten(self, tick: StepOutput, anchor: GroupId) -> None:
+    def _send_forgotten(self, out: StepOutput, anchor: GroupId) -> None:
         forgotten = DecisionForgotten(list(self._forgettable.pop(anchor)))
-        until = tick.now.monotonic  # if it fails, participants get the decision again, and this is repeated
-        self._send(tick, InternalRequest(WriteRequest(anchor, encode(forgotten)), _ignore, _ignore_error, until))
+        until = out.now.monotonic  # if it fails, participants get the decision again, and this is repeated
+        self._send(out, InternalRequest(WriteRequest(anchor, encode(forgotten)), _ignore, _ignore_error, until))
 
     # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _send(self, tick: StepOutput, request: InternalRequest) -> None:
-        deadline = Millis(tick.now.monotonic + REQUEST_TIMEOUT_MS)
-        self._requests[self._run(tick, request.request, deadline)] = request
+    def _send(self, out: StepOutput, request: InternalRequest) -> None:
+        deadline = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
+        self._requests[self._run(out, request.request, deadline)] = request
 
     def accept_answer(self, handle: int, answer: Answer) -> bool:
         """Accept the answer to an internal request for the next `step`. Return False if it is for another request."""
@@ -167,30 +167,30 @@ class Coordination:
         """Whether there are no internal requests, no answers, and nothing to repeat."""
         return not (self._requests or self._retries or self._answers)
 
-    def step(self, tick: StepOutput) -> None:
+    def step(self, out: StepOutput) -> None:
         """Handle all answers, also those that arrive during this call, and repeat requests that are due."""
-        now = tick.now.monotonic
+        now = out.now.monotonic
         if self._retries and self._retries[0][0] <= now:
             due = [request for when, request in self._retries if when <= now]
             self._retries = [(when, request) for when, request in self._retries if when > now]
             for request in due:
-                self._send(tick, request)
+                self._send(out, request)
         while self._answers:
             answers, self._answers = self._answers, []
             for request, answer in answers:
-                self._on_answer(tick, request, answer)
+                self._on_answer(out, request, answer)
 
-    def _on_answer(self, tick: StepOutput, request: InternalRequest, answer: Answer) -> None:
+    def _on_answer(self, out: StepOutput, request: InternalRequest, answer: Answer) -> None:
         if isinstance(answer, Written):
-            request.on_result(tick, decode_results(answer.results)[0], answer.receipt)
+            request.on_result(out, decode_results(answer.results)[0], answer.receipt)
             return
         assert isinstance(answer, Failure), f"an answer to a write: {answer}"
         error = answer.error()
         is_final = isinstance(error, TransactionConflict)  # it lost a lock, and will not get it back
-        if error.retryable and not is_final and tick.now.monotonic < request.until:
-            self._retries.append((Millis(tick.now.monotonic + RETRY_DELAY_MS), request))
+        if error.retryable and not is_final and out.now.monotonic < request.until:
+            self._retries.append((Millis(out.now.monotonic + RETRY_DELAY_MS), request))
         else:
-            request.failed(tick, error)
+            request.failed(out, error)
 
     def wake_at(self, now: Millis) -> Millis | None:
         """Return when there is something to do; None: nothing until an answer comes."""
@@ -200,78 +200,78 @@ class Coordination:
 
     # ── transactions left open by others ──────────────────────────────────────────────────────────────────────────────
 
-    def on_heartbeat(self, tick: StepOutput, leaders: list[LeaderPartition]) -> None:
+    def on_heartbeat(self, out: StepOutput, leaders: list[LeaderPartition]) -> None:
         """At every heartbeat, with the partitions that this node leads and that have open transactions."""
         for anchor in list(self._forgettable):
-            self._send_forgotten(tick, anchor)
+            self._send_forgotten(out, anchor)
         for transaction, running in list(self._running.items()):
-            if running.deadline <= tick.now.monotonic:
+            if running.deadline <= out.now.monotonic:
                 late = DeadlineExceeded("the transaction's deadline has passed")
-                self._send_requests(tick, running.coordinator, running.coordinator.give_up(late))
-                self._running[transaction] = running._replace(deadline=Millis(tick.now.monotonic + REQUEST_TIMEOUT_MS))
-        self._record_open(tick, leaders)
+                self._send_requests(out, running.coordinator, running.coordinator.give_up(late))
+                self._running[transaction] = running._replace(deadline=Millis(out.now.monotonic + REQUEST_TIMEOUT_MS))
+        self._record_open(out, leaders)
         for host in leaders:
-            self._finish_overdue(tick, host)
+            self._finish_overdue(out, host)
 
-    def _record_open(self, tick: StepOutput, leaders: list[LeaderPartition]) -> None:
+    def _record_open(self, out: StepOutput, leaders: list[LeaderPartition]) -> None:
         """Record which transactions are open, and since when."""
         seen, self._first_seen = self._first_seen, {}
         for host in leaders:
             assert host.state is not None, "only partitions with a state have open transactions"
             for transaction in (*host.state.open.locks.prepared, *host.state.open.decided):
-                self._first_seen[host.group, transaction] = seen.get((host.group, transaction), tick.now.monotonic)
+                self._first_seen[host.group, transaction] = seen.get((host.group, transaction), out.now.monotonic)
 
-    def _is_overdue(self, tick: StepOutput, group: GroupId, transaction: TransactionId, stamp: int) -> bool:
+    def _is_overdue(self, out: StepOutput, group: GroupId, transaction: TransactionId, stamp: int) -> bool:
         """Whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was first
         seen.
         """
-        is_old = wall_of(Stamp(stamp)) <= tick.now.wall - DECISION_TIMEOUT_MS
-        return is_old or self._first_seen[group, transaction] <= tick.now.monotonic - DECISION_TIMEOUT_MS
+        is_old = wall_of(Stamp(stamp)) <= out.now.wall - DECISION_TIMEOUT_MS
+        return is_old or self._first_seen[group, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS
 
-    def _finish_overdue(self, tick: StepOutput, host: LeaderPartition) -> None:
+    def _finish_overdue(self, out: StepOutput, host: LeaderPartition) -> None:
         assert host.state is not None, "only partitions with a state have open transactions"
-        until = Millis(tick.now.monotonic + REQUEST_TIMEOUT_MS)
+        until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
         for prepared in list(host.state.open.locks.prepared.values()):
-            if prepared.id not in self._queried and self._is_overdue(tick, host.group, prepared.id, prepared.stamp):
-                self._query_anchor(tick, host.group, prepared)
+            if prepared.id not in self._queried and self._is_overdue(out, host.group, prepared.id, prepared.stamp):
+                self._query_anchor(out, host.group, prepared)
         for decided in list(host.state.open.decided.values()):
-            if decided.id not in self._running and self._is_overdue(tick, host.group, decided.id, decided.committed):
+            if decided.id not in self._running and self._is_overdue(out, host.group, decided.id, decided.committed):
                 coordinator = Coordinator.resume(decided.id, host.group, decided.committed, decided.participants)
                 self._running[decided.id] = RunningTransaction(coordinator, 0, until, host.receipt())
-                self._send_requests(tick, coordinator, coordinator.notify(decided.committed))
+                self._send_requests(out, coordinator, coordinator.notify(decided.committed))
 
-    def _query_anchor(self, tick: StepOutput, group: GroupId, prepared: Prepared) -> None:
+    def _query_anchor(self, out: StepOutput, group: GroupId, prepared: Prepared) -> None:
         """Query the anchor for the decision, and write it to this partition's log."""
         transaction = prepared.id
         self._queried.add(transaction)
 
-        def done(tick: StepOutput, result: Result, receipt: Receipt) -> None:
+        def done(out: StepOutput, result: Result, receipt: Receipt) -> None:
             self._queried.discard(transaction)
             self.recovered += 1
 
-        def failed(tick: StepOutput, error: KvError) -> None:
+        def failed(out: StepOutput, error: KvError) -> None:
             self._queried.discard(transaction)
 
-        def send_decision(tick: StepOutput, committed: int) -> None:
+        def send_decision(out: StepOutput, committed: int) -> None:
             request = WriteRequest(group, encode(Decision(*transaction, committed)))
-            self._send(tick, InternalRequest(request, done, failed, Millis(tick.now.monotonic + REQUEST_TIMEOUT_MS)))
+            self._send(out, InternalRequest(request, done, failed, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
-        def on_result(tick: StepOutput, result: Result, receipt: Receipt) -> None:
-            send_decision(tick, result.stamp if result.status == Status.WRITTEN else 0)
+        def on_result(out: StepOutput, result: Result, receipt: Receipt) -> None:
+            send_decision(out, result.stamp if result.status == Status.WRITTEN else 0)
 
-        def on_error(tick: StepOutput, error: KvError) -> None:
+        def on_error(out: StepOutput, error: KvError) -> None:
             if isinstance(error, UnknownKeyspace):
-                send_decision(tick, 0)
+                send_decision(out, 0)
             else:
-                failed(tick, error)
+                failed(out, error)
 
         query = WriteRequest(GroupId(prepared.anchor), encode(DecisionQuery(*transaction)))
-        self._send(tick, InternalRequest(query, on_result, on_error, Millis(tick.now.monotonic + REQUEST_TIMEOUT_MS)))
+        self._send(out, InternalRequest(query, on_result, on_error, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
 
-def _ignore(tick: StepOutput, result: Result, receipt: Receipt) -> None:
+def _ignore(out: StepOutput, result: Result, receipt: Receipt) -> None:
     """Ignore the result."""
 
 
-def _ignore_error(tick: StepOutput, error: KvError) -> None:
+def _ignore_error(out: StepOutput, error: KvError) -> None:
     """Ignore the error."""

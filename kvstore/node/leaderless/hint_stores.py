@@ -43,20 +43,20 @@ class HintStoreHost(EventDrivenReplica):
         for entry in entry_log.load(engine, group, place.log_start.index) if engine is not None else ():
             store.replay(entry)
 
-    def step_replica(self, tick: StepOutput, event: HintStoreEvent) -> None:
+    def step_replica(self, out: StepOutput, event: HintStoreEvent) -> None:
         """Step the hint store and add its effects to the output of the node's step."""
-        effects = self.hint_store.step(tick.now, event)
+        effects = self.hint_store.step(out.now, event)
         if effects.append:
-            entry_log.append(tick.batch, self.group, effects.append, None)
-            tick.log_ends[self.group] = self.hint_store.log_end
+            entry_log.append(out.batch, self.group, effects.append, None)
+            out.log_ends[self.group] = self.hint_store.log_end
         if effects.compact is not None:
             self.place = self.place.with_log_start(LogPosition(LOG_TERM, effects.compact))
-            put_metadata(tick.batch, self.group, self.place)
-            entry_log.compact(tick.batch, self.group, effects.compact)
+            put_metadata(out.batch, self.group, self.place)
+            entry_log.compact(out.batch, self.group, effects.compact)
         for peer, message in effects.send:
-            tick.send(self.group, peer, message)
+            out.send(self.group, peer, message)
         for peer, message in effects.send_after_fsync:
-            tick.send_after_fsync(self.group, peer, message)
+            out.send_after_fsync(self.group, peer, message)
         self.wake_at = effects.wake_at
 
     def remove(self, batch: Batch) -> None:
@@ -142,7 +142,7 @@ class HintStores:
     # ── messages ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_first_message(
-        self, tick: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage, where: Place | None
+        self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage, where: Place | None
     ) -> None:
         """Handle a message for a group without a replica or a store here.
 
@@ -150,17 +150,17 @@ class HintStores:
         for an earlier incarnation of this node, and are ignored.
         """
         if isinstance(message, Propose):
-            tick.send_after_fsync(group, sender, Voted(message.id, message.round, []))
+            out.send_after_fsync(group, sender, Voted(message.id, message.round, []))
             return
         if not isinstance(message, Store) or not message.owner:
             return
         if where is None or where.keyspace.settings.mode != "leaderless":
             self.budget.refused += len(message.records)
             why = f"{self._me} has no leaderless partition with group {group}: it keeps no hints for {message.owner}"
-            tick.send(group, sender, NotStored(message.id, why))
+            out.send(group, sender, NotStored(message.id, why))
             return
         place = GroupMetadata(data=0, log_start=LOG_START, standing=HINTS_ONLY)
-        put_metadata(tick.batch, group, place)
+        put_metadata(out.batch, group, place)
         self._open(group, place, where, is_new=True)
 
     def update_disk_full(self) -> None:

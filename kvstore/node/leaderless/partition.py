@@ -28,6 +28,7 @@ from kvstore.node.leaderless.merkle_tree import QuorumTree
 from kvstore.node.leaderless.state import QuorumState
 from kvstore.node.requests import (
     Acks,
+    AdminResult,
     ComparedPeer,
     Failure,
     Found,
@@ -40,7 +41,6 @@ from kvstore.node.requests import (
     Receipt,
     RepairRequest,
     Sloppy,
-    Told,
     WhyNotGc,
     WhyNotGcRequest,
     WriteRequest,
@@ -146,35 +146,35 @@ class LeaderlessPartition(CausalPartition):
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def step_replica(self, tick: StepOutput, event: Event) -> None:
+    def step_replica(self, out: StepOutput, event: Event) -> None:
         """Step the replica and add its effects to the output of the node's step."""
-        effects = self.replica.step(tick.now, event)
-        self._persist(tick, effects)
+        effects = self.replica.step(out.now, event)
+        self._persist(out, effects)
         for peer, message in effects.send:
-            tick.send(self.group, peer, message)
+            out.send(self.group, peer, message)
         for peer, message in effects.send_after_fsync:
-            tick.send_after_fsync(self.group, peer, message)
+            out.send_after_fsync(self.group, peer, message)
         for handle, answer in effects.replies:
-            tick.reply(handle, self._answer(answer, tick.now.wall))
-        tick.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
-        tick.lost += [(self.group, lost) for lost in effects.lost]
+            out.reply(handle, self._answer(answer, out.now.wall))
+        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
+        out.lost += [(self.group, lost) for lost in effects.lost]
         self.wake_at = effects.wake_at
 
-    def _persist(self, tick: StepOutput, effects: Effects) -> None:
+    def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.append:
-            entry_log.append(tick.batch, self.group, effects.append, None)
+            entry_log.append(out.batch, self.group, effects.append, None)
             self.tail.extend(effects.append)
             end = self.replica.last
-            tick.log_ends[self.group] = end
+            out.log_ends[self.group] = end
             self.state.advance(end)
             if self.dirty_since is None:
-                self.dirty_since = tick.now.monotonic
+                self.dirty_since = out.now.monotonic
         if int(self.place.standing) == RECOVERING and not self.replica.is_recovering:
-            self._set_standing(tick.batch, RECOVERED)
+            self._set_standing(out.batch, RECOVERED)
 
     # ── requests ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def write(self, tick: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
+    def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
         """Accept a checked batch.
 
         Raises WrongMode, WrongType, InvalidRequest, OperationExpired, ConsistencyNotSupported or MergeFunctionMissing.
@@ -193,9 +193,9 @@ class LeaderlessPartition(CausalPartition):
         """Whether clients wait for writes that are in progress."""
         return self.replica.write_replicator.pending_writes > 0
 
-    def replicate(self, tick: StepOutput, writes: list[WriteRequested]) -> None:
+    def replicate(self, out: StepOutput, writes: list[WriteRequested]) -> None:
         """Give the replica writes that are to be replicated together."""
-        self.step_replica(tick, WritesRequested(writes))
+        self.step_replica(out, WritesRequested(writes))
 
     def _is_sloppy(self, request: WriteRequest) -> bool:
         if request.sloppy == Sloppy.DEFAULT:
@@ -217,10 +217,10 @@ class LeaderlessPartition(CausalPartition):
             "a leaderless keyspace has no leader: ask for a number of replicas, quorum or all"
         )
 
-    def read(self, tick: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
+    def read(self, out: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
         """Serve a checked read. Raises InvalidRequest, ConsistencyNotSupported or MergeFunctionMissing."""
         if isinstance(request, OutcomeRequest):
-            self._answer_outcome(tick, handle, request)
+            self._answer_outcome(out, handle, request)
             return
         self.check_can_serve()
         if request.level != ReadLevel.DEFAULT:
@@ -230,23 +230,23 @@ class LeaderlessPartition(CausalPartition):
         settings = self._partition_place.keyspace.settings
         needed = _quorum(request.read_quorum or settings.r, len(self.voters), "read")
         if isinstance(request, ReadRequest):
-            self.step_replica(tick, ReadRequested(handle, request.keys, needed, deadline))
+            self.step_replica(out, ReadRequested(handle, request.keys, needed, deadline))
         else:
-            self.step_replica(tick, _page_request(handle, request, needed, deadline))
+            self.step_replica(out, _page_request(handle, request, needed, deadline))
 
-    def _answer_outcome(self, tick: StepOutput, handle: int, request: OutcomeRequest) -> None:
+    def _answer_outcome(self, out: StepOutput, handle: int, request: OutcomeRequest) -> None:
         """Answer with what this replica has recorded of an operation. Raises OperationExpired."""
         outcome = self.state.known_outcome(request.client, request.sequence)
-        tick.reply(handle, OutcomeFound(encode(outcome), self._receipt(1)))
+        out.reply(handle, OutcomeFound(encode(outcome), self._receipt(1)))
 
-    def compare(self, tick: StepOutput, handle: int, request: RepairRequest, deadline: Millis) -> None:
+    def compare(self, out: StepOutput, handle: int, request: RepairRequest, deadline: Millis) -> None:
         """Compare with other replicas now. What is unfinished shortly before the deadline is reported as such."""
         peers = tuple(map(NodeId, request.peers))
-        self.step_replica(tick, RepairRequested(handle, peers, request.check, Millis(deadline - RESPONSE_TIME_MS)))
+        self.step_replica(out, RepairRequested(handle, peers, request.check, Millis(deadline - RESPONSE_TIME_MS)))
 
-    def why_not_gc(self, tick: StepOutput, handle: int, request: WhyNotGcRequest, deadline: Millis) -> None:
+    def why_not_gc(self, out: StepOutput, handle: int, request: WhyNotGcRequest, deadline: Millis) -> None:
         """Report what keeps the tombstone of a key, or remove it now."""
-        self.step_replica(tick, WhyNotGcRequested(handle, request.key, deadline))
+        self.step_replica(out, WhyNotGcRequested(handle, request.key, deadline))
 
     def _answer(self, answer: Answer, wall: Millis) -> NodeAnswer:
         """Convert an answer of the replica into one of the node. Values expired by the hybrid clock count as
@@ -274,9 +274,9 @@ class LeaderlessPartition(CausalPartition):
                 visible = [(key, self._record_for_reader(record, now)) for key, record in records]
                 return PageFound(encode(visible), bool(upto), self._receipt(answered))
             case Compared(outcomes=outcomes):
-                return Told(json.encode([_comparison_result(outcome) for outcome in outcomes]))
+                return AdminResult(json.encode([_comparison_result(outcome) for outcome in outcomes]))
             case TombstoneKept():
-                return Told(json.encode(_why_not_gc(answer)))
+                return AdminResult(json.encode(_why_not_gc(answer)))
             case Refused(error=error):
                 return Failure.of(error)
 
@@ -304,12 +304,12 @@ class LeaderlessPartition(CausalPartition):
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def on_slice_done(self, tick: StepOutput) -> None:
+    def on_slice_done(self, out: StepOutput) -> None:
         """Handle that a slice is on disk. After the last one, the log is not needed up to there."""
         if self.state.is_flushing and self.state.end_slice():
             self.place = self.place.with_log_start(self.state.flushed)
-            put_metadata(tick.batch, self.group, self.place)
-            entry_log.compact(tick.batch, self.group, Index(self.state.flushed.index))
+            put_metadata(out.batch, self.group, self.place)
+            entry_log.compact(out.batch, self.group, Index(self.state.flushed.index))
 
 
 def _comparison_result(outcome: Outcome) -> ComparedPeer:

@@ -41,6 +41,7 @@ from kvstore.node.metadata.state import (
 )
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import (
+    AdminResult,
     AdmitRequest,
     ChangeHomeRequest,
     ChangeRequest,
@@ -48,10 +49,9 @@ from kvstore.node.requests import (
     DropKeyspaceRequest,
     Failure,
     ForgetRequest,
-    Told,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import Images, decode_part
+from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring_plan import NodeLoad, plan_rows
@@ -70,7 +70,7 @@ class MetadataGroup(RaftGroup):
         self,
         raft: RaftReplica,
         place: GroupMetadata,
-        images: Images,
+        snapshots: SnapshotStore,
         limits: LogLimits,
         *,
         me: NodeId,
@@ -81,7 +81,7 @@ class MetadataGroup(RaftGroup):
         partition_limits: LimitsConfig,
         on_change: Callable[[StepOutput, Index], None],
     ) -> None:
-        super().__init__(METADATA_GROUP, raft, place, images, limits)
+        super().__init__(METADATA_GROUP, raft, place, snapshots, limits)
         self._me, self._engine, self._rng, self._partition_limits = me, engine, rng, partition_limits
         self._cluster, self._founders, self._on_change = cluster, founders, on_change
         self._state: MetadataState | None = None
@@ -103,6 +103,12 @@ class MetadataGroup(RaftGroup):
         """The latest metadata; while a snapshot is being installed, the one before it."""
         return self._latest
 
+    def latest_epoch(self) -> int:
+        """Return an epoch with the changes of all earlier leaders. Raises NotLeader or NoLeader."""
+        if not self.raft.is_leader or self._state is None or self._state.applied.term != self.raft.term:
+            raise self._not_leader()
+        return self._latest.epoch
+
     def _open_state(self) -> None:
         self._state = MetadataState(self._engine, self.place.data)
         if self._state.now.epoch >= self._latest.epoch:
@@ -111,40 +117,40 @@ class MetadataGroup(RaftGroup):
     def _drop_state(self) -> None:
         self._state = None
 
-    def on_snapshot_stored(self, tick: StepOutput) -> None:
-        super().on_snapshot_stored(tick)
-        self._notify_if_changed(tick)
+    def on_snapshot_stored(self, out: StepOutput) -> None:
+        super().on_snapshot_stored(out)
+        self._notify_if_changed(out)
 
-    def _notify_if_changed(self, tick: StepOutput) -> None:
+    def _notify_if_changed(self, out: StepOutput) -> None:
         """Notify the node if the metadata has changed."""
         if self._latest is not self._notified:
             self._notified = self._latest
-            tick.effects.ring_changed = True
-            tick.effects.level = self._latest.level
-            self._on_change(tick, self._notified_up_to)
+            out.effects.ring_changed = True
+            out.effects.level = self._latest.level
+            self._on_change(out, self._notified_up_to)
             if self._latest.level >= GROUPS_LEVEL:
-                self.announce_commit(tick)
+                self.announce_commit(out)
         if self._state is not None:
             self._notified_up_to = self._state.applied.index
 
-    def receive(self, tick: StepOutput, sender: NodeId, message: Message) -> None:
-        self.step_replica(tick, Received(sender, message))
+    def receive(self, out: StepOutput, sender: NodeId, message: Message) -> None:
+        self.step_replica(out, Received(sender, message))
 
-    def _store_chunk(self, tick: StepOutput, chunk: SnapshotChunk) -> None:
+    def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         """Store a chunk. The manifest gets the level of the metadata in it before the row is written."""
         levels = [level_of_row(value) for row, value in decode_part(chunk.data) if row[:1] == META]
-        tick.effects.level = max([tick.effects.level, *levels])
-        super()._store_chunk(tick, chunk)
+        out.effects.level = max([out.effects.level, *levels])
+        super()._store_chunk(out, chunk)
 
     # ── changes ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def change(self, tick: StepOutput, handle: int, request: ChangeRequest) -> None:
+    def change(self, out: StepOutput, handle: int, request: ChangeRequest) -> None:
         """Propose a requested change. The request is answered when it is applied."""
         try:
             self._check_idle()
-            self.propose(tick, handle, self._plan(request))
+            self.propose(out, handle, self._plan(request))
         except KvError as error:
-            tick.reply(handle, Failure.of(error))
+            out.reply(handle, Failure.of(error))
 
     def _check_idle(self) -> None:
         """Raise the reason why no change can be proposed now."""
@@ -197,42 +203,42 @@ class MetadataGroup(RaftGroup):
         """Whether the level will not rise soon. The default keyspace of a new cluster waits for this."""
         return self._latest.level >= format_levels.NEWEST_LEVEL or self.is_level_blocked
 
-    def raise_level(self, tick: StepOutput, level: int) -> None:
+    def raise_level(self, out: StepOutput, level: int) -> None:
         """Propose a newer format level. Does nothing while another change is in progress."""
         if self.can_propose:
-            self._propose(tick, 0, RaiseLevel(level))
+            self._propose(out, 0, RaiseLevel(level))
 
-    def propose(self, tick: StepOutput, handle: int, change: Change) -> None:
+    def propose(self, out: StepOutput, handle: int, change: Change) -> None:
         """Propose a change that was planned from the present metadata, and answer `handle` (0: none) when it is
         applied. Raises NotLeader, NoLeader or Unavailable.
         """
         self._check_idle()
-        self._propose(tick, handle, change)
+        self._propose(out, handle, change)
 
-    def _propose(self, tick: StepOutput, handle: int, change: Change) -> None:
-        effects = self.step_replica(tick, Propose((encode_change(change),)))
+    def _propose(self, out: StepOutput, handle: int, change: Change) -> None:
+        effects = self.step_replica(out, Propose((encode_change(change),)))
         if effects.accepted is not None:
             term, index = effects.accepted
             self._proposed[index] = (term, handle, change)
         elif handle:
-            tick.reply(handle, Failure.of(self._not_leader()))
+            out.reply(handle, Failure.of(self._not_leader()))
 
-    def _on_committed(self, tick: StepOutput, entries: list[Entry]) -> None:
+    def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
         for entry in entries:
             if self._state is None or entry.index <= self._state.applied.index:
                 continue
             error = self._state.apply(entry)
             self._latest = self._state.now
             if self.dirty_since is None:
-                self.dirty_since = tick.now.monotonic
+                self.dirty_since = out.now.monotonic
             term, handle, change = self._proposed.pop(entry.index, (Term(0), 0, None))
             if handle and (error or term != entry.term):
-                tick.reply(handle, Failure.of(error or self._not_leader()))
+                out.reply(handle, Failure.of(error or self._not_leader()))
             elif handle:
-                tick.reply(handle, Told(b"%d" % self._latest.epoch) if isinstance(change, BeginHandOver) else Told())
-        self._notify_if_changed(tick)
+                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if isinstance(change, BeginHandOver) else b""))
+        self._notify_if_changed(out)
 
-    def finish(self, tick: StepOutput) -> None:
+    def finish(self, out: StepOutput) -> None:
         """At the end of a step: an up-to-date leader forms the cluster and creates the default keyspace."""
         state = self._state
         if not self.raft.is_leader or state is None or state.applied != self.raft.last:
@@ -241,28 +247,28 @@ class MetadataGroup(RaftGroup):
             return
         if self._latest.epoch == 0:
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
-            self._propose(tick, 0, FormCluster(self._cluster, timeline, self._founders))
+            self._propose(out, 0, FormCluster(self._cluster, timeline, self._founders))
         elif self._latest.next_keyspace == 1 and self._has_settled_level:
             settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
-            self.change(tick, 0, CreateKeyspaceRequest(settings, if_absent=True))
+            self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
 
-    def on_damage(self, tick: StepOutput, error: Corruption) -> None:
+    def on_damage(self, out: StepOutput, error: Corruption) -> None:
         """Handle a damaged row. The state has only this one, and its content is in memory: it is written again."""
-        tick.damaged.append((self.group, str(error)))
+        out.damaged.append((self.group, str(error)))
         if self._state is not None:
             self._state.rewrite()
-            self.dirty_since = tick.now.monotonic
+            self.dirty_since = out.now.monotonic
 
-    def _on_reads(self, tick: StepOutput, effects: Effects) -> None:
+    def _on_reads(self, out: StepOutput, effects: Effects) -> None:
         raise AssertionError("group 0 has no reads through its log")
 
-    def _on_role_changed(self, tick: StepOutput) -> None:
+    def _on_role_changed(self, out: StepOutput) -> None:
         if self.raft.is_leader:
             return
         lost = Failure.of(OutcomeUnknown("leadership of the metadata group moved while the change was in progress"))
         for _, handle, _ in self._proposed.values():
             if handle:
-                tick.reply(handle, lost)
+                out.reply(handle, lost)
         self._proposed.clear()
 
 
@@ -284,11 +290,11 @@ class EpochWaiters:
         """Add a request. It is answered at the end of the step if the node has that epoch already."""
         self._epochs[handle] = epoch
 
-    def answer_ready(self, tick: StepOutput, known: int) -> None:
+    def answer_ready(self, out: StepOutput, known: int) -> None:
         """Answer the requests whose epoch has come, and drop those that were closed."""
         for handle, epoch in list(self._epochs.items()):
             if epoch <= known:
-                tick.reply(handle, Told())
+                out.reply(handle, AdminResult())
             if epoch <= known or not self._open_requests.is_open(handle):
                 del self._epochs[handle]
 

@@ -36,7 +36,7 @@ class HandOverCoordinator:
         self._finished_epoch = 0
         """An epoch in which no partition was left to migrate."""
 
-    def on_request(self, tick: StepOutput, handle: int, group: MetadataGroup, request: HandOverRequest) -> None:
+    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: HandOverRequest) -> None:
         """Begin a hand-over to the group on the same nodes that a node leads. The answer does not wait for its end.
 
         Raises InvalidRequest or Unavailable.
@@ -54,45 +54,42 @@ class HandOverCoordinator:
             raise Unavailable(f"another hand-over is in progress ({metadata.hand_over}): try again")
         if down := self._down(replicas):
             raise Unavailable(f"a hand-over needs all replicas, and {', '.join(down)} is down")
-        group.propose(tick, handle, BeginHandOver(request.partition, target.id))
+        group.propose(out, handle, BeginHandOver(request.partition, target.id))
 
-    def on_report(self, tick: StepOutput, group: MetadataGroup, report: HandOverReport) -> None:
+    def on_report(self, out: StepOutput, group: MetadataGroup, report: HandOverReport) -> None:
         hand_over = group.metadata.hand_over
         if hand_over is not None and (hand_over.number, hand_over.stage) == (report.hand_over, report.stage):
-            self._follow(tick, hand_over)
+            self._follow(out, hand_over)
             self._reports[report.node] = report.seal
             if group.can_propose and self._reports.keys() >= set(hand_over.replicas):
-                group.propose(tick, 0, AdvanceHandOver(hand_over.number, hand_over.stage, report.seal))
+                group.propose(out, 0, AdvanceHandOver(hand_over.number, hand_over.stage, report.seal))
 
-    def on_heartbeat(self, tick: StepOutput, group: MetadataGroup) -> bool:
+    def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
         """Cancel the present hand-over if necessary, or begin the next one. Return whether a change was proposed."""
         metadata = group.metadata
         if metadata.level < GROUPS_LEVEL or not group.can_propose:
             return False
         hand_over = metadata.hand_over
-        change = self._next_migration(tick, metadata) if hand_over is None else self._cancellation(tick, hand_over)
+        change = self._next_migration(out, metadata) if hand_over is None else self._cancellation(out, hand_over)
         if change is not None:
-            group.propose(tick, 0, change)
+            group.propose(out, 0, change)
         return change is not None
 
-    def _follow(self, tick: StepOutput, hand_over: HandOver) -> None:
+    def _follow(self, out: StepOutput, hand_over: HandOver) -> None:
         if self._stage != (hand_over.number, hand_over.stage):
-            self._stage, self._stage_since = (hand_over.number, hand_over.stage), tick.now.monotonic
+            self._stage, self._stage_since = (hand_over.number, hand_over.stage), out.now.monotonic
             self._reports = {}
 
-    def _cancellation(self, tick: StepOutput, hand_over: HandOver) -> Change | None:
-        self._follow(tick, hand_over)
+    def _cancellation(self, out: StepOutput, hand_over: HandOver) -> Change | None:
+        self._follow(out, hand_over)
         if hand_over.stage == Stage.ADOPTING:
             return None
-        if (
-            not self._down(hand_over.replicas)
-            and tick.now.monotonic - self._stage_since < STAGE_MS_MAX[hand_over.stage]
-        ):
+        if not self._down(hand_over.replicas) and out.now.monotonic - self._stage_since < STAGE_MS_MAX[hand_over.stage]:
             return None
-        self._rests_until[hand_over.partition] = Millis(tick.now.monotonic + REST_MS)
+        self._rests_until[hand_over.partition] = Millis(out.now.monotonic + REST_MS)
         return CancelHandOver(hand_over.number)
 
-    def _next_migration(self, tick: StepOutput, metadata: Metadata) -> Change | None:
+    def _next_migration(self, out: StepOutput, metadata: Metadata) -> Change | None:
         if self._finished_epoch == metadata.epoch:
             return None
         is_finished = True
@@ -103,7 +100,7 @@ class HandOverCoordinator:
             target = choose_target(metadata.groups, keyspace, partition)
             if target is None:
                 continue
-            if not self._down(replicas) and self._rests_until.get(partition.group, 0) <= tick.now.monotonic:
+            if not self._down(replicas) and self._rests_until.get(partition.group, 0) <= out.now.monotonic:
                 return BeginHandOver(partition.group, target.id)
             is_finished = False
         self._finished_epoch = metadata.epoch if is_finished else 0

@@ -18,7 +18,7 @@ from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas import Replicas
-from kvstore.node.requests import Told
+from kvstore.node.requests import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.shared_groups import single_partitions
 from kvstore.storage.engine import Engine
@@ -53,25 +53,25 @@ class LevelRaise:
         self._is_embedded, row = is_embedded, engine.get(LEVEL_HOLD)
         liveness.holds_level = row != _RELEASED if row is not None else is_old and self._is_behind
 
-    def hold(self, tick: StepOutput, handle: int, *, held: bool) -> None:
+    def hold(self, out: StepOutput, handle: int, *, held: bool) -> None:
         """Hold the level back at this node, or release it. The request is answered when this is on disk."""
         self._liveness.holds_level = held
         if held:
-            tick.batch.put(LEVEL_HOLD, seal(b""))
+            out.batch.put(LEVEL_HOLD, seal(b""))
         elif self._is_embedded:  # it may be closed before the level has risen
-            tick.batch.put(LEVEL_HOLD, _RELEASED)
+            out.batch.put(LEVEL_HOLD, _RELEASED)
         else:
-            tick.batch.delete(LEVEL_HOLD)
-        tick.reply_after_fsync(handle, Told())
+            out.batch.delete(LEVEL_HOLD)
+        out.reply_after_fsync(handle, AdminResult())
 
-    def on_heartbeat(self, tick: StepOutput) -> None:
+    def on_heartbeat(self, out: StepOutput) -> None:
         """Propose the newest level if this node leads group 0 and nothing prevents it."""
         group = self._groups.get(METADATA_GROUP)
         if isinstance(group, MetadataGroup) and group.raft.is_leader and self._is_behind:
             self._groups.touch(METADATA_GROUP)
             group.is_level_blocked = bool(self._obstacles())
             if not group.is_level_blocked:
-                group.raise_level(tick, format_levels.NEWEST_LEVEL)
+                group.raise_level(out, format_levels.NEWEST_LEVEL)
 
     @property
     def _is_behind(self) -> bool:

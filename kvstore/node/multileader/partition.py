@@ -34,6 +34,7 @@ from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
 from kvstore.node.multileader.state import MultileaderState, open_log
 from kvstore.node.requests import (
     Acks,
+    AdminResult,
     Failure,
     Found,
     OutcomeFound,
@@ -44,7 +45,6 @@ from kvstore.node.requests import (
     ReadRequest,
     Receipt,
     Sloppy,
-    Told,
     WhyNotGc,
     WriteRequest,
     Written,
@@ -160,34 +160,34 @@ class MultileaderPartition(CausalPartition):
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def step_replica(self, tick: StepOutput, event: Event) -> None:
+    def step_replica(self, out: StepOutput, event: Event) -> None:
         """Step the replica and add its effects to the output of the node's step."""
-        effects = self.replica.step(tick.now, event)
-        self._persist(tick, effects)
+        effects = self.replica.step(out.now, event)
+        self._persist(out, effects)
         for peer, message in effects.send:
-            tick.send(self.group, peer, message)
+            out.send(self.group, peer, message)
         for peer, message in effects.send_after_fsync:
-            tick.send_after_fsync(self.group, peer, message)
+            out.send_after_fsync(self.group, peer, message)
         for handle, answer in effects.replies:
-            tick.reply(handle, self._answer(answer, tick.now.wall))
-        tick.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
-        tick.lost += [(self.group, lost) for lost in effects.lost]
+            out.reply(handle, self._answer(answer, out.now.wall))
+        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
+        out.lost += [(self.group, lost) for lost in effects.lost]
         self.wake_at = effects.wake_at
         if len(self.session_waits):
-            self.session_waits.on_applied(tick, self.replica.vector)
+            self.session_waits.on_applied(out, self.replica.vector)
             ends = self.session_waits.wake_at
             if ends is not None and (self.wake_at is None or ends < self.wake_at):
                 self.wake_at = ends
 
-    def _persist(self, tick: StepOutput, effects: Effects) -> None:
+    def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.append:
-            entry_log.append(tick.batch, self.group, effects.append, None)
+            entry_log.append(out.batch, self.group, effects.append, None)
             end = LogPosition(LOG_TERM, self.replica.log.last)
-            tick.log_ends[self.group] = end
+            out.log_ends[self.group] = end
             self._pending_vectors.append((end.index, self.replica.vector))
             self.state.advance(end)
             if self.dirty_since is None:
-                self.dirty_since = tick.now.monotonic
+                self.dirty_since = out.now.monotonic
         place, standing = self.place, RECOVERING if self.replica.is_recovering else RECOVERED
         if int(place.standing) != standing:
             place = place.with_standing(standing)
@@ -195,20 +195,20 @@ class MultileaderPartition(CausalPartition):
             place = place.with_disk(self._disk)
         if place is not self.place:
             self.place = place
-            put_metadata(tick.batch, self.group, place)
+            put_metadata(out.batch, self.group, place)
 
-    def on_persisted(self, tick: StepOutput, end: LogPosition) -> None:
+    def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
         """Handle that the log is on disk up to this entry."""
         while self._pending_vectors and self._pending_vectors[0][0] <= end.index:
             self._persisted_vector = self._pending_vectors.popleft()[1]
-        super().on_persisted(tick, end)
+        super().on_persisted(out, end)
 
-    def on_time(self, tick: StepOutput) -> None:
+    def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`."""
         self.session_waits.fail_timed_out(
-            tick, tick.now.monotonic, f"{self._me} has not yet applied everything that this session has seen"
+            out, out.now.monotonic, f"{self._me} has not yet applied everything that this session has seen"
         )
-        super().on_time(tick)
+        super().on_time(out)
 
     # ── requests ─────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -233,7 +233,7 @@ class MultileaderPartition(CausalPartition):
         if without_vector and replica.counter:
             replica.write_as_another()
 
-    def write(self, tick: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
+    def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
         """Accept a checked batch.
 
         Raises WrongMode, WrongType, InvalidRequest, OutsidePrefix, ConsistencyNotSupported or MergeFunctionMissing.
@@ -241,7 +241,7 @@ class MultileaderPartition(CausalPartition):
         self.check_can_serve()
         check_kinds(batch, self._partition_place.keyspace.settings)
         if self._defer_if_early(
-            tick, handle, request, deadline, lambda later: self.write(later, handle, request, batch, deadline)
+            out, handle, request, deadline, lambda later: self.write(later, handle, request, batch, deadline)
         ):
             return
         self._check_prefix(batch.keys)
@@ -256,9 +256,9 @@ class MultileaderPartition(CausalPartition):
         """Whether writes are on their way to the disk."""
         return self.replica.writes.has_unpersisted
 
-    def replicate(self, tick: StepOutput, writes: list[WriteRequested]) -> None:
+    def replicate(self, out: StepOutput, writes: list[WriteRequested]) -> None:
         """Give the replica writes that are to be replicated together."""
-        self.step_replica(tick, WritesRequested(writes))
+        self.step_replica(out, WritesRequested(writes))
 
     def _required_disks(self, request: WriteRequest) -> int:
         """Return how many leaders must have a write on disk before it is acknowledged."""
@@ -276,11 +276,11 @@ class MultileaderPartition(CausalPartition):
                 return count
         return self._partition_place.keyspace.settings.w if request.acks == Acks.DEFAULT else 1
 
-    def read(self, tick: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
+    def read(self, out: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
         """Serve a checked read. Raises ConsistencyNotSupported or MergeFunctionMissing."""
         if isinstance(request, OutcomeRequest):
             outcome = self.state.known_outcome(request.client, request.sequence)
-            tick.reply(handle, OutcomeFound(encode(outcome), self._receipt()))
+            out.reply(handle, OutcomeFound(encode(outcome), self._receipt()))
             return
         self.check_can_serve()
         if request.level not in (ReadLevel.DEFAULT, ReadLevel.FOLLOWER) or request.read_quorum > 1:
@@ -289,16 +289,16 @@ class MultileaderPartition(CausalPartition):
                 "a little later: ask for read=one, or set no level"
             )
         if self._defer_if_early(
-            tick, handle, request, deadline, lambda later: self.read(later, handle, request, deadline)
+            out, handle, request, deadline, lambda later: self.read(later, handle, request, deadline)
         ):
             return
         if isinstance(request, ReadRequest):
             self._check_prefix(request.keys)
-            self.step_replica(tick, ReadRequested(handle, request.keys))
+            self.step_replica(out, ReadRequested(handle, request.keys))
         else:
             size = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
             self.step_replica(
-                tick, PageRequested(handle, request.start, request.end, request.limit or PAGE_RECORDS_MAX, size)
+                out, PageRequested(handle, request.start, request.end, request.limit or PAGE_RECORDS_MAX, size)
             )
 
     def _check_prefix(self, keys: Iterable[bytes]) -> None:
@@ -314,7 +314,7 @@ class MultileaderPartition(CausalPartition):
 
     def _defer_if_early(
         self,
-        tick: StepOutput,
+        out: StepOutput,
         handle: int,
         request: WriteRequest | ReadRequest | PageRequest,
         deadline: Millis,
@@ -329,7 +329,7 @@ class MultileaderPartition(CausalPartition):
         after = decode_seen(request.after, self.replica.actor, self.replica.counter)
         if descends(self.replica.vector, after):
             return False
-        times_out_at = Millis(tick.now.monotonic + self.replica.settings.context_timeout_ms)
+        times_out_at = Millis(out.now.monotonic + self.replica.settings.context_timeout_ms)
         self.session_waits.add(handle, after, min(deadline, times_out_at), serve)
         if self.wake_at is None or times_out_at < self.wake_at:
             self.wake_at = times_out_at
@@ -383,12 +383,12 @@ class MultileaderPartition(CausalPartition):
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def on_slice_done(self, tick: StepOutput) -> None:
+    def on_slice_done(self, out: StepOutput) -> None:
         """Handle that a slice is on disk. After the last one, the log may be shortened."""
         if self.state.is_flushing and self.state.end_slice():
-            self._shorten_log(tick)
+            self._shorten_log(out)
 
-    def _shorten_log(self, tick: StepOutput) -> None:
+    def _shorten_log(self, out: StepOutput) -> None:
         """Drop entries that neither leaders nor change feeds need. Of the first one that stays, only the vector is
         needed.
         """
@@ -397,46 +397,46 @@ class MultileaderPartition(CausalPartition):
         try:
             begins = min(replica.log_needed_from(flushed), self._feed_log_start(flushed))
         except Corruption as error:
-            tick.damaged.append((self.group, str(error)))
+            out.damaged.append((self.group, str(error)))
             return
         if begins > max(1, replica.log.start_index):
             replica.log.truncate(begins)
             before = Index(begins - 1)
             self.place = self.place.with_log_start(LogPosition(LOG_TERM, before))
-            put_metadata(tick.batch, self.group, self.place)
-            entry_log.compact(tick.batch, self.group, before)
+            put_metadata(out.batch, self.group, self.place)
+            entry_log.compact(out.batch, self.group, before)
 
     def _feed_log_start(self, flushed: Index) -> Index:
         """Return the first entry that is kept for change feeds. Clients that were away for longer cannot continue."""
         log, kept = self.replica.log, self.replica.settings.log_bytes_max // FEED_LOG_DIVISOR
         return log.start_index if log.bytes_kept <= kept else log.position_of_last(kept, flushed)
 
-    def restore_kept_log(self, tick: StepOutput, kept: GroupId, begins_after: Index) -> bool:
+    def restore_kept_log(self, out: StepOutput, kept: GroupId, begins_after: Index) -> bool:
         """Apply some more of the log that was put aside because the disk was an older one. Return False at its end."""
         after = max(self._restored_up_to, begins_after)
         try:
             entries = entry_log.load(self._engine, kept, after, RESTORED_PER_STEP)
             commits = [commit.data for entry in entries for commit in decode_step(entry.payload).commits]
         except Corruption as error:
-            tick.damaged.append((self.group, str(error)))
+            out.damaged.append((self.group, str(error)))
             return False
         if entries:
             self._restored_up_to = entries[-1].index
-            self.step_replica(tick, Received(self._me, Commits(0, commits)))
+            self.step_replica(out, Received(self._me, Commits(0, commits)))
         return bool(entries)
 
     # ── end ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def fail_open_requests(self, tick: StepOutput, error: KvError) -> None:
+    def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped."""
         for handle in self.session_waits.pop_handles():
-            tick.reply(handle, Failure.of(error))
-        super().fail_open_requests(tick, error)
+            out.reply(handle, Failure.of(error))
+        super().fail_open_requests(out, error)
 
 
-def _why_not_gc(state: str, objections: Mapping[NodeId, str] | None = None) -> Told:
+def _why_not_gc(state: str, objections: Mapping[NodeId, str] | None = None) -> AdminResult:
     named = {str(node): why for node, why in (objections or {}).items()}
-    return Told(json.encode(WhyNotGc(state, named)))
+    return AdminResult(json.encode(WhyNotGc(state, named)))
 
 
 def offline_relations_of(where: Place) -> dict[NodeId, OfflineRelation]:

@@ -41,7 +41,7 @@ class SessionWaits:
     def add(self, handle: int, after: Context, until: Millis, serve: Callable[[StepOutput], None]) -> None:
         self._requests.append(DeferredRequest(handle, after, until, serve))
 
-    def on_applied(self, tick: StepOutput, vector: Context) -> None:
+    def on_applied(self, out: StepOutput, vector: Context) -> None:
         """Serve the requests that waited for this vector."""
         ready = [each for each in self._requests if descends(vector, each.after)]
         if not ready:
@@ -49,16 +49,16 @@ class SessionWaits:
         self._requests = [each for each in self._requests if each not in ready]
         for each in ready:
             try:
-                each.serve(tick)
+                each.serve(out)
             except KvError as error:
-                tick.reply(each.handle, Failure.of(error))
+                out.reply(each.handle, Failure.of(error))
 
-    def fail_timed_out(self, tick: StepOutput, now: Millis, why: str) -> None:
+    def fail_timed_out(self, out: StepOutput, now: Millis, why: str) -> None:
         """Answer the requests that have timed out."""
         late = [each for each in self._requests if each.until <= now]
         self._requests = [each for each in self._requests if each.until > now]
         for each in late:
-            tick.reply(each.handle, Failure.of(NotReady(why)))
+            out.reply(each.handle, Failure.of(NotReady(why)))
 
     def pop_handles(self) -> list[int]:
         """Remove all requests. Return their handles."""

@@ -129,29 +129,29 @@ class Flusher:
             self._waiting.pop(host.group, None)
             self._due[host.group] = None
 
-    def step(self, tick: StepOutput, groups: Replicas) -> None:
+    def step(self, out: StepOutput, groups: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
         is_hurried, self._is_hurried = self._is_hurried, False
         for dirtied in groups.pop_dirtied():
             self._schedule(dirtied)
         if self._groups_to_free:
             self._free(groups)
-        while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= tick.now.monotonic):
+        while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):
             group = next(iter(self._waiting))
             del self._waiting[group]
             self._due[group] = None
         if self._being_written:
             return
         if not self._slice_groups:
-            self._pauses.end_slice(tick.now.monotonic)
+            self._pauses.end_slice(out.now.monotonic)
             if not self._due:
                 self._pauses.on_idle()
                 return
-            if tick.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(groups)):
+            if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(groups)):
                 return
-        self._pauses.begin_slice(tick.now.monotonic)
-        if self._has_replaced_state(groups) or self._build_piece(tick, groups):
-            self._write_slice(tick)
+        self._pauses.begin_slice(out.now.monotonic)
+        if self._has_replaced_state(groups) or self._build_piece(out, groups):
+            self._write_slice(out)
 
     def _is_urgent(self, groups: Replicas) -> bool:
         """Whether so many rows are due that they would accumulate during a pause."""
@@ -181,7 +181,7 @@ class Flusher:
                 return True
         return False
 
-    def _build_piece(self, tick: StepOutput, groups: Replicas) -> bool:
+    def _build_piece(self, out: StepOutput, groups: Replicas) -> bool:
         """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
         rows_left = min(self._piece_rows, self._rows_left) + min(
             EXTRA_ROWS_MAX, self._backlog(groups) // BACKLOG_PER_ROW
@@ -191,7 +191,7 @@ class Flusher:
             if host is None or host.state is None or not (host.state.has_slices or host.state.needs_flush):
                 del self._due[group]  # dropped, or its state is being replaced
                 continue
-            rows = host.flush_piece(tick, self._slice, rows_left)
+            rows = host.flush_piece(out, self._slice, rows_left)
             if not rows:
                 continue  # its log is not on disk as far; when it is, another step follows
             self._slice_groups[group] = None
@@ -205,9 +205,9 @@ class Flusher:
                 return self._rows_left <= 0
         return True
 
-    def _write_slice(self, tick: StepOutput) -> None:
+    def _write_slice(self, out: StepOutput) -> None:
         if self._slice_groups:
-            tick.write(self._slice, list(self._slice_groups))
+            out.write(self._slice, list(self._slice_groups))
             self._being_written.update(self._slice_groups)
         self._slice, self._slice_groups, self._rows_left = Batch(urgent=True), {}, self._config.flush_slice_rows
 

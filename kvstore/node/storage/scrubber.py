@@ -17,7 +17,7 @@ from kvstore.node.config import StorageConfig
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.replica_factory import AnyPartition
 from kvstore.node.replicas import Replicas
-from kvstore.node.requests import Scrubbed, Told
+from kvstore.node.requests import AdminResult, Scrubbed
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, check_row
 from kvstore.storage.engine import Engine
@@ -89,21 +89,21 @@ class Scrubber:
             return Millis(int(self._free_at) + 1)
         return Millis(0) if self._waiting else self._due
 
-    def step(self, tick: StepOutput, groups: Replicas) -> None:
+    def step(self, out: StepOutput, groups: Replicas) -> None:
         """Begin a pass that is due, or read the next slice if the speed allows it."""
-        now = tick.now.monotonic
+        now = out.now.monotonic
         if self._pass is None:
             if not self._waiting and (self._due is None or now < self._due):
                 return
             self._pass = _Pass([partition.group for partition in groups.partitions()], now)
         elif now < self._free_at:
             return
-        size = self._slice(tick, groups, self._pass)
+        size = self._slice(out, groups, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
         if self._pass.at is None and not self._pass.todo:
-            self._end(tick, self._pass)
+            self._end(out, self._pass)
 
-    def _slice(self, tick: StepOutput, groups: Replicas, run: _Pass) -> int:
+    def _slice(self, out: StepOutput, groups: Replicas, run: _Pass) -> int:
         """Read some rows. Return their size."""
         at = run.at or self._next_group(groups, run)
         if at is None or _data_of(groups.partition(at.group)) != at.data:
@@ -122,7 +122,7 @@ class Scrubber:
             except Corruption as error:
                 run.damaged += 1
                 self._damaged += 1
-                run.mending += _repair_row(tick, groups, at.group, key, error)
+                run.mending += _repair_row(out, groups, at.group, key, error)
         else:
             at = self._next_table(at)
         run.at = at
@@ -147,8 +147,8 @@ class Scrubber:
         start, _ = table_range(STATE_TABLES[at.table + 1], at.data)
         return at._replace(table=at.table + 1, start=start)
 
-    def _end(self, tick: StepOutput, run: _Pass) -> None:
-        now: Instant = tick.now
+    def _end(self, out: StepOutput, run: _Pass) -> None:
+        now: Instant = out.now
         self._pass = None
         self._passes += 1
         self._ended_at = now.wall
@@ -156,7 +156,7 @@ class Scrubber:
         result = Scrubbed(run.rows, run.bytes, run.damaged, run.mending, now.monotonic - run.began)
         waiting, self._waiting = self._waiting, []
         for handle in waiting:
-            tick.reply(handle, Told(msgspec.json.encode(result)))
+            out.reply(handle, AdminResult(msgspec.json.encode(result)))
 
 
 def _data_of(partition: AnyPartition | None) -> int | None:
@@ -166,9 +166,9 @@ def _data_of(partition: AnyPartition | None) -> int | None:
     return partition.data if isinstance(partition, LeaderPartition) else partition.place.data
 
 
-def _repair_row(tick: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:
+def _repair_row(out: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:
     """Have a damaged row repaired. Return whether that is possible."""
     groups.touch_partition(group)
     partition = groups.partition(group)
     assert partition is not None, "only partitions are scrubbed"
-    return partition.on_damaged_row(tick, key[:1], key[1 + DATA_ID_BYTES :], error)
+    return partition.on_damaged_row(out, key[:1], key[1 + DATA_ID_BYTES :], error)

@@ -71,7 +71,7 @@ class _Image(NamedTuple):
     """Identifies the engine's snapshot; empty for a group with a single partition."""
 
 
-class Images:
+class SnapshotStore:
     """All snapshots that a node sends, and all states that it has to delete."""
 
     def __init__(self, engine: Engine, chunk_bytes: int, next_data_id: int) -> None:

@@ -12,13 +12,15 @@ from typing import TypeVar
 
 import msgspec
 
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NotReady, Unavailable
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, NotReady, Unavailable
 from kvstore.core.group_entries import GROUPS_LEVEL
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.node.metadata.state import default_partitions
 from kvstore.node.replica_factory import founders_of
 from kvstore.node.requests import (
+    LEADERS_EPOCH,
+    AdminResult,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
@@ -27,7 +29,6 @@ from kvstore.node.requests import (
     Request,
     RingRequest,
     StatusRequest,
-    Told,
     TransferRequest,
 )
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
@@ -54,7 +55,13 @@ class AdminApi:
     def __init__(self, host: Host) -> None:
         self._host = host
 
-    def get_ring(self) -> ring_pb2.Ring:
+    async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
+        if request.latest:
+            leader = self._host.node.leader_of(METADATA_GROUP)
+            if leader is None:
+                raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
+            epoch = int(await self._submit(RingRequest(leader, LEADERS_EPOCH), deadline_ms) or 0)
+            await self.wait_for_ring(lambda ring: ring.epoch >= epoch, deadline_ms)
         return encode_ring(self._ring(), self._host.node.leader_of)
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
@@ -135,7 +142,7 @@ class AdminApi:
 
     async def _status(self, name: str, timeout_ms: int) -> bytes:
         answer = await self._host.request(StatusRequest(name), timeout_ms)
-        if isinstance(answer, Told):
+        if isinstance(answer, AdminResult):
             return answer.json
         problem = "it does not answer" if isinstance(answer, Failure) else "it sent an unexpected answer"
         return msgspec.json.encode({"node": name, "healthy": False, "ready": False, "problems": [problem]})
@@ -181,7 +188,7 @@ class AdminApi:
         answer = await self._host.request(request, deadline_ms)
         if isinstance(answer, Failure):
             raise answer.error()
-        assert isinstance(answer, Told), f"the answer to {request}"
+        assert isinstance(answer, AdminResult), f"the answer to {request}"
         return answer.json
 
     def _ring(self) -> Ring:
@@ -230,11 +237,9 @@ class InProcessAdmin(ABC):
         """Run `work` on the node, within `timeout_s`. `work` receives the milliseconds that are left."""
         ...
 
-    async def get_ring(self, timeout_s: float) -> ring_pb2.Ring:
-        async def read(node: AdminApi, _left_ms: int) -> ring_pb2.Ring:
-            return node.get_ring()
-
-        return await self._run_admin(read, timeout_s)
+    async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
+        request = pb.GetRingRequest(latest=latest)
+        return await self._run_admin(lambda node, left_ms: node.get_ring(request, left_ms), timeout_s)
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, timeout_s: float) -> ring_pb2.RingKeyspace:
         return await self._run_admin(lambda node, left_ms: node.create_keyspace(request, left_ms), timeout_s)

@@ -14,7 +14,7 @@ class AdminService(admin_pb2_grpc.AdminServicer):
 
     async def GetRing(self, request: pb.GetRingRequest, context: Context) -> ring_pb2.Ring:
         async with handle_errors(context):
-            return self._admin.get_ring()
+            return await self._admin.get_ring(request, remaining_ms(context))
 
     async def CreateKeyspace(self, request: pb.CreateKeyspaceRequest, context: Context) -> ring_pb2.RingKeyspace:
         async with handle_errors(context):

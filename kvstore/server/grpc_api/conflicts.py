@@ -15,7 +15,7 @@ from kvstore.core.dropped_values import Reason
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, NodeId, OperationId
 from kvstore.node.conflict_ledger import LedgerEntry, Page
-from kvstore.node.requests import ConflictsRequest, Told
+from kvstore.node.requests import AdminResult, ConflictsRequest
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.node_handle import Host, now
@@ -109,7 +109,7 @@ async def count_conflicts(
 async def _fetch_page(host: Host, request: ConflictsRequest, left_ms: int) -> Page | None:
     """Return a page of a node's ledger, or None if the node did not answer."""
     answer = await host.request(request, max(1, min(PAGE_MS_MAX, left_ms)))
-    return _PAGES.decode(answer.json) if isinstance(answer, Told) else None
+    return _PAGES.decode(answer.json) if isinstance(answer, AdminResult) else None
 
 
 def _groups(keyspace: Keyspace) -> list[int]:

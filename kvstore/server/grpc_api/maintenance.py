@@ -11,6 +11,7 @@ from kvstore.core.commands import check_key
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, WrongMode
 from kvstore.core.ids import NodeId
 from kvstore.node.requests import (
+    AdminResult,
     Answer,
     ComparedPeer,
     Failure,
@@ -18,7 +19,6 @@ from kvstore.node.requests import (
     RepairRequest,
     Scrubbed,
     ScrubRequest,
-    Told,
     WhyNotGc,
     WhyNotGcRequest,
 )
@@ -115,7 +115,7 @@ async def _compare(host: Host, work: RepairJob, check: bool, ends_at: float) -> 
 
 
 def _decode_comparisons(node: str, peers: Sequence[str], answer: Answer) -> list[ComparedPeer]:
-    if isinstance(answer, Told):
+    if isinstance(answer, AdminResult):
         return _PEERS.decode(answer.json)
     why = answer.message if isinstance(answer, Failure) else "it sent an unexpected answer"
     if isinstance(answer, Failure) and answer.code == NoLeader.code:
@@ -146,7 +146,7 @@ async def why_not_gc(host: Host, ring: Ring, request: pb.WhyNotGcRequest, deadli
         return pb.WhyNotGcReply(state="unknown", objections=[pb.Objection(node=collector, why=why)])
     if isinstance(answer, Failure):
         raise answer.error()
-    assert isinstance(answer, Told), "a node answers this request with Told"
+    assert isinstance(answer, AdminResult), "a node answers this request with Told"
     found = msgspec.json.decode(answer.json, type=WhyNotGc)
     objections = [pb.Objection(node=node, why=why) for node, why in sorted(found.objections.items())]
     return pb.WhyNotGcReply(state=found.state, objections=objections)
@@ -163,7 +163,7 @@ async def scrub(host: Host, ring: Ring, request: pb.ScrubRequest, deadline_ms: i
 
 
 def _scrubbed(name: str, answer: Answer) -> pb.ScrubbedNode:
-    if isinstance(answer, Told):
+    if isinstance(answer, AdminResult):
         found = msgspec.json.decode(answer.json, type=Scrubbed)
         return pb.ScrubbedNode(
             node=name, rows=found.rows, bytes=found.bytes, damaged=found.damaged, mending=found.mending, ms=found.ms
@@ -181,5 +181,5 @@ async def hold_level(host: Host, ring: Ring, request: pb.HoldLevelRequest, deadl
     names = sorted(ring.nodes)
     left_ms = min(HOLD_MS_MAX, max(1, deadline_ms - REPLY_RESERVE_MS))
     answers = await asyncio.gather(*(host.request(HoldLevelRequest(name, request.held), left_ms) for name in names))
-    silent = [name for name, answer in zip(names, answers, strict=True) if not isinstance(answer, Told)]
+    silent = [name for name, answer in zip(names, answers, strict=True) if not isinstance(answer, AdminResult)]
     return pb.HoldLevelReply(silent=silent)

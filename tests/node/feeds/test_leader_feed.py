@@ -19,7 +19,7 @@ from kvstore.replication.raft.log import Log
 FIRST, CLIENT = 1_000, 7
 PUT, DELETE = Kind.PUT.value, Kind.DELETE.value
 PAIR = [Command(0, PUT, b"a", b"1"), Command(1, PUT, b"b", b"1")]
-Told = list[list[tuple[bytes, int]]]
+AdminResult = list[list[tuple[bytes, int]]]
 
 
 class State:
@@ -42,7 +42,7 @@ def told(
     answers: dict[int, tuple[int, ...]] | None = None,
     newest: dict[bytes, int] | None = None,
     now: int = FIRST + 100,
-) -> Told:
+) -> AdminResult:
     """Keys and stamps, together as they must arrive, of an entry with these batches."""
     payload = encode(EntryPayload(FIRST, [encode(batch) for batch in batches]))
     log = Log(LOG_START, [Entry(Term(1), Index(1), payload)])
@@ -65,7 +65,7 @@ def share(anchor: int = 0, participants: tuple[int, ...] = ()) -> PrepareRequest
     return PrepareRequest(CLIENT, 0, 5, 0, [], [], PAIR, anchor, list(participants))
 
 
-WHOLE: Told = [[(b"a", FIRST), (b"b", FIRST + 1)]]
+WHOLE: AdminResult = [[(b"a", FIRST), (b"b", FIRST + 1)]]
 
 
 @pytest.mark.parametrize("participants", [(), (4, 5)])

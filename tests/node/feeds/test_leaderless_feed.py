@@ -13,13 +13,13 @@ from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import Entry
 from kvstore.node.leaderless.log import LogTail
 from kvstore.node.requests import (
+    AdminResult,
     CreateKeyspaceRequest,
     Failure,
     FeedFound,
     FeedRequest,
     Found,
     ReadRequest,
-    Told,
     WriteRequest,
     Written,
 )
@@ -34,7 +34,10 @@ class Carts:
     def __init__(self) -> None:
         self.trio = Trio()
         self.trio.run(3_000)
-        assert self.trio.answer(N1, CreateKeyspaceRequest(Settings("carts", mode="leaderless", partitions=1))) == Told()
+        assert (
+            self.trio.answer(N1, CreateKeyspaceRequest(Settings("carts", mode="leaderless", partitions=1)))
+            == AdminResult()
+        )
         self.trio.run(1_000)
         self.group = GroupId(self.trio.group_of(b"any", "carts"))
         self.begun = {node: self.ask(node).position for node in self.trio.names}

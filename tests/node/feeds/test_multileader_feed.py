@@ -12,13 +12,13 @@ from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MultileaderConfig
 from kvstore.node.requests import (
+    AdminResult,
     CreateKeyspaceRequest,
     Failure,
     FeedFound,
     FeedRequest,
     Found,
     ReadRequest,
-    Told,
     WriteRequest,
     Written,
 )
@@ -36,7 +36,7 @@ class Notes:
         self.trio = Trio(multileader=MultileaderConfig(**limits))  # type: ignore[arg-type]
         self.trio.run(3_000)
         settings = Settings("notes", mode="multileader", partitions=1, conflicts=conflicts)
-        assert self.trio.answer(N1, CreateKeyspaceRequest(settings)) == Told()
+        assert self.trio.answer(N1, CreateKeyspaceRequest(settings)) == AdminResult()
         self.trio.run(1_000)
         self.group = GroupId(self.trio.group_of(b"any", "notes"))
 

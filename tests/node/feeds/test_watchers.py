@@ -9,7 +9,15 @@ from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import RaftConfig
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.requests import CreateKeyspaceRequest, Failure, FeedFound, FeedRequest, Told, WriteRequest, Written
+from kvstore.node.requests import (
+    AdminResult,
+    CreateKeyspaceRequest,
+    Failure,
+    FeedFound,
+    FeedRequest,
+    WriteRequest,
+    Written,
+)
 from kvstore.placement.keyspaces import Settings
 from tests.node.three_nodes import Trio
 
@@ -22,7 +30,7 @@ class Watched:
 
     def __init__(self, trio: Trio) -> None:
         self.trio = trio
-        assert trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("one", partitions=1))) == Told()
+        assert trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("one", partitions=1))) == AdminResult()
         trio.run(2_000)
         self.group = GroupId(trio.group_of(b"any", "one"))
         self.position = self.ask().position

@@ -9,13 +9,13 @@ from kvstore.node.config import RaftConfig
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived
 from kvstore.node.requests import (
     Acks,
+    AdminResult,
     Answer,
     CreateKeyspaceRequest,
     Failure,
     Found,
     ReadLevel,
     ReadRequest,
-    Told,
     WriteRequest,
     Written,
 )
@@ -97,7 +97,10 @@ def test_a_leader_that_is_still_catching_up_takes_nothing_for_new(trio: Trio) ->
 
 @pytest.mark.parametrize("acks", [Acks.DEFAULT, Acks.LEADER])
 def test_a_condition_is_judged_whatever_the_keyspace_waits_for(trio: Trio, acks: Acks) -> None:
-    assert trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("quick", partitions=1, acks="leader"))) == Told()
+    assert (
+        trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("quick", partitions=1, acks="leader")))
+        == AdminResult()
+    )
     trio.run(2_000)
     leader = trio.leader_of(KEY, "quick")
     assert results(trio.answer(leader, put(trio, [500], acks, keyspace="quick")))[0][0] == Status.WRITTEN
@@ -110,7 +113,10 @@ def test_a_condition_is_judged_whatever_the_keyspace_waits_for(trio: Trio, acks:
 
 
 def test_the_keyspaces_own_level_is_used_where_none_is_asked_for(trio: Trio) -> None:
-    assert trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("quick", partitions=1, acks="leader"))) == Told()
+    assert (
+        trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("quick", partitions=1, acks="leader")))
+        == AdminResult()
+    )
     trio.run(2_000)
     leader = trio.leader_of(KEY, "quick")
     trio.cut.add(leader)

@@ -6,7 +6,7 @@ import pytest
 from kvstore.core.checksummed import unseal
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.requests import CreateKeyspaceRequest, Found, ReadLevel, ReadRequest, Told
+from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, Found, ReadLevel, ReadRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import HISTORY, META, OUTCOME, VALUE, meta_key, table_range
@@ -85,7 +85,7 @@ def test_a_damaged_row_of_the_metadata_is_written_again_from_memory(trio: Trio) 
     follower = next(name for name in trio.names if name != leader)
     trio.crash(follower)
     for number in range(30):
-        assert trio.answer(leader, CreateKeyspaceRequest(Settings(f"many{number}", partitions=1))) == Told()
+        assert trio.answer(leader, CreateKeyspaceRequest(Settings(f"many{number}", partitions=1))) == AdminResult()
     trio.run(500)
     damaged = damage(trio, leader, METADATA_GROUP, META)
     trio.start(follower)

@@ -21,7 +21,7 @@ from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import Check, PrepareRequest, decode_logged
 from kvstore.node.leader.shared_state import SharedState
-from kvstore.node.storage.snapshot_transfer import Images
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import GroupMetadata, next_data_id, put_metadata
 from kvstore.storage.keys import STATE_TABLES
@@ -45,9 +45,9 @@ class Replica:
         self.open()
 
     def open(self) -> None:
-        self.images = Images(self.engine, 1000, next_data_id(self.engine))
+        self.snapshots = SnapshotStore(self.engine, 1000, next_data_id(self.engine))
         rows = dict(load_partitions(self.engine))
-        self.state = SharedState(GROUP, self.engine, DATA, rows, self.images, alone=False, sealed_rows=pytest.fail)
+        self.state = SharedState(GROUP, self.engine, DATA, rows, self.snapshots, alone=False, sealed_rows=pytest.fail)
         self.slice: Batch | None = None
 
     def apply(self, entry: Entry) -> list[object]:
@@ -76,7 +76,7 @@ class Replica:
         batch = Batch()
         for partition, row in self.state.pop_removable().items():
             delete_partition(batch, partition, row)
-            self.images.schedule_deletion(batch, row.data)
+            self.snapshots.schedule_deletion(batch, row.data)
         self.engine.commit(batch)
 
     def reclaim(self) -> None:
@@ -220,9 +220,9 @@ def test_partitions_are_what_their_models_say_after_crashes_anywhere(seed: int) 
 
 def _check_rows(replica: Replica) -> None:
     """Once dropped states are deleted, each row belongs to a partition or to the group."""
-    while replica.images.has_deletions:
+    while replica.snapshots.has_deletions:
         batch = Batch()
-        replica.images.delete_some(batch)
+        replica.snapshots.delete_some(batch)
         replica.engine.commit(batch)
     rows = (key for table in STATE_TABLES for key, _ in replica.engine.scan(table, bytes((table[0] + 1,))))
     known = {DATA, *(row.data for _, row in load_partitions(replica.engine))}

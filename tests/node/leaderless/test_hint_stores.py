@@ -7,7 +7,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.leaderless.hint_stores import HintStoreHost
-from kvstore.node.requests import DropKeyspaceRequest, Failure, Sloppy, Told, Written
+from kvstore.node.requests import AdminResult, DropKeyspaceRequest, Failure, Sloppy, Written
 from kvstore.node.status import hints_status
 from kvstore.replication.leaderless.messages import NotStored, Store
 from kvstore.storage.engine import Batch
@@ -191,7 +191,7 @@ def test_a_dropped_keyspace_drops_its_guests() -> None:
     five.run(100)
     group = five.group()
     assert five.kept(five.b) == 1
-    assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), Told)
+    assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), AdminResult)
     five.run(1_000)
     for name in five.others:
         assert five.nodes[name].groups.hint_stores.get(group) is None
@@ -208,7 +208,7 @@ def test_a_keyspace_dropped_while_the_guest_was_down_drops_it_too() -> None:
     group = five.group()
     (guest,) = [name for name in five.others if five.guest(name) is not None]
     five.lose(guest)
-    assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), Told)
+    assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), AdminResult)
     five.start(guest)
     five.run(3_000)
     assert five.nodes[guest].groups.hint_stores.get(group) is None and load_metadata(five.engines[guest], group) is None

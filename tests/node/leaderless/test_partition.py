@@ -13,6 +13,7 @@ from kvstore.node.config import LeaderlessConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.requests import (
     Acks,
+    AdminResult,
     ComparedPeer,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
@@ -25,7 +26,6 @@ from kvstore.node.requests import (
     ReadLevel,
     ReadRequest,
     RepairRequest,
-    Told,
     TransferRequest,
     WriteRequest,
     Written,
@@ -53,7 +53,7 @@ class Carts(Trio):
         super().__init__(count, storage=StorageConfig(flush_interval_ms=500), leaderless=leaderless)
         self.run(3_000)
         made = Settings("carts", "leaderless", replicas, partitions, **settings)  # type: ignore[arg-type]
-        assert isinstance(self.answer(N1, CreateKeyspaceRequest(made)), Told)
+        assert isinstance(self.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
         self.run(300)
 
     def group(self, key: bytes = b"k") -> GroupId:
@@ -179,7 +179,7 @@ def compared(carts: Carts, at: NodeId, *peers: NodeId, check: bool = False) -> l
     """By name: how a comparison went, asked of another node than `at`."""
     other = next(name for name in carts.nodes if name != at)
     answer = carts.answer(other, RepairRequest(carts.group(), at, list(peers), check), 6_000)
-    assert isinstance(answer, Told), answer
+    assert isinstance(answer, AdminResult), answer
     return sorted(msgspec.json.decode(answer.json, type=list[ComparedPeer]), key=lambda one: one.peer)
 
 
@@ -231,7 +231,7 @@ def test_a_comparison_that_takes_too_long_says_so_in_time() -> None:
     handle = carts.ask(N1, RepairRequest(carts.group(), N1, [N3]), 800)
     carts.run(700)
     answer = carts.answers[handle]
-    assert isinstance(answer, Told)
+    assert isinstance(answer, AdminResult)
     (late,) = msgspec.json.decode(answer.json, type=list[ComparedPeer])
     assert "before the deadline" in late.failed or "down" in late.failed
 
@@ -327,7 +327,7 @@ def test_a_dropped_keyspace_is_gone() -> None:
     carts = Carts()
     carts.write(N1, b"k", b"v")
     group = carts.group()
-    assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), Told)
+    assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(500)
     failure = carts.answer(N1, ReadRequest(group, [b"k"]))
     assert isinstance(failure, Failure) and failure.code == "UnknownKeyspace"
@@ -444,10 +444,10 @@ def test_writes_that_gather_when_their_keyspace_is_dropped_were_not_made() -> No
     carts = Carts()
     host = carts.nodes[N1].groups.leaderless_partition(carts.group())
     assert host is not None
-    tick, request = StepOutput(carts.instant()), put_of(carts, 80, b"k")
-    host.write(tick, 1_000, request, decode_batch(request.commands), Millis(1 << 40))
-    assert host.has_collected_writes and not host.finish(tick, may_propose=False) and host.has_collected_writes
-    host.fail_open_requests(tick, UnknownKeyspace("the keyspace was dropped"))
-    ((handle, answer),) = tick.effects.replies
+    out, request = StepOutput(carts.instant()), put_of(carts, 80, b"k")
+    host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40))
+    assert host.has_collected_writes and not host.finish(out, may_propose=False) and host.has_collected_writes
+    host.fail_open_requests(out, UnknownKeyspace("the keyspace was dropped"))
+    ((handle, answer),) = out.effects.replies
     assert handle == 1_000 and isinstance(answer, Failure) and answer.definite
     assert not host.has_collected_writes

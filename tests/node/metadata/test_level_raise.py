@@ -11,7 +11,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.effects import FrameArrived, NodeHeartbeat
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node
-from kvstore.node.requests import HoldLevelRequest, Told
+from kvstore.node.requests import AdminResult, HoldLevelRequest
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import meta_key
@@ -100,14 +100,14 @@ def test_a_node_of_the_older_release_keeps_the_level(
 
 
 def test_a_hold_at_one_node_is_enough_and_outlives_the_process(trio: Trio, release: Callable[[], None]) -> None:
-    assert trio.answer(N1, HoldLevelRequest(N2, held=True)) == Told()
+    assert trio.answer(N1, HoldLevelRequest(N2, held=True)) == AdminResult()
     trio.crash(N2)
     trio.start(N2)
     release()
     trio.run(3_000)
     assert levels(trio) == [1, 1, 1] and waits_for(trio) == ["n2 holds it back"]
     assert trio.nodes[N2].level_raise.status.held
-    assert trio.answer(N1, HoldLevelRequest(N2, held=False)) == Told()
+    assert trio.answer(N1, HoldLevelRequest(N2, held=False)) == AdminResult()
     trio.run(2_000)
     assert levels(trio) == [2, 2, 2]
     trio.crash(N2)
@@ -119,7 +119,7 @@ def test_a_hold_is_answered_when_it_is_on_disk(trio: Trio) -> None:
     handle = trio.ask(N1, HoldLevelRequest(N1, held=True))
     assert handle not in trio.answers
     trio.settle()
-    assert trio.answers[handle] == Told()
+    assert trio.answers[handle] == AdminResult()
 
 
 def test_the_manifest_rises_before_a_row_of_the_level_is_written(trio: Trio, release: Callable[[], None]) -> None:
@@ -170,6 +170,6 @@ def test_an_embedded_database_rises_when_it_is_new_or_released(release: Callable
     assert levels(embedded(Trio(1))) == [2]
     embedded(trio)
     assert levels(trio) == [1] and waits_for(trio) == ["n1 holds it back"]
-    assert trio.answer(N1, HoldLevelRequest(N1, held=False)) == Told()
+    assert trio.answer(N1, HoldLevelRequest(N1, held=False)) == AdminResult()
     embedded(trio)  # closed at once, and opened again
     assert levels(trio) == [2]

@@ -13,6 +13,7 @@ from kvstore.node.config import MultileaderConfig, StorageConfig
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests import (
     Acks,
+    AdminResult,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
@@ -27,7 +28,6 @@ from kvstore.node.requests import (
     Request,
     Sloppy,
     StatusRequest,
-    Told,
     TransferRequest,
     WriteRequest,
     Written,
@@ -46,7 +46,7 @@ def made(nodes: int = 3, topology: str = ALL_TO_ALL, hub: str = "", **config: in
     trio.run(3_000)
     settings = Settings("notes", "multileader", 0, partitions=1, topology=topology, hub=hub)
     told = trio.answer(N1, CreateKeyspaceRequest(settings))
-    assert isinstance(told, Told), told
+    assert isinstance(told, AdminResult), told
     trio.run(500)
     return trio, GroupId(trio.group_of(b"k", "notes"))
 
@@ -221,7 +221,7 @@ def test_status_tells_who_lags(notes: tuple[Trio, GroupId]) -> None:
     trio.answer(N1, put(trio, group, b"v"))
     trio.run(500)
     told = trio.answer(N1, StatusRequest(""))
-    assert isinstance(told, Told)
+    assert isinstance(told, AdminResult)
     (status,) = (each for each in msgspec.json.decode(told.json)["groups"] if each["group"] == group)
     assert (status["mode"], status["lag"], status["replicas"]) == ("multileader", {"n3": 1}, ["n1", "n2", "n3"])
 
@@ -231,7 +231,7 @@ def test_status_tells_who_the_hub_is() -> None:
 
     def hub(node: NodeId) -> str:
         told = trio.answer(node, StatusRequest(""))
-        assert isinstance(told, Told)
+        assert isinstance(told, AdminResult)
         (status,) = (each for each in msgspec.json.decode(told.json)["groups"] if each["group"] == group)
         return f"{status['topology']} {status['hub']}"
 
@@ -255,7 +255,7 @@ def test_who_has_no_replica_asks_one_in_its_own_zone() -> None:
 def test_a_dropped_keyspace_is_gone(notes: tuple[Trio, GroupId]) -> None:
     trio, group = notes
     trio.answer(N1, put(trio, group, b"v"))
-    assert isinstance(trio.answer(N1, DropKeyspaceRequest("notes")), Told)
+    assert isinstance(trio.answer(N1, DropKeyspaceRequest("notes")), AdminResult)
     trio.run(1_000)
     refused = trio.answer(N1, ReadRequest(group, [b"k"]))
     assert isinstance(refused, Failure) and refused.code == "UnknownKeyspace"

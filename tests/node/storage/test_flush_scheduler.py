@@ -9,7 +9,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest, Effects, Event, Persisted, RowsWritten
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Told, Written
+from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
 from kvstore.node.storage.flush_scheduler import PAUSE_FACTOR, Pace
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import Batch
@@ -177,7 +177,7 @@ def test_a_disk_that_falls_behind_makes_writers_wait_and_then_goes_on() -> None:
 def test_a_keyspace_dropped_while_it_is_being_flushed_stops_nobody_elses_flushes() -> None:
     nodes = SlowDisks(3, storage=STORAGE)
     nodes.run(FOUNDED_MS)
-    assert nodes.answer(N1, CreateKeyspaceRequest(Settings("brief", partitions=1))) == Told()
+    assert nodes.answer(N1, CreateKeyspaceRequest(Settings("brief", partitions=1))) == AdminResult()
     nodes.run(2_000)
     host = host_of(nodes, N1, b"key", "brief")
     put = nodes.batch([Command(1, Kind.PUT.value, b"key", b"v")])
@@ -186,7 +186,7 @@ def test_a_keyspace_dropped_while_it_is_being_flushed_stops_nobody_elses_flushes
     nodes.slow.add(N1)
     while not any(event for _, event in nodes.held) or not (host.state is not None and host.state.is_flushing):
         nodes.run(10)
-    assert nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")) == Told()
+    assert nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")) == AdminResult()
     nodes.run(100)
     assert nodes.nodes[N1].groups.get(host.group) is None, "n1 heard of it while its own disk was silent"
     nodes.release()
@@ -277,7 +277,7 @@ def test_rows_wait_until_the_log_that_they_come_from_is_on_disk() -> None:
 def test_nothing_is_left_of_a_state_that_was_dropped_with_half_a_slice_in_the_making() -> None:
     nodes = SlowDisks(1, single_groups=True, storage=StorageConfig(flush_interval_ms=200, flush_slice_rows=1_000))
     nodes.run(FOUNDED_MS)
-    assert nodes.answer(N1, CreateKeyspaceRequest(Settings("brief", replicas=1, partitions=1))) == Told()
+    assert nodes.answer(N1, CreateKeyspaceRequest(Settings("brief", replicas=1, partitions=1))) == AdminResult()
     nodes.run(1_000)
     host = host_of(nodes, N1, b"key", "brief")
     commands = [Command(10_000 + i, Kind.PUT.value, b"brief%d" % i, b"v") for i in range(150)]
@@ -289,7 +289,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_with_half_a_slice_in_the_ma
         nodes.run(10)
     assert not nodes.rows_of, "all its rows are in the slice, which others are filling"
     data = host.place.data
-    assert nodes.answer(N1, DropKeyspaceRequest("brief")) == Told()
+    assert nodes.answer(N1, DropKeyspaceRequest("brief")) == AdminResult()
     nodes.run(5_000)
     assert unflushed(host_of(nodes, N1, b"k0")) == 0
     start, end = table_range(VALUE, data)

@@ -7,7 +7,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Persisted
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.requests import DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest, Told
+from kvstore.node.requests import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import META, OUTCOME, VALUE, table_range
@@ -19,7 +19,7 @@ def scrubbed(trio: Trio, name: NodeId, ms: int = 6_000) -> Scrubbed:
     """Asked of another node, if there is one."""
     asked = next((other for other in trio.nodes if other != name), name)
     answer = trio.answer(asked, ScrubRequest(name), ms)
-    assert isinstance(answer, Told), answer
+    assert isinstance(answer, AdminResult), answer
     return msgspec.json.decode(answer.json, type=Scrubbed)
 
 
@@ -85,7 +85,7 @@ def test_a_state_that_waits_for_an_image_is_not_read_again() -> None:
         handle = trio.ask(N2, ScrubRequest(N2))
         trio.run(500)
         done = trio.answers[handle]
-        assert isinstance(done, Told) and msgspec.json.decode(done.json, type=Scrubbed).damaged == expected
+        assert isinstance(done, AdminResult) and msgspec.json.decode(done.json, type=Scrubbed).damaged == expected
     trio.cut = set()
     trio.run(8_000)
     host = trio.nodes[N2].groups.get(group)
@@ -131,7 +131,7 @@ def test_a_pass_keeps_to_its_pace() -> None:
     assert handle not in trio.answers
     trio.run(8_000)
     done = trio.answers[handle]
-    assert isinstance(done, Told)
+    assert isinstance(done, AdminResult)
     found = msgspec.json.decode(done.json, type=Scrubbed)
     assert found.bytes > 1_000_000 and found.damaged == 0 and 8_000 <= found.ms <= 14_000
     handle = trio.ask(N1, ScrubRequest(N1), 1_000)
@@ -160,9 +160,9 @@ def test_a_keyspace_dropped_on_the_way_does_no_harm() -> None:
         carts.write(N1, b"k%d" % number, bytes(20_000))
     carts.run(3_000)
     handle = carts.ask(N2, ScrubRequest(N2), 20_000)
-    assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), Told)
+    assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(3_000)
-    assert isinstance(carts.answers[handle], Told)
+    assert isinstance(carts.answers[handle], AdminResult)
 
 
 @pytest.mark.parametrize("single_groups", [False, True])

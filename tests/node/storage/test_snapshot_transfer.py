@@ -14,7 +14,7 @@ from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.storage import snapshot_transfer
-from kvstore.node.storage.snapshot_transfer import Images, Part, decode_part
+from kvstore.node.storage.snapshot_transfer import Part, SnapshotStore, decode_part
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import EXPIRY, HISTORY, META, OUTCOME, STATE_TABLES, VALUE, table_range
@@ -76,7 +76,7 @@ def wanted(part: Part | None = None, peer: NodeId = PEER, mark_min: int = 0) -> 
     return SnapshotChunkRequest(peer, part.mark, part.next_cursor, Index(mark_min))
 
 
-def parts_of(sender: Images, peer: NodeId = PEER) -> Iterator[Part]:
+def parts_of(sender: SnapshotStore, peer: NodeId = PEER) -> Iterator[Part]:
     part = sender.read(GROUP, wanted(peer=peer), DATA)
     while part is not None:
         yield part
@@ -86,7 +86,7 @@ def parts_of(sender: Images, peer: NodeId = PEER) -> Iterator[Part]:
 def copied(parts: list[Part]) -> MemoryEngine:
     """A disk that got them, under another data id."""
     engine = MemoryEngine()
-    receiver = Images(engine, 1024, 1)
+    receiver = SnapshotStore(engine, 1024, 1)
     for part in parts:
         batch = Batch()
         receiver.store(batch, COPY, decode_part(part.data))
@@ -101,7 +101,7 @@ def bare(engine: MemoryEngine, data: int) -> list[tuple[bytes, bytes]]:
 
 @pytest.mark.parametrize("chunk_bytes", [1, 50, 700, 1 << 20])
 def test_however_it_is_cut_the_copy_is_the_state(source: Source, chunk_bytes: int) -> None:
-    sender = Images(source.engine, chunk_bytes, 100)
+    sender = SnapshotStore(source.engine, chunk_bytes, 100)
     parts = list(parts_of(sender))
     assert (len(parts) == 1) is (chunk_bytes == 1 << 20)
     assert [part.done for part in parts] == [False] * (len(parts) - 1) + [True]
@@ -118,14 +118,14 @@ def test_however_it_is_cut_the_copy_is_the_state(source: Source, chunk_bytes: in
 
 def test_a_part_holds_what_is_asked_for_and_one_row_at_least(source: Source) -> None:
     rows = len(bare(source.engine, DATA))
-    assert len(list(parts_of(Images(source.engine, 1, 100)))) == rows
+    assert len(list(parts_of(SnapshotStore(source.engine, 1, 100)))) == rows
     largest = max(len(key) + len(row) for key, row in bare(source.engine, DATA))
-    for part in parts_of(Images(source.engine, 500, 100)):
+    for part in parts_of(SnapshotStore(source.engine, 500, 100)):
         assert len(part.data) < 500 + 2 * largest
 
 
 def test_all_parts_show_the_instant_of_the_first(source: Source) -> None:
-    sender = Images(source.engine, 300, 100)
+    sender = SnapshotStore(source.engine, 300, 100)
     before, parts = bare(source.engine, DATA), []
     for part in parts_of(sender):
         parts.append(part)
@@ -136,7 +136,7 @@ def test_all_parts_show_the_instant_of_the_first(source: Source) -> None:
 
 
 def test_a_part_is_read_again_as_often_as_it_is_asked_for(source: Source) -> None:
-    sender = Images(source.engine, 300, 100)
+    sender = SnapshotStore(source.engine, 300, 100)
     first = sender.read(GROUP, wanted(), DATA)
     assert first is not None
     again = [sender.read(GROUP, wanted(first), DATA) for _ in range(3)]
@@ -145,7 +145,7 @@ def test_a_part_is_read_again_as_often_as_it_is_asked_for(source: Source) -> Non
 
 @pytest.mark.parametrize("asked", [None, LogPosition(Term(1), Index(39))])
 def test_another_image_than_the_open_one_is_cut_anew_from_the_start(source: Source, asked: LogPosition | None) -> None:
-    sender = Images(source.engine, 300, 100)
+    sender = SnapshotStore(source.engine, 300, 100)
     sender.read(GROUP, wanted(), DATA)
     source.write(b"key", b"new")
     part = sender.read(GROUP, SnapshotChunkRequest(PEER, asked, b"vkey10"), DATA)
@@ -154,7 +154,7 @@ def test_another_image_than_the_open_one_is_cut_anew_from_the_start(source: Sour
 
 
 def test_an_image_that_is_too_old_is_not_cut(source: Source) -> None:
-    sender = Images(source.engine, 300, 100)
+    sender = SnapshotStore(source.engine, 300, 100)
     assert sender.read(GROUP, wanted(mark_min=41), DATA) is None
     assert source.views == 0
     part = sender.read(GROUP, wanted(mark_min=40), DATA)
@@ -162,11 +162,11 @@ def test_an_image_that_is_too_old_is_not_cut(source: Source) -> None:
 
 
 def test_a_state_that_has_applied_nothing_is_no_image() -> None:
-    assert Images(MemoryEngine(), 300, 100).read(GROUP, wanted(), DATA) is None
+    assert SnapshotStore(MemoryEngine(), 300, 100).read(GROUP, wanted(), DATA) is None
 
 
 def test_when_the_watchdog_has_closed_the_snapshot_a_new_image_begins(source: Source) -> None:
-    sender = Images(source.engine, 300, 100)
+    sender = SnapshotStore(source.engine, 300, 100)
     first = sender.read(GROUP, wanted(), DATA)
     assert first is not None
     sender._open[GROUP, PEER].snapshot.close()
@@ -180,7 +180,7 @@ def test_when_the_watchdog_has_closed_the_snapshot_a_new_image_begins(source: So
 @pytest.mark.parametrize("chunk_bytes", [200, 1 << 20])
 def test_a_damaged_row_never_leaves(source: Source, table: bytes, which: int, chunk_bytes: int) -> None:
     source.damage(table, which)
-    sender, left = Images(source.engine, chunk_bytes, 100), []
+    sender, left = SnapshotStore(source.engine, chunk_bytes, 100), []
     damaged = source.rows(table)[which][1]
     with pytest.raises(Corruption, match="fails its checksum"):
         for part in parts_of(sender):
@@ -200,13 +200,13 @@ def test_a_row_cut_short_or_with_too_much_never_leaves(source: Source, row: byte
         before = source.rows(table)
         source.engine.commit(batch)
         with pytest.raises(Corruption):
-            list(parts_of(Images(source.engine, 1 << 20, 100)))
+            list(parts_of(SnapshotStore(source.engine, 1 << 20, 100)))
         mend = Batch()
         mend.delete_range(*table_range(table, DATA))
         for key, value in before:
             mend.put(key, value)
         source.engine.commit(mend)
-    assert list(parts_of(Images(source.engine, 1 << 20, 100)))[-1].done
+    assert list(parts_of(SnapshotStore(source.engine, 1 << 20, 100)))[-1].done
 
 
 def test_rows_of_the_neighbours_stay_out(source: Source) -> None:
@@ -215,11 +215,11 @@ def test_rows_of_the_neighbours_stay_out(source: Source) -> None:
         for table in STATE_TABLES:
             batch.put(table_range(table, data)[0] + b"x", b"foreign")
     source.engine.commit(batch)
-    assert not any(b"foreign" in part.data for part in parts_of(Images(source.engine, 300, 100)))
+    assert not any(b"foreign" in part.data for part in parts_of(SnapshotStore(source.engine, 300, 100)))
 
 
 def test_closing_lets_go_of_the_snapshots(source: Source) -> None:
-    sender = Images(source.engine, 300, 100)
+    sender = SnapshotStore(source.engine, 300, 100)
     for group in (GROUP, GroupId(2)):
         for peer in (PEER, OTHER):
             sender.read(group, wanted(peer=peer), DATA)
@@ -237,7 +237,7 @@ def test_closing_lets_go_of_the_snapshots(source: Source) -> None:
 def test_bytes_from_anywhere_are_rows_or_malformed(data: bytes) -> None:
     batch = Batch()
     try:
-        Images(MemoryEngine(), 300, 100).store(batch, COPY, decode_part(data))
+        SnapshotStore(MemoryEngine(), 300, 100).store(batch, COPY, decode_part(data))
     except MalformedFrame as error:
         assert "not a part of a snapshot" in str(error)
     for key, _, _ in batch.operations:
@@ -245,13 +245,13 @@ def test_bytes_from_anywhere_are_rows_or_malformed(data: bytes) -> None:
 
 
 def test_data_ids_are_never_given_twice() -> None:
-    sender = Images(MemoryEngine(), 300, 100)
+    sender = SnapshotStore(MemoryEngine(), 300, 100)
     assert [sender.new_data_id() for _ in range(3)] == [100, 101, 102]
 
 
 def test_a_doomed_state_goes_in_slices_and_leaves_the_others(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_transfer, "DELETED_ROWS_PER_BATCH", 7)
-    keeper = Images(source.engine, 300, 100)
+    keeper = SnapshotStore(source.engine, 300, 100)
     left = bare(source.engine, DATA)
     batch = Batch()
     batch.put(table_range(VALUE, COPY)[0] + b"kept", b"row")
@@ -261,7 +261,7 @@ def test_a_doomed_state_goes_in_slices_and_leaves_the_others(source: Source, mon
     for _ in range(100):
         if not keeper.has_deletions:
             break
-        keeper = Images(source.engine, 300, 100)  # a restart in the middle changes nothing
+        keeper = SnapshotStore(source.engine, 300, 100)  # a restart in the middle changes nothing
         batch = Batch()
         keeper.delete_some(batch)
         source.engine.commit(batch)
@@ -269,9 +269,9 @@ def test_a_doomed_state_goes_in_slices_and_leaves_the_others(source: Source, mon
         assert len(left) - len(now) <= 7 + 1 + len(STATE_TABLES) * 7
         left = now
     assert left == [] and not keeper.has_deletions
-    assert not Images(source.engine, 300, 100).has_deletions
+    assert not SnapshotStore(source.engine, 300, 100).has_deletions
     assert [key for key, _ in source.rows(VALUE, COPY)] == [table_range(VALUE, COPY)[0] + b"kept"]
 
 
 def test_the_mark_of_an_image_is_never_nothing(source: Source) -> None:
-    assert all(part.mark != LOG_START for part in parts_of(Images(source.engine, 300, 100)))
+    assert all(part.mark != LOG_START for part in parts_of(SnapshotStore(source.engine, 300, 100)))

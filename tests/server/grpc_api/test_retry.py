@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from kvstore.core.errors import InvalidRequest, KvError, NoLeader, NotLeader, NotReady, OutcomeUnknown, Overloaded
-from kvstore.node.requests import Answer, Failure, Told
+from kvstore.node.requests import AdminResult, Answer, Failure
 from kvstore.server.grpc_api import retry as module
 from kvstore.server.grpc_api.retry import retry
 
@@ -32,7 +32,7 @@ def asking(*answers: KvError | Answer) -> tuple[Callable[[int], Awaitable[Answer
 
 
 async def test_an_election_is_waited_for() -> None:
-    done = Told()
+    done = AdminResult()
     ask, lefts = asking(NoLeader(), NotLeader(), OutcomeUnknown(), NotReady(), done)
     assert await retry(ask, 60_000, lambda: False) is done
     assert len(lefts) == 5 and lefts == sorted(lefts, reverse=True) and lefts[0] <= 60_000
@@ -40,7 +40,7 @@ async def test_an_election_is_waited_for() -> None:
 
 @pytest.mark.parametrize("error", [Overloaded(), InvalidRequest()])
 async def test_what_no_election_mends_is_told_at_once(error: KvError) -> None:
-    ask, lefts = asking(error, Told())
+    ask, lefts = asking(error, AdminResult())
     answer = await retry(ask, 60_000, lambda: False)
     assert isinstance(answer, Failure) and answer.code == error.code and len(lefts) == 1
 
@@ -63,6 +63,6 @@ async def test_a_lost_try_is_not_forgotten() -> None:
 
 
 async def test_a_node_that_stops_sends_the_caller_away() -> None:
-    ask, lefts = asking(NotReady("the node is stopping"), Told())
+    ask, lefts = asking(NotReady("the node is stopping"), AdminResult())
     answer = await retry(ask, 60_000, lambda: True)
     assert isinstance(answer, Failure) and answer.code == "NotReady" and len(lefts) == 1
