@@ -24,7 +24,7 @@ class Transaction(Protocol):
     async def put(self, key: bytes, value: bytes, /) -> None: ...
 
 
-class Transacting(Protocol):
+class TransactionRunner(Protocol):
     """A client that repeats a transaction after a conflict."""
 
     async def run_transaction(
@@ -53,7 +53,7 @@ async def read_two(tx: Transaction, one: bytes, other: bytes) -> None:
 
 
 async def commit(
-    db: Transacting, strategy: str, tally: Tally, work: Callable[..., Awaitable[None]], *arguments: bytes
+    db: TransactionRunner, strategy: str, tally: Tally, work: Callable[..., Awaitable[None]], *arguments: bytes
 ) -> None:
     """Repeat a transaction until it is committed, and count the conflicts."""
     tries = 0
@@ -79,7 +79,7 @@ def two_keys(workload: Workload, partitions: int, *, apart: bool) -> tuple[bytes
 
 
 def transactions_of(
-    db: Transacting, workload: Workload, plan: LoadPlan, window: Window
+    db: TransactionRunner, workload: Workload, plan: LoadPlan, window: Window
 ) -> Iterator[Coroutine[Any, Any, None]]:
     """Yield transactions until the window is over. Each is created when it is needed, so that none is left
     unawaited.

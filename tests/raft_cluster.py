@@ -24,8 +24,8 @@ from kvstore.replication.raft.effects import (
     ReadRequested,
     Received,
     SnapshotChunkRequest,
-    Standing,
     TimePassed,
+    VoterStatus,
 )
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -58,7 +58,7 @@ class Disk:
     """What survives a crash, and what has been written but not synced."""
 
     ballot: HardState = INITIAL_HARD_STATE
-    standing: Standing = Standing.VOTER
+    voter_status: VoterStatus = VoterStatus.VOTER
     log_start: LogPosition = LOG_START
     entries: list[Entry] = field(default_factory=list)
     state: Rows = ()  # the durable image of the state machine
@@ -76,8 +76,8 @@ class Disk:
     def _carry_out(self, effects: Effects) -> None:
         if effects.hard_state is not None:
             self.ballot = effects.hard_state
-        if effects.standing is not None:
-            self.standing = effects.standing
+        if effects.voter_status is not None:
+            self.voter_status = effects.voter_status
         if effects.truncate_from is not None:
             del self.entries[max(0, effects.truncate_from - self.log_start.index - 1) :]
         if effects.append:
@@ -173,7 +173,7 @@ class Lab:
             hard_state=disk.ballot,
             log_start=disk.log_start,
             entries=list(disk.entries),
-            standing=disk.standing,
+            voter_status=disk.voter_status,
             now=self.clock(node),
             rng=Random(self.rng.random()),
             preferred_leader=self.preferred,
@@ -193,7 +193,7 @@ class Lab:
     def wipe(self, name: str) -> None:
         """The disk is lost too; the node comes back as one that must recover."""
         self.crash(name)
-        self.nodes[NodeId(name)].disk = Disk(standing=Standing.RECOVERING)
+        self.nodes[NodeId(name)].disk = Disk(voter_status=VoterStatus.RECOVERING)
 
     # --- time ---
 
@@ -237,7 +237,7 @@ class Lab:
     def _carry_out(self, node: Node, effects: Effects) -> None:
         for to, message in effects.send:
             self.post(node.name, to, message)
-        writes = effects.hard_state, effects.standing, effects.truncate_from, effects.store_chunk, effects.install
+        writes = effects.hard_state, effects.voter_status, effects.truncate_from, effects.store_chunk, effects.install
         if effects.append or effects.send_after_fsync or any(write is not None for write in writes):
             node.disk.queue.append(effects)
         for entry in effects.committed:

@@ -9,7 +9,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.core.ids import Index, Millis
 from kvstore.core.log_entries import HardState
 from kvstore.replication.raft import election, follower, heartbeat, quiesce, read_index
-from kvstore.replication.raft.effects import Effects, Standing
+from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.follower import FollowerState
 from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat
@@ -38,7 +38,7 @@ def _send_before_fsync(function: Callable[..., None]) -> Callable[..., None]:
 
 
 def _ignore_log(replica: RaftReplica, request: Any) -> bool:
-    return replica.standing is Standing.VOTER
+    return replica.voter_status is VoterStatus.VOTER
 
 
 def _extend_lease_from_reply(on_heartbeat_reply: Callable[..., None]) -> Callable[..., None]:

@@ -78,7 +78,7 @@ def _keep_conflicting_suffix(append: Callable[..., None]) -> Callable[..., None]
 
 
 def _keep_log_start(self: GroupMetadata, mark: LogPosition) -> GroupMetadata:
-    return GroupMetadata(self.staging, self.log_start, self.standing)
+    return GroupMetadata(self.staging, self.log_start, self.voter_status)
 
 
 def _compact_unflushed(self: RaftGroup, out: StepOutput, *, whole: bool = False) -> None:
@@ -88,8 +88,8 @@ def _compact_unflushed(self: RaftGroup, out: StepOutput, *, whole: bool = False)
     if cut > self.raft.log_start.index:
         self.step_replica(out, Compact(Index(cut)))
         entry_log.compact(out.batch, self.group, self.raft.log_start.index)
-        self.place = self.place.with_log_start(self.raft.log_start)
-        put_metadata(out.batch, self.group, self.place)
+        self.group_metadata = self.group_metadata.with_log_start(self.raft.log_start)
+        put_metadata(out.batch, self.group, self.group_metadata)
 
 
 class _Live:

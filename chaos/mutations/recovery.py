@@ -8,7 +8,7 @@ from kvstore.node import liveness, node
 from kvstore.node.liveness import Identity
 from kvstore.node.replicas import Replicas
 from kvstore.replication.raft import election, lease, recovery
-from kvstore.replication.raft.effects import Effects, Standing
+from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 
 
@@ -29,7 +29,7 @@ def _recover_at_once(replica: RaftReplica, now: Millis, out: Effects) -> None:
     state = replica.recovery
     if state is not None and state.has_terms and replica.leader is not None:
         replica.recovery = None
-        replica.standing = out.standing = Standing.VOTER
+        replica.voter_status = out.voter_status = VoterStatus.VOTER
 
 
 def _skip_terms(replica: RaftReplica, now: Millis, out: Effects) -> None:
@@ -42,8 +42,8 @@ def _skip_terms(replica: RaftReplica, now: Millis, out: Effects) -> None:
 _tick = recovery.tick
 
 
-def _always_voter(self: Replicas, notified_up_to: Index | None) -> Standing:
-    return Standing.VOTER
+def _always_voter(self: Replicas, notified_up_to: Index | None) -> VoterStatus:
+    return VoterStatus.VOTER
 
 
 RULES = (
@@ -80,6 +80,6 @@ RULES = (
     Rule(
         "recovery-floor",
         "A group that a node learns of while it catches up after a loss may have existed before the loss.",
-        replace_with(Replicas, "_initial_standing", _always_voter),
+        replace_with(Replicas, "_initial_voter_status", _always_voter),
     ),
 )

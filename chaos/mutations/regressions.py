@@ -17,7 +17,7 @@ from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.replicas import Replicas
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft import commitment
-from kvstore.replication.raft.effects import Standing
+from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.machine import Machine
@@ -61,7 +61,7 @@ def _confirm_without_age(serve: Function) -> Function:
 
 
 def _open_with_old_rows(open_store: Function) -> Function:
-    return lambda self, group, place, where, *, is_new=False: open_store(self, group, place, where)
+    return lambda self, group, stored, where, *, is_new=False: open_store(self, group, stored, where)
 
 
 def _read_damaged_places(have_all: Function) -> Function:
@@ -86,7 +86,7 @@ def _distrust_founders(started: Function) -> Function:
     def broken(self: Invariants, machine: Machine) -> None:
         if not machine.wipes and not machine.has_bit_rot and machine.node is not None:
             for host in machine.node.groups.raft_groups():
-                if host.raft.standing is not Standing.VOTER:
+                if host.raft.voter_status is not VoterStatus.VOTER:
                     raise Violation("good disks are believed", f"{machine.name} recovers")
         started(self, machine)
 

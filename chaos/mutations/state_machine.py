@@ -8,7 +8,7 @@ from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
 from kvstore.node.forwarding import Forwards
 from kvstore.node.leader import reads
-from kvstore.node.leader.client_table import Outcomes, Window
+from kvstore.node.leader.client_table import ClientTable, Window
 from kvstore.node.leader.flush import Flush, PartitionMeta
 from kvstore.node.leader.memtable import NEVER, TtlIndex
 from kvstore.node.leader.mvcc_store import PartitionRows
@@ -104,12 +104,12 @@ RULES = (
     Rule(
         "operations-once",
         "An operation that is retried gets its first result.",
-        replace_with(Outcomes, "find", do_nothing),
+        replace_with(ClientTable, "find", do_nothing),
     ),
     Rule(
         "outcomes-on-disk",
         "The outcomes of operations are written to disk with the state.",
-        replace_with(Outcomes, "_put_rows", do_nothing),
+        replace_with(ClientTable, "_put_rows", do_nothing),
     ),
     Rule(
         "values-before-index",

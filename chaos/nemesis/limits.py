@@ -94,7 +94,7 @@ def has_all_replicas(cluster: SimCluster, machine: Machine) -> bool:
 def _is_voter(machine: Machine, group: GroupId) -> bool:
     """Return whether the group's replica is a voter according to the disk."""
     try:
-        place = group_metadata.load_metadata(machine.disk.engine, group)
+        stored = group_metadata.load_metadata(machine.disk.engine, group)
     except Corruption:
         return False
-    return place is not None and not place.standing
+    return stored is not None and not stored.voter_status

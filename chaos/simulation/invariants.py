@@ -61,7 +61,7 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.replication.quorum import majority
-from kvstore.replication.raft.effects import Standing
+from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.machine import Machine
@@ -124,7 +124,7 @@ class Invariants:
         # wiped.
         if not is_lost and machine.node is not None and not machine.node.identity.wiped:
             for host in self._hosts(machine):
-                if host.raft.standing is not Standing.VOTER:
+                if host.raft.voter_status is not VoterStatus.VOTER:
                     raise Violation(
                         "good disks are believed",
                         f"group {host.group}: {machine.name} takes its log for damaged",
@@ -181,13 +181,13 @@ class Invariants:
         if last is not None:
             self.installs += 1
         oracle = self.oracle.log(host.group)
-        begun = state.flushed.index if last is None or last.data != host.place.data else last.applied
+        begun = state.flushed.index if last is None or last.data != host.group_metadata.data else last.applied
         if begun > oracle.length:
             raise Violation(
                 "state from nowhere",
                 f"group {host.group}: {machine.name} has a state at {begun}, but the log ends at {oracle.length}",
             )
-        seen = Seen(host.place.data, state, begun)
+        seen = Seen(host.group_metadata.data, state, begun)
         seen.consistent_from = begun
         if isinstance(state, PartitionState) and not machine.has_bit_rot:
             # An interrupted flush has written some rows too early: the rows match the index again when it has been
@@ -507,7 +507,7 @@ def is_on_disk(machine: Machine, group: GroupId, index: int, term: int) -> bool:
     row = engine.get(log_key(group, Index(index)))
     if row is not None:
         return entry_log.decode_row(log_key(group, Index(index)), row).term == term
-    place = group_metadata.load_metadata(engine, group)
-    if place is None and machine.node is not None and machine.node.groups.get(group) is not None:
+    stored = group_metadata.load_metadata(engine, group)
+    if stored is None and machine.node is not None and machine.node.groups.get(group) is not None:
         return machine.node.groups.host(group) is None  # its partition was handed over, which needed every disk
-    return place is not None and (place.log_start.index >= index or place.standing == group_metadata.EMPTIED)
+    return stored is not None and (stored.log_start.index >= index or stored.voter_status == group_metadata.EMPTIED)

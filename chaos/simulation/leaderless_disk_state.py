@@ -59,8 +59,8 @@ class DiskView:
             return EMPTY_VERSIONS
 
     def _prefix(self) -> bytes:
-        place = group_metadata.load_metadata(self._machine.disk.engine, self._group)
-        return value_prefix(place.data) if place is not None else b""
+        stored = group_metadata.load_metadata(self._machine.disk.engine, self._group)
+        return value_prefix(stored.data) if stored is not None else b""
 
 
 def _prefix_end(prefix: bytes) -> bytes:
@@ -81,8 +81,8 @@ def others_have_all(cluster: SimCluster, node: NodeId) -> bool:
     if all(keyspace.settings.mode != "leaderless" for keyspace in ring.keyspaces):
         return True
     if any(
-        place.standing == HINTS_ONLY
-        for _, place in group_metadata.load_all_metadata(cluster.machines[node].disk.engine)
+        stored.voter_status == HINTS_ONLY
+        for _, stored in group_metadata.load_all_metadata(cluster.machines[node].disk.engine)
     ):
         return False
     return all(_others_have(cluster, node, group) for group in groups)

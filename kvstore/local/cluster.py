@@ -34,7 +34,7 @@ from kvstore.local.node_files import (
     log_file,
     write_node_files,
 )
-from kvstore.local.process import Allowance, Process, start, start_watching, wait_until
+from kvstore.local.process import AwakeTimeout, Process, start, start_watching, wait_until
 from kvstore.local.topology import Topology
 from kvstore.node.config_schema import split_address
 from kvstore.server.logs import BYTES_MAX
@@ -199,7 +199,7 @@ class LocalCluster:
         waiting = (
             [_find(record, n) for n in nodes] if nodes is not None else [n for n in record.nodes if not n.put_down]
         )
-        allowance = Allowance(seconds)
+        allowance = AwakeTimeout(seconds)
         while waiting := [node for node in waiting if not (_is_alive(node) and is_ready(node.http))]:
             for node in waiting:
                 if not _is_alive(node):

@@ -145,7 +145,7 @@ def wait_until(holds: Callable[[], bool], seconds: float) -> bool:
     return True
 
 
-class Allowance:
+class AwakeTimeout:
     """A time limit for waiting that does not count the time for which this process was stopped or the machine
     suspended, as the awaited processes were then stopped, too.
     """

@@ -35,7 +35,7 @@ PAGE_RECORDS_MAX = 10_000
 BATCH_BYTES_MAX = 1 << 20
 """Bytes of client commands that a replica gets together. Messages between replicas are larger: they have siblings."""
 RECOVERED, RECOVERING = 0, 1
-"""Standing of a replica in its group's metadata, as in `replication.raft.effects.Standing`, without the votes."""
+"""Values of `GroupMetadata.voter_status` for these replicas, which recover as Raft replicas do, but never vote."""
 
 
 class EventDrivenReplica:

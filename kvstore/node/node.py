@@ -39,7 +39,7 @@ from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.leader.transaction_coordinator import Coordination
+from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
 from kvstore.node.liveness import Identity, Liveness, PeerChange
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.hand_over import HandOverCoordinator
@@ -57,7 +57,7 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.flush_scheduler import Flusher
+from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.placement.ring import Ring
@@ -96,13 +96,13 @@ class Node:
         self.liveness = Liveness(identity, peers, config.raft.heartbeat_ms, timeout_ms)
         self.open_requests = OpenRequests(config.limits)
         self.open_requests.measure_capacity = self._update_capacity
-        self.flusher = Flusher(config.storage)
+        self.flush_scheduler = FlushScheduler(config.storage)
         self.forwards = Forwards(self.liveness, self.open_requests, rng.getrandbits(62))
         self.functions = functions or MergeFunctionRegistry()
         self.groups = Replicas(
             config, self.me, engine, self.clock, rng, self.forwards.forward, self.liveness, self.functions
         )
-        self.transaction_coordinators = Coordination(self._start_internal_request)
+        self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self.hand_over_coordinator = HandOverCoordinator(self.liveness)
         self._hand_over_member = HandOverMember(self, self._report_hand_over)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
@@ -155,7 +155,7 @@ class Node:
                 self.groups.finish(out, disk_is_busy=len(self._pending_writes) >= BUSY_BATCHES_MIN)
                 self.feeds.finish(out, self.groups)
                 self.scrubber.step(out, self.groups)
-                self.flusher.step(out, self.groups)
+                self.flush_scheduler.step(out, self.groups)
                 if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
                     self.groups.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
                     self.open_requests.needs_space = False
@@ -243,7 +243,7 @@ class Node:
 
     def _on_rows_written(self, out: StepOutput, number: int) -> None:
         for group in self._pending_writes.on_rows_written(number):
-            self.flusher.on_slice_written(group)  # also for a group that was dropped in the meantime
+            self.flush_scheduler.on_slice_written(group)  # also for a group that was dropped in the meantime
             host = self.groups.touch(group)
             if host is not None:
                 host.on_slice_done(out)
@@ -291,7 +291,7 @@ class Node:
             self.refused_peers.pop(sender, None)
             self.groups.on_peer_up(out, sender)
         spares_reserve = self.open_requests.is_disk_full and self.engine.is_exhausted(
-            sum(self.flusher.unflushed_bytes(self.groups))
+            sum(self.flush_scheduler.unflushed_bytes(self.groups))
         )
         if not self.liveness.accepts(sender, frame.boot):
             return
@@ -386,8 +386,8 @@ class Node:
         written and for `more_bytes`. Other programs may fill the disk at any time, but not take this space.
         """
         free_bytes = self.engine.free_bytes()
-        waiting_bytes, flushing_bytes = self.flusher.unflushed_bytes(self.groups)
-        may_wait_bytes = self.flusher.may_wait_bytes(waiting_bytes, flushing_bytes)
+        waiting_bytes, flushing_bytes = self.flush_scheduler.unflushed_bytes(self.groups)
+        may_wait_bytes = self.flush_scheduler.may_wait_bytes(waiting_bytes, flushing_bytes)
         # small rows take up to about twice their size in the pages of a B-tree
         accepted_bytes = 2 * (waiting_bytes + flushing_bytes)
         # `more_bytes` are those of an open request
@@ -405,7 +405,7 @@ class Node:
         self.open_requests.is_reserve_low = self.open_requests.is_disk_full and self.engine.is_exhausted(
             accepted_bytes, share_left=4
         )
-        self.flusher.on_capacity(waiting_bytes, free_bytes)
+        self.flush_scheduler.on_capacity(waiting_bytes, free_bytes)
 
     def _set_alarms(self) -> None:
         for host in self.groups.pop_touched():
@@ -419,7 +419,7 @@ class Node:
         if self._alarms and self._alarms[0][0] < wake_at:
             wake_at = self._alarms[0][0]
         for when in (
-            self.flusher.wake_at(now),
+            self.flush_scheduler.wake_at(now),
             self.groups.propose_at(now),
             self.scrubber.wake_at,
             self.transaction_coordinators.wake_at(now),

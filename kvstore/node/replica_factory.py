@@ -30,13 +30,13 @@ from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.multileader.settings import MultileaderSettings
-from kvstore.replication.raft.effects import Standing
+from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.replication.raft.settings import RaftSettings
 from kvstore.storage import entry_log, hard_state
-from kvstore.storage import group_metadata as places
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.feed_archive import FeedArchive, Headers
+from kvstore.storage.group_metadata import GroupMetadata, put_metadata
 from kvstore.storage.partition_rows import load_partitions
 
 RaftHost = MetadataGroup | PartitionGroup
@@ -85,14 +85,14 @@ class ReplicaFactory:
         return FeedArchive(self._engine, group, headers, rows_max=limits.entries_max, bytes_max=limits.bytes_max)
 
     def create_metadata_group(
-        self, batch: Batch, place: places.GroupMetadata, now: Instant, on_change: Callable[[StepOutput, Index], None]
+        self, batch: Batch, group_metadata: GroupMetadata, now: Instant, on_change: Callable[[StepOutput, Index], None]
     ) -> MetadataGroup:
         """Create the replica of group 0, which is on every node. Raises Corruption."""
         founders = tuple(NodeId(member.id) for member in self._config.cluster.nodes) or (self._me,)
-        raft, place = self._create_raft_replica(batch, METADATA_GROUP, place, founders, None, now)
+        raft, group_metadata = self._create_raft_replica(batch, METADATA_GROUP, group_metadata, founders, None, now)
         return MetadataGroup(
             raft,
-            place,
+            group_metadata,
             self._snapshots,
             self._limits,
             me=self._me,
@@ -105,7 +105,7 @@ class ReplicaFactory:
         )
 
     def create_partition(
-        self, batch: Batch, group: GroupId, place: places.GroupMetadata, where: Place, now: Instant, ring: Ring
+        self, batch: Batch, group: GroupId, group_metadata: GroupMetadata, where: Place, now: Instant, ring: Ring
     ) -> DataHost:
         """Create the replica of a partition, by the mode of its keyspace. In leader mode that is its Raft group.
 
@@ -113,10 +113,10 @@ class ReplicaFactory:
         """
         replicas = where.partition.replicas
         if where.keyspace.settings.mode == "leaderless":
-            return self._create_leaderless_partition(batch, group, place, where, ring)
+            return self._create_leaderless_partition(batch, group, group_metadata, where, ring)
         if where.keyspace.settings.mode == "multileader":
-            return self._create_multileader_partition(batch, group, place, where)
-        raft, place = self._create_raft_replica(batch, group, place, replicas, replicas[0], now)
+            return self._create_multileader_partition(batch, group, group_metadata, where)
+        raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         settings = where.keyspace.settings
 
         def open_state(data: int) -> PartitionState:
@@ -124,41 +124,43 @@ class ReplicaFactory:
             is_alone, value_bytes_max = len(replicas) == 1, settings.value_bytes_max
             return PartitionState(self._engine, data, history, alone=is_alone, value_bytes_max=value_bytes_max)
 
-        return PartitionGroup(group, raft, place, self._context, open_state)
+        return PartitionGroup(group, raft, group_metadata, self._context, open_state)
 
     def create_shared_group(
         self,
         batch: Batch,
         group: GroupId,
-        place: places.GroupMetadata,
+        group_metadata: GroupMetadata,
         replicas: tuple[NodeId, ...],
         now: Instant,
         sealed_rows: SealedRows,
     ) -> SharedGroup:
         """Create the replica of a group that carries many partitions. Raises Corruption."""
-        raft, place = self._create_raft_replica(batch, group, place, replicas, replicas[0], now)
+        raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         rows = {number: row for number, row in load_partitions(self._engine) if row.group == group}
-        return SharedGroup(group, raft, place, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows)
+        return SharedGroup(
+            group, raft, group_metadata, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows
+        )
 
     def create_leader_partition(self, group: GroupId, carrier: PartitionGroup, where: Place) -> LeaderPartition:
         """Create what serves the requests for a partition of a Raft group."""
         return LeaderPartition(group, carrier, me=self._me, where=where, clock=self._clock, forward=self._forward)
 
     def _create_leaderless_partition(
-        self, batch: Batch, group: GroupId, place: places.GroupMetadata, where: Place, ring: Ring
+        self, batch: Batch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
     ) -> LeaderlessPartition:
         """Create a leaderless replica. With a damaged log it has lost acknowledged writes, and starts empty and
         RECOVERING.
         """
         try:
-            return self._open_leaderless_partition(group, place, where, ring)
+            return self._open_leaderless_partition(group, group_metadata, where, ring)
         except Corruption:
             if len(where.partition.replicas) == 1:
                 raise
-        self._snapshots.schedule_deletion(batch, place.data)
+        self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
         return self._open_leaderless_partition(
-            group, self.create_metadata(batch, group, Standing.RECOVERING), where, ring
+            group, self.create_metadata(batch, group, VoterStatus.RECOVERING), where, ring
         )
 
     def leaderless_settings(self, where: Place) -> LeaderlessSettings:
@@ -176,12 +178,12 @@ class ReplicaFactory:
         )
 
     def _open_leaderless_partition(
-        self, group: GroupId, place: places.GroupMetadata, where: Place, ring: Ring
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
     ) -> LeaderlessPartition:
         fallback_nodes = fallback_nodes_of(ring.nodes, where.partition.replicas)
         host = LeaderlessPartition(
             group,
-            place,
+            group_metadata,
             me=self._me,
             where=where,
             engine=self._engine,
@@ -201,27 +203,29 @@ class ReplicaFactory:
         return host
 
     def _create_multileader_partition(
-        self, batch: Batch, group: GroupId, place: places.GroupMetadata, where: Place
+        self, batch: Batch, group: GroupId, group_metadata: GroupMetadata, where: Place
     ) -> MultileaderPartition:
         """Create a multileader replica. With a damaged log it has lost acknowledged writes, and starts empty and
         RECOVERING.
         """
         try:
-            return self._open_multileader_partition(group, place, where)
+            return self._open_multileader_partition(group, group_metadata, where)
         except Corruption:
             if len(where.partition.replicas) == 1:
                 raise
-        self._snapshots.schedule_deletion(batch, place.data)
+        self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
-        return self._open_multileader_partition(group, self.create_metadata(batch, group, Standing.RECOVERING), where)
+        return self._open_multileader_partition(
+            group, self.create_metadata(batch, group, VoterStatus.RECOVERING), where
+        )
 
     def _open_multileader_partition(
-        self, group: GroupId, place: places.GroupMetadata, where: Place
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place
     ) -> MultileaderPartition:
         config = self._config.multileader
         host = MultileaderPartition(
             group,
-            place,
+            group_metadata,
             me=self._me,
             where=where,
             engine=self._engine,
@@ -244,21 +248,21 @@ class ReplicaFactory:
         host.replica.down.update(node for node in host.replica.links if self._liveness.is_down(node))
         return host
 
-    def create_metadata(self, batch: Batch, group: GroupId, standing: Standing) -> places.GroupMetadata:
+    def create_metadata(self, batch: Batch, group: GroupId, voter_status: VoterStatus) -> GroupMetadata:
         """Create the metadata of a group that was not on this node."""
-        place = places.GroupMetadata(self._snapshots.new_data_id(), LOG_START, standing)
-        places.put_metadata(batch, group, place)
-        return place
+        group_metadata = GroupMetadata(self._snapshots.new_data_id(), LOG_START, voter_status)
+        put_metadata(batch, group, group_metadata)
+        return group_metadata
 
     def _create_raft_replica(
         self,
         batch: Batch,
         group: GroupId,
-        place: places.GroupMetadata,
+        group_metadata: GroupMetadata,
         voters: tuple[NodeId, ...],
         preferred: NodeId | None,
         now: Instant,
-    ) -> tuple[RaftReplica, places.GroupMetadata]:
+    ) -> tuple[RaftReplica, GroupMetadata]:
         """Create a Raft replica from its rows. If they are damaged, votes and acknowledgements are lost: it starts as
         RECOVERING.
 
@@ -266,14 +270,14 @@ class ReplicaFactory:
         """
         try:
             ballot: HardState = hard_state.load_hard_state(self._engine, group)
-            entries: list[Entry] = entry_log.load(self._engine, group, place.log_start.index)
-            standing = Standing(int(place.standing))
+            entries: list[Entry] = entry_log.load(self._engine, group, group_metadata.log_start.index)
+            voter_status = VoterStatus(int(group_metadata.voter_status))
         except Corruption:
             if len(voters) == 1:
                 raise
-            ballot, entries, standing = INITIAL_HARD_STATE, [], Standing.RECOVERING
-            place = place.with_standing(standing)
-            places.put_metadata(batch, group, place)
+            ballot, entries, voter_status = INITIAL_HARD_STATE, [], VoterStatus.RECOVERING
+            group_metadata = group_metadata.with_voter_status(voter_status)
+            put_metadata(batch, group, group_metadata)
             entry_log.reset(batch, group)
         raft = RaftReplica(
             me=self._me,
@@ -281,14 +285,14 @@ class ReplicaFactory:
             voters=voters,
             settings=self._settings,
             hard_state=ballot,
-            log_start=place.log_start,
+            log_start=group_metadata.log_start,
             entries=entries,
-            standing=standing,
+            voter_status=voter_status,
             now=now.monotonic,
             rng=Random(self._rng.getrandbits(64)),
             preferred_leader=preferred,
         )
-        return raft, place
+        return raft, group_metadata
 
 
 def raft_settings(config: NodeConfig) -> RaftSettings:

@@ -37,10 +37,20 @@ from kvstore.placement.ring import Place, Ring
 from kvstore.placement.shared_groups import single_partitions
 from kvstore.replication.leaderless.handoff.hint_store import HintBudget
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
-from kvstore.replication.raft.effects import Standing, TransferLeadership
+from kvstore.replication.raft.effects import TransferLeadership, VoterStatus
 from kvstore.storage import entry_log
-from kvstore.storage import group_metadata as places
 from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.group_metadata import (
+    EMPTIED,
+    KEPT,
+    KEPT_BIT,
+    GroupMetadata,
+    delete_metadata,
+    load_all_metadata,
+    load_metadata,
+    next_data_id,
+    put_metadata,
+)
 from kvstore.storage.keys import hard_state_key
 
 GATHER_COMMANDS = 128
@@ -65,7 +75,7 @@ class Replicas:
         functions: MergeFunctionRegistry,
     ) -> None:
         self._config, self._me, self._engine, self._rng = config, me, engine, rng
-        self._snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, places.next_data_id(engine))
+        self._snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
         self._factory = ReplicaFactory(config, me, engine, clock, rng, self._snapshots, forward, liveness, functions)
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
         self.hint_stores = HintStores(
@@ -85,7 +95,7 @@ class Replicas:
         self.gathered_commands = 0
         """Commands that wait to become log entries."""
         self._dirtied: list[Host] = []
-        self._dropped: deque[tuple[Index, GroupId, places.GroupMetadata]] = deque()
+        self._dropped: deque[tuple[Index, GroupId, GroupMetadata]] = deque()
         """Dropped groups, with the index in group 0's log that dropped them. Their rows are deleted when that is
         flushed.
         """
@@ -96,7 +106,7 @@ class Replicas:
         self.offline_leader_message_at: dict[NodeId, Millis] = {}
         """Time of each offline leader's last message, by the wall clock."""
         self._floor: Index | None = None
-        self._kept: dict[GroupId, places.GroupMetadata] = {}
+        self._kept: dict[GroupId, GroupMetadata] = {}
         """Data of replicas from an older disk, kept until they have recovered (`storage/rollback.py`)."""
         self._reclaimed = 0
 
@@ -107,22 +117,28 @@ class Replicas:
 
         Raises Corruption if group 0 cannot be read, ConfigError if the cluster was founded with other nodes.
         """
-        found = dict(places.load_all_metadata(self._engine))
+        found = dict(load_all_metadata(self._engine))
         hint_stores = {
-            group: found.pop(group) for group, place in list(found.items()) if int(place.standing) == HINTS_ONLY
+            group: found.pop(group)
+            for group, group_metadata in list(found.items())
+            if int(group_metadata.voter_status) == HINTS_ONLY
         }
-        self._kept = {group: found.pop(group) for group, place in list(found.items()) if place.standing == places.KEPT}
-        for group in [group for group, place in found.items() if place.standing == places.EMPTIED]:
+        self._kept = {
+            group: found.pop(group)
+            for group, group_metadata in list(found.items())
+            if group_metadata.voter_status == KEPT
+        }
+        for group in [group for group, group_metadata in found.items() if group_metadata.voter_status == EMPTIED]:
             self._sealed_rows.emptied[group] = found.pop(group).data
         self._floor = load_floor(self._engine)
-        for group, place in found.items():
-            if place.staging:  # the replica restarts an interrupted snapshot
-                self._snapshots.schedule_deletion(batch, place.staging)
-                found[group] = place.with_staging(0)
-                places.put_metadata(batch, group, found[group])
+        for group, group_metadata in found.items():
+            if group_metadata.staging:  # the replica restarts an interrupted snapshot
+                self._snapshots.schedule_deletion(batch, group_metadata.staging)
+                found[group] = group_metadata.with_staging(0)
+                put_metadata(batch, group, found[group])
         if METADATA_GROUP not in found:
-            standing = Standing.RECOVERING if wiped else Standing.VOTER
-            found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, standing)
+            voter_status = VoterStatus.RECOVERING if wiped else VoterStatus.VOTER
+            found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
         host = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
         self._add(METADATA_GROUP, host, host.raft.voters)
         if host.metadata.epoch:
@@ -136,7 +152,7 @@ class Replicas:
                     self._remove_rows(batch, group, found[group])
             for group, replicas in wanted.items():
                 if group not in found:  # crashed after a snapshot that has the group, before the group's own rows
-                    found[group] = self._factory.create_metadata(batch, group, self._initial_standing(None))
+                    found[group] = self._factory.create_metadata(batch, group, self._initial_voter_status(None))
                 self._create(batch, group, found[group], replicas, now, self.ring)
             self._assign_partitions(None, host.metadata, self.ring)
         self.hint_stores.open(batch, hint_stores, self.ring)
@@ -157,17 +173,17 @@ class Replicas:
         self,
         batch: Batch,
         group: GroupId,
-        place: places.GroupMetadata,
+        group_metadata: GroupMetadata,
         replicas: tuple[NodeId, ...],
         now: Instant,
         ring: Ring,
     ) -> None:
         where = ring.place_of(group)
         if where is None:
-            shared = self._factory.create_shared_group(batch, group, place, replicas, now, self._sealed_rows)
+            shared = self._factory.create_shared_group(batch, group, group_metadata, replicas, now, self._sealed_rows)
             self._add(group, shared, replicas)
             return
-        host = self._factory.create_partition(batch, group, place, where, now, ring)
+        host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
         self._add(group, host, replicas)
         if isinstance(host, PartitionGroup):
             self._leader_partitions[group] = self._factory.create_leader_partition(group, host, where)
@@ -214,10 +230,12 @@ class Replicas:
         wanted = self._groups_here(metadata, ring)
         for group, replicas in wanted.items():
             if group not in self._hosts:
-                place = places.load_metadata(self._engine, group)
-                if place is None:
-                    place = self._factory.create_metadata(out.batch, group, self._initial_standing(notified_up_to))
-                self._create(out.batch, group, place, replicas, out.now, ring)
+                group_metadata = load_metadata(self._engine, group)
+                if group_metadata is None:
+                    group_metadata = self._factory.create_metadata(
+                        out.batch, group, self._initial_voter_status(notified_up_to)
+                    )
+                self._create(out.batch, group, group_metadata, replicas, out.now, ring)
             elif isinstance(known := self._hosts[group], MultileaderPartition):
                 where = ring.place_of(group)
                 assert where is not None, "the ring names the partition"
@@ -230,26 +248,30 @@ class Replicas:
                 self._close_emptied(out, host)
             else:
                 self._close(out, host, UnknownKeyspace(DROPPED))
-                self._dropped.append((state.applied.index, host.group, host.place))
+                self._dropped.append((state.applied.index, host.group, host.group_metadata))
         self._assign_partitions(out, metadata, ring)
         for group in self.hint_stores.remove_dropped(out.batch, ring):
             self._touched.pop(group, None)
 
-    def _initial_standing(self, notified_up_to: Index | None) -> Standing:
+    def _initial_voter_status(self, notified_up_to: Index | None) -> VoterStatus:
         """Return how a replica starts that the node learns of from a change after this index (None: unknown).
 
         If the disk was lost, the replica may have been on it, unless its group is certainly younger.
         """
-        recovering = int(self.metadata_group.place.standing) == Standing.RECOVERING
+        recovering = int(self.metadata_group.group_metadata.voter_status) == VoterStatus.RECOVERING
         may_be_old = self._floor is not None and (notified_up_to is None or notified_up_to < self._floor)
-        return Standing.RECOVERING if recovering or may_be_old else Standing.VOTER
+        return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
 
     def _has_recovered(self, group: GroupId) -> bool:
         """Whether the replica of this group has recovered, or does not exist any more."""
         host = self._hosts.get(group)
         if host is not None:
-            return not host.place.standing
-        return not self.metadata_group.place.standing and self.ring is not None and self.ring.place_of(group) is None
+            return not host.group_metadata.voter_status
+        return (
+            not self.metadata_group.group_metadata.voter_status
+            and self.ring is not None
+            and self.ring.place_of(group) is None
+        )
 
     def _close(self, out: StepOutput, host: Host, error: KvError) -> None:
         """Close a replica, and answer its open requests with this error."""
@@ -272,7 +294,7 @@ class Replicas:
     def _close_emptied(self, out: StepOutput, host: PartitionGroup) -> None:
         is_complete = host.flushed_seal(host.group) is not None
         self._close(out, host, NoLeader(MOVED))
-        self._sealed_rows.add_emptied(out.batch, host.group, host.place, is_complete=is_complete)
+        self._sealed_rows.add_emptied(out.batch, host.group, host.group_metadata, is_complete=is_complete)
 
     def _remove_emptied(self, out: StepOutput) -> None:
         """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
@@ -294,17 +316,17 @@ class Replicas:
         """
         state = self.metadata_group.state
         while self._dropped and state is not None and self._dropped[0][0] <= state.flushed.index:
-            _, group, place = self._dropped.popleft()
-            self._remove_rows(out.batch, group, place)
+            _, group, group_metadata = self._dropped.popleft()
+            self._remove_rows(out.batch, group, group_metadata)
 
-    def _remove_rows(self, batch: Batch, group: GroupId, place: places.GroupMetadata) -> None:
-        self._snapshots.schedule_deletion(batch, place.data)
-        if place.staging:
-            self._snapshots.schedule_deletion(batch, place.staging)
+    def _remove_rows(self, batch: Batch, group: GroupId, group_metadata: GroupMetadata) -> None:
+        self._snapshots.schedule_deletion(batch, group_metadata.data)
+        if group_metadata.staging:
+            self._snapshots.schedule_deletion(batch, group_metadata.staging)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
         self._factory.archive_of(group).discard(batch, group)
-        places.delete_metadata(batch, group)
+        delete_metadata(batch, group)
 
     # ── access ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -559,8 +581,8 @@ class Replicas:
             self._hosts[group].reclaim(out, full=full)
         if self._snapshots.has_deletions:
             self._snapshots.delete_some(out.rows)
-        for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ places.KEPT_BIT))]:
-            host = self.touch(GroupId(group ^ places.KEPT_BIT))
+        for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ KEPT_BIT))]:
+            host = self.touch(GroupId(group ^ KEPT_BIT))
             begins_after = self._kept[group].log_start.index
             if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(out, group, begins_after)):
                 self._remove_rows(out.batch, group, self._kept.pop(group))

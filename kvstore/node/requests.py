@@ -14,7 +14,7 @@ from kvstore.core.group_entries import Seal
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.text_format import shortened
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.offline_leaders import Home, OutsideLeader
+from kvstore.placement.offline_leaders import Home, OfflineLeader
 
 MESSAGE_BYTES_MAX: Final = 800
 """Size of an error's message. Errors of unary calls travel in gRPC's metadata, of which many clients take 8 KiB in
@@ -172,7 +172,7 @@ class AdmitRequest(msgspec.Struct, frozen=True, gc=False):
     """
 
     keyspace: str
-    leader: OutsideLeader
+    leader: OfflineLeader
     before: tuple[int, ...]
     group: GroupId = METADATA_GROUP
 

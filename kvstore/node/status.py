@@ -154,7 +154,7 @@ class MergingStatus(msgspec.Struct, frozen=True):
     last_failure: str
 
 
-class OutsideStatus(msgspec.Struct, frozen=True):
+class OfflineLeaderStatus(msgspec.Struct, frozen=True):
     """An offline leader (`placement/offline_leaders.py`); in an embedded database, a node of the home cluster."""
 
     name: str
@@ -197,7 +197,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     conflicts: ConflictsStatus
     transactions: TransactionsStatus
     format_level: LevelStatus
-    outside: list[OutsideStatus] = []
+    outside: list[OfflineLeaderStatus] = []
     """Multileader: the offline leaders."""
 
 
@@ -269,7 +269,7 @@ def transactions_status(node: "Node") -> TransactionsStatus:
     )
 
 
-def offline_leaders_status(node: "Node") -> list[OutsideStatus]:
+def offline_leaders_status(node: "Node") -> list[OfflineLeaderStatus]:
     """Describe the offline leaders of all partitions on this node."""
     links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, Link]]] = {}
     for host in node.groups.multileader_partitions():
@@ -278,13 +278,13 @@ def offline_leaders_status(node: "Node") -> list[OutsideStatus]:
                 links.setdefault((host.keyspace.name, link.peer), []).append((host.replica, link))
     found = []
     for (keyspace, peer), here in sorted(links.items()):
-        outside = here[0][1].offline_relation
+        relation = here[0][1].offline_relation
         lags = [link.lag(replica) for replica, link in here if link.ever_sent_vector]
         found.append(
-            OutsideStatus(
+            OfflineLeaderStatus(
                 name=peer,
                 keyspace=keyspace,
-                prefix=outside.prefix.decode(errors="replace") if outside is not None else "",
+                prefix=relation.prefix.decode(errors="replace") if relation is not None else "",
                 connected=any(peer not in replica.down for replica, _ in here),
                 lag=sum(lags) if lags else None,
                 heard_ms=node.groups.offline_leader_message_at.get(peer, 0),
@@ -334,7 +334,7 @@ def _group_status(node: "Node", host: RaftGroup) -> GroupStatus:
         applied=state.applied.index if state is not None else 0,
         last=host.raft.last.index,
         log_start=host.raft.log_start.index,
-        standing="recovering" if host.place.standing else "voter",
+        standing="recovering" if host.group_metadata.voter_status else "voter",
         quiesced=host.raft.quiesced,
         unflushed_rows=state.dirty_rows if isinstance(state, PartitionState) else 0,
         raft_group=host.group,
@@ -435,7 +435,7 @@ def disk_space_problem(node: "Node") -> str | None:
 
 def recovers_from_older_disk(node: "Node") -> bool:
     """Return whether replicas still catch up because the disk is an older copy (`storage/rollback.py`)."""
-    return any(host.place.disk == BEHIND and host.place.standing for host in node.groups.all())
+    return any(host.group_metadata.disk == BEHIND and host.group_metadata.voter_status for host in node.groups.all())
 
 
 def _problems(node: "Node") -> list[str]:
@@ -449,7 +449,7 @@ def _problems(node: "Node") -> list[str]:
     without = sum(host.raft.leader is None for host in node.groups.raft_groups())
     if without:
         problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
-    recovering = sum(bool(host.place.standing) for host in node.groups.all())
+    recovering = sum(bool(host.group_metadata.voter_status) for host in node.groups.all())
     if recovering:
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk")
     if recovers_from_older_disk(node):

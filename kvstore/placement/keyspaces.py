@@ -11,7 +11,7 @@ from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
 from kvstore.placement.hashing import check_partitions, partition_of
-from kvstore.placement.offline_leaders import Home, OutsideLeader
+from kvstore.placement.offline_leaders import Home, OfflineLeader
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 MODES: Final = ("leader", "multileader", "leaderless")
@@ -133,7 +133,7 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     id: KeyspaceId
     settings: Settings
     partitions: tuple[Partition, ...]
-    outside: tuple[OutsideLeader, ...] = ()
+    offline_leaders: tuple[OfflineLeader, ...] = ()
     """Multileader mode: offline leaders, which are not nodes of the cluster."""
     home: Home | None = None
     """Set in an offline leader's own metadata: the cluster that the keyspace belongs to."""

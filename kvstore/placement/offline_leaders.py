@@ -1,6 +1,6 @@
 """Offline leaders: databases that lead a multileader keyspace without being nodes of its cluster.
 
-Each side keeps a record of the other. The cluster's metadata has an `OutsideLeader` per database, so that every replica
+Each side keeps a record of the other. The cluster's metadata has an `OfflineLeader` per database, so that every replica
 keeps the writes that the database lacks. The database has the `Home` of the keyspace, so that it finds the cluster and
 keeps its own writes until the cluster has them.
 
@@ -25,7 +25,7 @@ JOIN_FROM_EMPTY_FOLDER = (
 )
 
 
-class OutsideLeader(msgspec.Struct, frozen=True, array_like=True):
+class OfflineLeader(msgspec.Struct, frozen=True, array_like=True):
     """The cluster's record of an offline leader."""
 
     name: NodeId
@@ -62,12 +62,12 @@ class Home(msgspec.Struct, frozen=True, array_like=True):
 
 
 def with_session(
-    leaders: tuple[OutsideLeader, ...],
-    new: OutsideLeader,
+    leaders: tuple[OfflineLeader, ...],
+    new: OfflineLeader,
     before: tuple[int, ...],
     nodes: tuple[NodeInfo, ...],
     advice: str = REJOIN,
-) -> tuple[OutsideLeader, ...]:
+) -> tuple[OfflineLeader, ...]:
     """Return the keyspace's offline leaders with a new one added, or with the new session of a known one.
 
     `advice` says in the error how the database can continue. Raises ForgottenLeader, ClonedLeader or InvalidRequest.
@@ -88,7 +88,7 @@ def with_session(
     return tuple(renewed if leader is known else leader for leader in leaders)
 
 
-def _check_new(leaders: tuple[OutsideLeader, ...], new: OutsideLeader, nodes: tuple[NodeInfo, ...]) -> None:
+def _check_new(leaders: tuple[OfflineLeader, ...], new: OfflineLeader, nodes: tuple[NodeInfo, ...]) -> None:
     if not NODE_ID.fullmatch(new.name):
         raise InvalidRequest(f"offline leader {new.name!r}: 1 to 64 characters of A-Z a-z 0-9 _ . - are allowed")
     if any(node.id == new.name for node in nodes):

@@ -19,7 +19,7 @@ from kvstore.node.effects import (
 )
 from kvstore.node.requests import AdminResult, AdmitRequest, Answer, CreateKeyspaceRequest, Request
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.offline_leaders import Home, OutsideLeader
+from kvstore.placement.offline_leaders import Home, OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.replication.multileader.messages import Message
 from kvstore.sim.cluster import SimCluster
@@ -68,7 +68,7 @@ class OfflineMachine(Machine):
         ring = self.cluster.ring
         assert ring is not None and self.node is not None, "join when both are there"
         there = ring.keyspace(keyspace)
-        leader = OutsideLeader(self.name, session=1, prefix=prefix)
+        leader = OfflineLeader(self.name, session=1, prefix=prefix)
         home = Home(
             ring.cluster, ring.timeline, keyspace, self.name, tuple(ring.nodes.values()), there.rows(), prefix, 1
         )
@@ -114,7 +114,7 @@ class OfflineMachine(Machine):
     def _shared_keyspace(self, ring: Ring | None) -> Keyspace | None:
         """Return the keyspace in one side's ring, if that side has a record of the other."""
         for keyspace in ring.keyspaces if ring is not None else ():
-            is_known = keyspace.home is not None or any(leader.name == self.name for leader in keyspace.outside)
+            is_known = keyspace.home is not None or any(leader.name == self.name for leader in keyspace.offline_leaders)
             if keyspace.name == self.keyspace and is_known:
                 return keyspace
         return None

@@ -1,6 +1,6 @@
 """Metadata of a group on this node: its current state image, the start of its log, and a snapshot being received.
 
-    row g(group) := record(msgpack [data, [term, index], standing, staging, [term, index], cursor, disk])
+    row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former image is marked in the `d` table and deleted in slices. An incomplete snapshot is resumed from its
@@ -33,7 +33,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     data: int
     log_start: LogPosition = LOG_START
-    standing: int = 0
+    voter_status: int = 0
     """0: a voter. 1: recovering: its vote or part of its log may be lost. 2: no replica, but a store of hints for
     others. 3: kept under another number until the replica of the group is complete (see `node/storage/rollback.py`).
     4: no replica any more, because its partition was handed over (see `node/leader/sealed_rows.py`).
@@ -48,12 +48,12 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     an older one.
     """
 
-    def with_standing(self, standing: int) -> "GroupMetadata":
-        return msgspec.structs.replace(self, standing=int(standing))
+    def with_voter_status(self, voter_status: int) -> "GroupMetadata":
+        return msgspec.structs.replace(self, voter_status=int(voter_status))
 
     def as_behind(self) -> "GroupMetadata":
         """Return the metadata of a replica whose disk is an older copy: it recovers, and keeps its rows."""
-        return msgspec.structs.replace(self, standing=1, disk=BEHIND)
+        return msgspec.structs.replace(self, voter_status=1, disk=BEHIND)
 
     def with_disk(self, disk: str) -> "GroupMetadata":
         return msgspec.structs.replace(self, disk=disk)
@@ -68,7 +68,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_installed_snapshot(self, mark: LogPosition) -> "GroupMetadata":
         """Replace the state by the snapshot, which is complete; the log starts after it."""
         assert self.staging, "installing a snapshot that was never received"
-        return GroupMetadata(self.staging, mark, self.standing)
+        return GroupMetadata(self.staging, mark, self.voter_status)
 
 
 _ENCODER = msgspec.msgpack.Encoder()

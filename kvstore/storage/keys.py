@@ -2,7 +2,7 @@
 are adjacent.
 
     b group                      the group's hard state: term and vote
-    g group                      the group's metadata: data id, log start, standing (see `group_metadata.py`)
+    g group                      the group's metadata: data id, log start, voter status (see `group_metadata.py`)
     l group index                one log entry
     s partition group            a partition that its group carries together with others (see `partition_rows.py`)
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)

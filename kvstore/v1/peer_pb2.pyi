@@ -34,7 +34,7 @@ class Greeting(_message.Message):
     def __init__(self, protocol: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ..., boot: _Optional[int] = ..., newest_level: _Optional[int] = ...) -> None: ...
 
 class Addressed(_message.Message):
-    __slots__ = ("group", "vote_request", "vote_reply", "append_request", "append_reply", "heartbeat", "heartbeat_reply", "timeout_now", "snapshot_chunk", "snapshot_reply", "term_query", "term_reply", "recovery_query", "recovery_reply", "pulse", "forward", "forward_reply", "store", "stored", "fetch", "fetched", "fetch_page", "page_fetched", "compare_trees", "trees_compared", "fetch_hashes", "hashes_fetched", "list_leaves", "leaves_listed", "pull", "pulled", "repair", "repaired", "not_stored", "propose", "voted", "collect", "collected", "ask_floor", "floor", "commits", "applied", "truncated", "fetch_state", "state_fetched", "fetch_tree", "tree_fetched")
+    __slots__ = ("group", "vote_request", "vote_reply", "append_request", "append_reply", "heartbeat", "heartbeat_reply", "timeout_now", "snapshot_chunk", "snapshot_reply", "term_query", "term_reply", "recovery_query", "recovery_reply", "pulse", "forward", "forward_reply", "store", "stored", "fetch", "fetched", "fetch_page", "page_fetched", "compare_trees", "trees_compared", "fetch_hashes", "hashes_fetched", "list_leaves", "leaves_listed", "pull", "pulled", "repair", "repaired", "not_stored", "propose", "voted", "collect", "collected", "gc_floor_request", "gc_floor_reply", "commits", "applied", "truncated", "fetch_state", "state_fetched", "fetch_tree", "tree_fetched")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     VOTE_REQUEST_FIELD_NUMBER: _ClassVar[int]
     VOTE_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -73,8 +73,8 @@ class Addressed(_message.Message):
     VOTED_FIELD_NUMBER: _ClassVar[int]
     COLLECT_FIELD_NUMBER: _ClassVar[int]
     COLLECTED_FIELD_NUMBER: _ClassVar[int]
-    ASK_FLOOR_FIELD_NUMBER: _ClassVar[int]
-    FLOOR_FIELD_NUMBER: _ClassVar[int]
+    GC_FLOOR_REQUEST_FIELD_NUMBER: _ClassVar[int]
+    GC_FLOOR_REPLY_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_FIELD_NUMBER: _ClassVar[int]
     TRUNCATED_FIELD_NUMBER: _ClassVar[int]
@@ -120,8 +120,8 @@ class Addressed(_message.Message):
     voted: Voted
     collect: Collect
     collected: Collected
-    ask_floor: AskFloor
-    floor: Floor
+    gc_floor_request: GcFloorRequest
+    gc_floor_reply: GcFloorReply
     commits: Commits
     applied: Applied
     truncated: Truncated
@@ -129,7 +129,7 @@ class Addressed(_message.Message):
     state_fetched: StateFetched
     fetch_tree: FetchTree
     tree_fetched: TreeFetched
-    def __init__(self, group: _Optional[int] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_reply: _Optional[_Union[VoteReply, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_reply: _Optional[_Union[AppendReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_reply: _Optional[_Union[SnapshotReply, _Mapping]] = ..., term_query: _Optional[_Union[TermQuery, _Mapping]] = ..., term_reply: _Optional[_Union[TermReply, _Mapping]] = ..., recovery_query: _Optional[_Union[RecoveryQuery, _Mapping]] = ..., recovery_reply: _Optional[_Union[RecoveryReply, _Mapping]] = ..., pulse: _Optional[_Union[Pulse, _Mapping]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., forward_reply: _Optional[_Union[ForwardReply, _Mapping]] = ..., store: _Optional[_Union[Store, _Mapping]] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ..., fetch: _Optional[_Union[Fetch, _Mapping]] = ..., fetched: _Optional[_Union[Fetched, _Mapping]] = ..., fetch_page: _Optional[_Union[FetchPage, _Mapping]] = ..., page_fetched: _Optional[_Union[PageFetched, _Mapping]] = ..., compare_trees: _Optional[_Union[CompareTrees, _Mapping]] = ..., trees_compared: _Optional[_Union[TreesCompared, _Mapping]] = ..., fetch_hashes: _Optional[_Union[FetchHashes, _Mapping]] = ..., hashes_fetched: _Optional[_Union[HashesFetched, _Mapping]] = ..., list_leaves: _Optional[_Union[ListLeaves, _Mapping]] = ..., leaves_listed: _Optional[_Union[LeavesListed, _Mapping]] = ..., pull: _Optional[_Union[Pull, _Mapping]] = ..., pulled: _Optional[_Union[Pulled, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., repaired: _Optional[_Union[Repaired, _Mapping]] = ..., not_stored: _Optional[_Union[NotStored, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., voted: _Optional[_Union[Voted, _Mapping]] = ..., collect: _Optional[_Union[Collect, _Mapping]] = ..., collected: _Optional[_Union[Collected, _Mapping]] = ..., ask_floor: _Optional[_Union[AskFloor, _Mapping]] = ..., floor: _Optional[_Union[Floor, _Mapping]] = ..., commits: _Optional[_Union[Commits, _Mapping]] = ..., applied: _Optional[_Union[Applied, _Mapping]] = ..., truncated: _Optional[_Union[Truncated, _Mapping]] = ..., fetch_state: _Optional[_Union[FetchState, _Mapping]] = ..., state_fetched: _Optional[_Union[StateFetched, _Mapping]] = ..., fetch_tree: _Optional[_Union[FetchTree, _Mapping]] = ..., tree_fetched: _Optional[_Union[TreeFetched, _Mapping]] = ...) -> None: ...
+    def __init__(self, group: _Optional[int] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_reply: _Optional[_Union[VoteReply, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_reply: _Optional[_Union[AppendReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_reply: _Optional[_Union[SnapshotReply, _Mapping]] = ..., term_query: _Optional[_Union[TermQuery, _Mapping]] = ..., term_reply: _Optional[_Union[TermReply, _Mapping]] = ..., recovery_query: _Optional[_Union[RecoveryQuery, _Mapping]] = ..., recovery_reply: _Optional[_Union[RecoveryReply, _Mapping]] = ..., pulse: _Optional[_Union[Pulse, _Mapping]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., forward_reply: _Optional[_Union[ForwardReply, _Mapping]] = ..., store: _Optional[_Union[Store, _Mapping]] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ..., fetch: _Optional[_Union[Fetch, _Mapping]] = ..., fetched: _Optional[_Union[Fetched, _Mapping]] = ..., fetch_page: _Optional[_Union[FetchPage, _Mapping]] = ..., page_fetched: _Optional[_Union[PageFetched, _Mapping]] = ..., compare_trees: _Optional[_Union[CompareTrees, _Mapping]] = ..., trees_compared: _Optional[_Union[TreesCompared, _Mapping]] = ..., fetch_hashes: _Optional[_Union[FetchHashes, _Mapping]] = ..., hashes_fetched: _Optional[_Union[HashesFetched, _Mapping]] = ..., list_leaves: _Optional[_Union[ListLeaves, _Mapping]] = ..., leaves_listed: _Optional[_Union[LeavesListed, _Mapping]] = ..., pull: _Optional[_Union[Pull, _Mapping]] = ..., pulled: _Optional[_Union[Pulled, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., repaired: _Optional[_Union[Repaired, _Mapping]] = ..., not_stored: _Optional[_Union[NotStored, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., voted: _Optional[_Union[Voted, _Mapping]] = ..., collect: _Optional[_Union[Collect, _Mapping]] = ..., collected: _Optional[_Union[Collected, _Mapping]] = ..., gc_floor_request: _Optional[_Union[GcFloorRequest, _Mapping]] = ..., gc_floor_reply: _Optional[_Union[GcFloorReply, _Mapping]] = ..., commits: _Optional[_Union[Commits, _Mapping]] = ..., applied: _Optional[_Union[Applied, _Mapping]] = ..., truncated: _Optional[_Union[Truncated, _Mapping]] = ..., fetch_state: _Optional[_Union[FetchState, _Mapping]] = ..., state_fetched: _Optional[_Union[StateFetched, _Mapping]] = ..., fetch_tree: _Optional[_Union[FetchTree, _Mapping]] = ..., tree_fetched: _Optional[_Union[TreeFetched, _Mapping]] = ...) -> None: ...
 
 class LogEnd(_message.Message):
     __slots__ = ("term", "index")
@@ -182,7 +182,7 @@ class AppendRequest(_message.Message):
     def __init__(self, term: _Optional[int] = ..., previous_term: _Optional[int] = ..., previous_index: _Optional[int] = ..., terms: _Optional[_Iterable[int]] = ..., payloads: _Optional[_Iterable[bytes]] = ..., commit: _Optional[int] = ..., sent_at: _Optional[int] = ..., echo: _Optional[int] = ...) -> None: ...
 
 class AppendReply(_message.Message):
-    __slots__ = ("term", "match", "sent_at", "at", "rejected", "hint_term", "hint_index", "recovering", "needs_image")
+    __slots__ = ("term", "match", "sent_at", "at", "rejected", "hint_term", "hint_index", "recovering", "needs_snapshot")
     TERM_FIELD_NUMBER: _ClassVar[int]
     MATCH_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_FIELD_NUMBER: _ClassVar[int]
@@ -191,7 +191,7 @@ class AppendReply(_message.Message):
     HINT_TERM_FIELD_NUMBER: _ClassVar[int]
     HINT_INDEX_FIELD_NUMBER: _ClassVar[int]
     RECOVERING_FIELD_NUMBER: _ClassVar[int]
-    NEEDS_IMAGE_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     term: int
     match: int
     sent_at: int
@@ -200,8 +200,8 @@ class AppendReply(_message.Message):
     hint_term: int
     hint_index: int
     recovering: bool
-    needs_image: int
-    def __init__(self, term: _Optional[int] = ..., match: _Optional[int] = ..., sent_at: _Optional[int] = ..., at: _Optional[int] = ..., rejected: _Optional[int] = ..., hint_term: _Optional[int] = ..., hint_index: _Optional[int] = ..., recovering: _Optional[bool] = ..., needs_image: _Optional[int] = ...) -> None: ...
+    needs_snapshot: int
+    def __init__(self, term: _Optional[int] = ..., match: _Optional[int] = ..., sent_at: _Optional[int] = ..., at: _Optional[int] = ..., rejected: _Optional[int] = ..., hint_term: _Optional[int] = ..., hint_index: _Optional[int] = ..., recovering: _Optional[bool] = ..., needs_snapshot: _Optional[int] = ...) -> None: ...
 
 class Heartbeat(_message.Message):
     __slots__ = ("term", "commit", "sent", "sent_at", "context", "quiesce", "echo")
@@ -222,7 +222,7 @@ class Heartbeat(_message.Message):
     def __init__(self, term: _Optional[int] = ..., commit: _Optional[int] = ..., sent: _Optional[int] = ..., sent_at: _Optional[int] = ..., context: _Optional[int] = ..., quiesce: _Optional[bool] = ..., echo: _Optional[int] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
-    __slots__ = ("term", "sent_at", "at", "context", "received", "persisted", "commit", "missing", "quiesced", "recovering", "needs_image")
+    __slots__ = ("term", "sent_at", "at", "context", "received", "persisted", "commit", "missing", "quiesced", "recovering", "needs_snapshot")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_FIELD_NUMBER: _ClassVar[int]
     AT_FIELD_NUMBER: _ClassVar[int]
@@ -233,7 +233,7 @@ class HeartbeatReply(_message.Message):
     MISSING_FIELD_NUMBER: _ClassVar[int]
     QUIESCED_FIELD_NUMBER: _ClassVar[int]
     RECOVERING_FIELD_NUMBER: _ClassVar[int]
-    NEEDS_IMAGE_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     term: int
     sent_at: int
     at: int
@@ -244,8 +244,8 @@ class HeartbeatReply(_message.Message):
     missing: bool
     quiesced: bool
     recovering: bool
-    needs_image: int
-    def __init__(self, term: _Optional[int] = ..., sent_at: _Optional[int] = ..., at: _Optional[int] = ..., context: _Optional[int] = ..., received: _Optional[int] = ..., persisted: _Optional[int] = ..., commit: _Optional[int] = ..., missing: _Optional[bool] = ..., quiesced: _Optional[bool] = ..., recovering: _Optional[bool] = ..., needs_image: _Optional[int] = ...) -> None: ...
+    needs_snapshot: int
+    def __init__(self, term: _Optional[int] = ..., sent_at: _Optional[int] = ..., at: _Optional[int] = ..., context: _Optional[int] = ..., received: _Optional[int] = ..., persisted: _Optional[int] = ..., commit: _Optional[int] = ..., missing: _Optional[bool] = ..., quiesced: _Optional[bool] = ..., recovering: _Optional[bool] = ..., needs_snapshot: _Optional[int] = ...) -> None: ...
 
 class TimeoutNow(_message.Message):
     __slots__ = ("term",)
@@ -627,13 +627,13 @@ class Collected(_message.Message):
     round: int
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
-class AskFloor(_message.Message):
+class GcFloorRequest(_message.Message):
     __slots__ = ("id",)
     ID_FIELD_NUMBER: _ClassVar[int]
     id: int
     def __init__(self, id: _Optional[int] = ...) -> None: ...
 
-class Floor(_message.Message):
+class GcFloorReply(_message.Message):
     __slots__ = ("id", "round")
     ID_FIELD_NUMBER: _ClassVar[int]
     ROUND_FIELD_NUMBER: _ClassVar[int]

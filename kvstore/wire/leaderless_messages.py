@@ -9,7 +9,6 @@ from typing import Any
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import NodeId
 from kvstore.replication.leaderless.messages import (
-    AskFloor,
     Collect,
     Collected,
     CompareTrees,
@@ -17,7 +16,8 @@ from kvstore.replication.leaderless.messages import (
     Fetched,
     FetchHashes,
     FetchPage,
-    Floor,
+    GcFloorReply,
+    GcFloorRequest,
     HashesFetched,
     LeavesListed,
     ListLeaves,
@@ -290,20 +290,20 @@ def _collected_of(it: pb.Collected) -> Collected:
     return Collected(it.round)
 
 
-def _put_ask_floor(addressed: pb.Addressed, message: AskFloor) -> None:
-    addressed.ask_floor.id = message.id
+def _put_gc_floor_request(addressed: pb.Addressed, message: GcFloorRequest) -> None:
+    addressed.gc_floor_request.id = message.id
 
 
-def _ask_floor_of(it: pb.AskFloor) -> AskFloor:
-    return AskFloor(it.id)
+def _gc_floor_request_of(it: pb.GcFloorRequest) -> GcFloorRequest:
+    return GcFloorRequest(it.id)
 
 
-def _put_floor(addressed: pb.Addressed, message: Floor) -> None:
-    addressed.floor.id, addressed.floor.round = message.id, message.round
+def _put_gc_floor_reply(addressed: pb.Addressed, message: GcFloorReply) -> None:
+    addressed.gc_floor_reply.id, addressed.gc_floor_reply.round = message.id, message.round
 
 
-def _floor_of(it: pb.Floor) -> Floor:
-    return Floor(it.id, it.round)
+def _gc_floor_reply_of(it: pb.GcFloorReply) -> GcFloorReply:
+    return GcFloorReply(it.id, it.round)
 
 
 ENCODERS: dict[type, Callable[[pb.Addressed, Any], None]] = {
@@ -328,8 +328,8 @@ ENCODERS: dict[type, Callable[[pb.Addressed, Any], None]] = {
     Voted: _put_voted,
     Collect: _put_collect,
     Collected: _put_collected,
-    AskFloor: _put_ask_floor,
-    Floor: _put_floor,
+    GcFloorRequest: _put_gc_floor_request,
+    GcFloorReply: _put_gc_floor_reply,
 }
 
 DECODERS: dict[str, Callable[[Any], Message]] = {
@@ -354,6 +354,6 @@ DECODERS: dict[str, Callable[[Any], Message]] = {
     "voted": _voted_of,
     "collect": _collect_of,
     "collected": _collected_of,
-    "ask_floor": _ask_floor_of,
-    "floor": _floor_of,
+    "gc_floor_request": _gc_floor_request_of,
+    "gc_floor_reply": _gc_floor_reply_of,
 }

@@ -116,8 +116,8 @@ def _put_append_reply(addressed: pb.Addressed, message: raft.AppendReply) -> Non
         to.hint_term, to.hint_index = message.hint
     if message.recovering:
         to.recovering = True
-    if message.needs_image is not None:
-        to.needs_image = message.needs_image
+    if message.needs_snapshot is not None:
+        to.needs_snapshot = message.needs_snapshot
 
 
 def _append_reply_of(it: pb.AppendReply) -> raft.AppendReply:
@@ -130,7 +130,7 @@ def _append_reply_of(it: pb.AppendReply) -> raft.AppendReply:
         rejected,
         LogPosition(Term(it.hint_term), Index(it.hint_index)) if rejected else LOG_START,
         it.recovering,
-        Index(it.needs_image) if it.HasField("needs_image") else None,
+        Index(it.needs_snapshot) if it.HasField("needs_snapshot") else None,
     )
 
 
@@ -154,8 +154,8 @@ def _put_heartbeat_reply(addressed: pb.Addressed, message: raft.HeartbeatReply) 
     to.term, to.sent_at, to.at, to.context = message.term, message.sent_at, message.at, message.context
     to.received, to.persisted, to.commit = message.received, message.persisted, message.commit
     to.missing, to.quiesced, to.recovering = message.missing, message.quiesced, message.recovering
-    if message.needs_image is not None:
-        to.needs_image = message.needs_image
+    if message.needs_snapshot is not None:
+        to.needs_snapshot = message.needs_snapshot
 
 
 def _heartbeat_reply_of(it: pb.HeartbeatReply) -> raft.HeartbeatReply:
@@ -170,7 +170,7 @@ def _heartbeat_reply_of(it: pb.HeartbeatReply) -> raft.HeartbeatReply:
         it.missing,
         it.quiesced,
         it.recovering,
-        Index(it.needs_image) if it.HasField("needs_image") else None,
+        Index(it.needs_snapshot) if it.HasField("needs_snapshot") else None,
     )
 
 

@@ -25,7 +25,7 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from kvstore.replication.raft.effects import Standing
+from kvstore.replication.raft.effects import VoterStatus
 from tests.node.three_nodes import Trio
 
 FOUNDED_MS = 3_000
@@ -245,19 +245,21 @@ def test_a_node_that_lost_its_disk_recovers_before_it_votes(trio: Trio) -> None:
     word = trio.nodes[trio.names[1]].liveness.heartbeat_for(node.me, trio.instant())
     trio.step(node.me, [FrameArrived(trio.names[1], trio.incarnations[trio.names[1]], [(NODE_LEVEL, word)])])
     assert node.identity.wiped
-    assert [(host.group, host.raft.standing) for host in node.groups.all()] == [(METADATA_GROUP, Standing.RECOVERING)]
+    assert [(host.group, host.raft.voter_status) for host in node.groups.all()] == [
+        (METADATA_GROUP, VoterStatus.RECOVERING)
+    ]
     for _ in range(20):  # with perfect links that one recovers at once, and then tells of the others
         if len(list(node.groups.all())) == 1:
             trio.run(10)
     partitions = [host for host in node.groups.all() if host.group != METADATA_GROUP]
-    assert partitions and all(host.raft.standing is Standing.RECOVERING for host in partitions)
+    assert partitions and all(host.raft.voter_status is VoterStatus.RECOVERING for host in partitions)
     trio.run(6_000)
-    assert all(host.raft.standing is Standing.VOTER for host in node.groups.all())
+    assert all(host.raft.voter_status is VoterStatus.VOTER for host in node.groups.all())
     assert node.is_ready
     trio.crash(trio.names[0])
     trio.start(trio.names[0])
     trio.run(2_000)
-    assert all(host.raft.standing is Standing.VOTER for host in trio.nodes[trio.names[0]].groups.all())
+    assert all(host.raft.voter_status is VoterStatus.VOTER for host in trio.nodes[trio.names[0]].groups.all())
     for number in range(20):
         assert values(get(trio, "n1", b"key%d" % number)) == [b"v"]
 
@@ -273,7 +275,7 @@ def test_a_keyspace_created_after_a_recovery_is_new_to_the_recovered_node(trio: 
     assert ring is not None
     groups = [partition.group for partition in ring.keyspace("fresh").partitions]
     hosts = [trio.nodes[trio.names[0]].groups.get(group) for group in groups]
-    assert all(host is not None and host.raft.standing is Standing.VOTER for host in hosts)
+    assert all(host is not None and host.raft.voter_status is VoterStatus.VOTER for host in hosts)
 
 
 def test_a_follower_far_behind_gets_an_image() -> None:

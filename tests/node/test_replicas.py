@@ -8,7 +8,7 @@ from kvstore.node.metadata.group import put_floor
 from kvstore.node.metadata.state import MetadataState
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.replication.raft.effects import Standing
+from kvstore.replication.raft.effects import VoterStatus
 from kvstore.storage import group_metadata
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import hard_state_key, log_range
@@ -64,9 +64,9 @@ def test_a_node_that_dies_right_after_an_image_told_it_of_its_groups_opens_them_
     trio.start(name)
     opened = {host.group for host in trio.nodes[name].groups.all()}
     assert opened == {METADATA_GROUP, *groups_of(trio, "default", trio.names[0])}
-    assert all(host.raft.standing is Standing.RECOVERING for host in trio.nodes[name].groups.all())
+    assert all(host.raft.voter_status is VoterStatus.RECOVERING for host in trio.nodes[name].groups.all())
     trio.run(6_000)
-    assert all(host.raft.standing is Standing.VOTER for host in trio.nodes[name].groups.all())
+    assert all(host.raft.voter_status is VoterStatus.VOTER for host in trio.nodes[name].groups.all())
     assert trio.nodes[name].is_ready
 
 
@@ -89,9 +89,9 @@ def test_a_group_that_may_be_older_than_a_loss_recovers_even_if_younger_news_com
     node = trio.nodes[name]
     step_until(trio, lambda: node.groups.get(old) is not None)
     replica = node.groups.get(old)
-    assert replica is not None and replica.raft.standing is Standing.RECOVERING
+    assert replica is not None and replica.raft.voter_status is VoterStatus.RECOVERING
     trio.run(3_000)
-    assert replica.raft.standing is Standing.VOTER
+    assert replica.raft.voter_status is VoterStatus.VOTER
 
 
 def test_a_replica_whose_ballot_is_damaged_forgets_its_log_and_remembers_that_it_has_to_recover() -> None:
@@ -107,11 +107,11 @@ def test_a_replica_whose_ballot_is_damaged_forgets_its_log_and_remembers_that_it
     trio.start(name)
     trio.step(name, [])
     place = group_metadata.load_metadata(trio.engines[name], group)
-    assert place is not None and place.standing == Standing.RECOVERING
+    assert place is not None and place.voter_status == VoterStatus.RECOVERING
     assert not list(trio.engines[name].scan(*log_range(group)))
     trio.run(4_000)
     replica = trio.nodes[name].groups.get(group)
-    assert replica is not None and replica.raft.standing is Standing.VOTER
+    assert replica is not None and replica.raft.voter_status is VoterStatus.VOTER
     assert replica.state is not None and replica.state.applied == replica.raft.last
 
 

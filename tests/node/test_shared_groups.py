@@ -196,14 +196,16 @@ def test_a_snapshot_begins_again_when_outcomes_after_its_mark_may_be_gone(trio: 
     group, engine = group_of(trio), trio.engines[trio.leader_of(KEYS[0])]
     images, views, take_view = SnapshotStore(engine, 1_024, 1_000), [], engine.snapshot
     engine.snapshot = lambda: views.append(take_view()) or views[-1]
-    part = images.read(group.group, SnapshotChunkRequest("n9", None, b"", 0), group.place.data, with_partitions=True)
+    part = images.read(
+        group.group, SnapshotChunkRequest("n9", None, b"", 0), group.group_metadata.data, with_partitions=True
+    )
     for minutes, continues in ((1, True), (16, False)):
         monkeypatch.setattr(three_nodes, "WALL", three_nodes.WALL + minutes * 60_000)
         put_all(trio, b"new" * 10)
         trio.run(1_000)
         views[-1].close()
         wanted = SnapshotChunkRequest("n9", part.mark, part.next_cursor, 0)
-        part = images.read(group.group, wanted, group.place.data, with_partitions=True)
+        part = images.read(group.group, wanted, group.group_metadata.data, with_partitions=True)
         assert (part.mark == wanted.mark and bool(part.cursor)) == continues
 
 

@@ -7,13 +7,13 @@ from hypothesis import strategies as st
 from kvstore.core.errors import ClonedLeader, ForgottenLeader, InvalidRequest, KvError
 from kvstore.core.ids import Millis, NodeId
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.offline_leaders import OFFLINE_LEADERS_MAX, OutsideLeader, with_session
+from kvstore.placement.offline_leaders import OFFLINE_LEADERS_MAX, OfflineLeader, with_session
 
 NODES = (NodeInfo(NodeId("n1")),)
 
 
-def leader(session: int, name: str = "laptop", seen_ms: int = 0) -> OutsideLeader:
-    return OutsideLeader(NodeId(name), session, b"ada:", Millis(1), Millis(seen_ms))
+def leader(session: int, name: str = "laptop", seen_ms: int = 0) -> OfflineLeader:
+    return OfflineLeader(NodeId(name), session, b"ada:", Millis(1), Millis(seen_ms))
 
 
 def test_a_new_one_then_the_same_then_its_next_life() -> None:
@@ -28,7 +28,7 @@ def test_a_new_one_then_the_same_then_its_next_life() -> None:
 def test_who_is_not_admitted() -> None:
     there = (leader(7),)
     many = tuple(leader(1, f"l{i}") for i in range(OFFLINE_LEADERS_MAX))
-    cases: list[tuple[tuple[OutsideLeader, ...], OutsideLeader, tuple[int, ...], type[KvError]]] = [
+    cases: list[tuple[tuple[OfflineLeader, ...], OfflineLeader, tuple[int, ...], type[KvError]]] = [
         ((), leader(8), (7,), ForgottenLeader),
         (there, leader(8), (6,), ClonedLeader),
         (there, leader(8), (), InvalidRequest),

@@ -14,7 +14,7 @@ from kvstore import AsyncClient, errors
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, Instant, Millis, NodeId
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
-from kvstore.replication.raft.effects import Standing
+from kvstore.replication.raft.effects import VoterStatus
 from kvstore.server.main import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.data_directory import ENGINE_FOLDER
@@ -157,7 +157,7 @@ async def test_rot_travels_to_nobody_that_has_to_be_told_everything(tmp_path: Pa
 def has_it(stage: Stage, name: str) -> bool:
     node = stage.runtimes[name].node
     host = node.groups.partition(stage.group_of(b"key"))
-    if host is None or host.state is None or host.place.standing:
+    if host is None or host.state is None or host.group_metadata.voter_status:
         return False
     try:
         return host.state.read(b"key") is not None
@@ -177,12 +177,12 @@ async def test_a_node_whose_promises_are_rotten_recovers_from_the_others(stage: 
     alone = open_runtime(stage.config("n2"))
     unsure = alone.node.groups.get(group)
     await alone.close()
-    assert unsure is not None and unsure.raft.standing is Standing.RECOVERING, "the damage was not noticed"
+    assert unsure is not None and unsure.raft.voter_status is VoterStatus.RECOVERING, "the damage was not noticed"
     await stage.start("n2")
     await stage.ready()
     host = stage.runtimes["n2"].node.groups.get(group)
     assert host is not None
-    await until(lambda: not host.place.standing, "it never became a voter again")
+    await until(lambda: not host.group_metadata.voter_status, "it never became a voter again")
     await stage.kv().Put(pb.PutRequest(key=b"key", value=b"new", acks=pb.ACKS_ALL))
     found = await stage.kv("n2").Get(pb.GetRequest(key=b"key"))
     assert found.record.value == b"new"
@@ -191,7 +191,7 @@ async def test_a_node_whose_promises_are_rotten_recovers_from_the_others(stage: 
 async def test_a_node_that_cannot_read_what_its_cluster_is_does_not_start_and_lets_go(stage: Stage) -> None:
     host = stage.runtimes["n2"].node.groups.get(METADATA_GROUP)
     assert host is not None
-    row = meta_key(host.place.data)
+    row = meta_key(host.group_metadata.data)
     await stage.stop("n2")
     rot(stage.folder / "n2", row, row + b"\0")
     for _ in range(2):

@@ -56,8 +56,8 @@ def test_a_group_that_left() -> None:
 
 
 def test_the_steps_of_a_snapshot() -> None:
-    place = BUSY.with_standing(0).with_log_start(LogPosition(Term(2), Index(20)))
-    assert (place.standing, place.log_start.index, place.staging) == (0, 20, 9)
+    place = BUSY.with_voter_status(0).with_log_start(LogPosition(Term(2), Index(20)))
+    assert (place.voter_status, place.log_start.index, place.staging) == (0, 20, 9)
     installed = place.with_installed_snapshot(MARK)
     assert installed == GroupMetadata(9, MARK)
     assert place.with_staging(0) == GroupMetadata(2, LogPosition(Term(2), Index(20)))

@@ -10,7 +10,7 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import MultiGetRequest, Row
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.write_requests import BulkWriteRequest, Oddity, select_fields
+from kvstore.client.rpc.write_requests import BulkWriteRequest, SpecialFields, select_fields
 from kvstore.core.commands import Result, StampRun, alternative_to_atomic
 from kvstore.core.errors import (
     ClientClosed,
@@ -50,7 +50,7 @@ class WriteColumns(NamedTuple):
 
     keys: list[bytes]
     values: list[bytes]
-    special_fields: dict[int, Oddity]
+    special_fields: dict[int, SpecialFields]
     contexts: dict[int, bytes]
 
     @classmethod

@@ -44,7 +44,7 @@ from kvstore.v1 import kv_pb2 as pb
 T = TypeVar("T")
 _WRITTEN: Final = int(Status.WRITTEN)
 _NOT_FOUND: Final = int(Status.NOT_FOUND)
-Oddity = tuple[int, int, int, bytes, int]
+SpecialFields = tuple[int, int, int, bytes, int]
 """Fields that a plain put does not have: kind, condition, stamp, context and ttl_ms. Only the context is possible in
 a PutBatch.
 """
@@ -83,7 +83,7 @@ class WriteRequest(RequestBatch):
         self.atomic = False
         self.keys: list[bytes] = []
         self.values: list[bytes] = []
-        self.special_fields: dict[int, Oddity] = {}
+        self.special_fields: dict[int, SpecialFields] = {}
         """Fields of the commands that are no plain puts, by position."""
         self.contexts: dict[int, bytes] = {}
         """Contexts of plain puts, by position."""
@@ -295,7 +295,7 @@ class BulkWriteRequest(WriteRequest):
         operation_ids: OperationIdAllocator,
         keys: list[bytes],
         values: list[bytes],
-        special_fields: dict[int, Oddity],
+        special_fields: dict[int, SpecialFields],
         atomic: bool,
     ) -> None:
         super().__init__(route, group, deadline, mode, operation_ids)

@@ -171,7 +171,7 @@ class Window:
             self.sequence_max = sequence
 
 
-class Outcomes:
+class ClientTable:
     """The answers of one partition, in memory and in rows. `alone`: no other replica can repair a damaged row."""
 
     def __init__(self, engine: Engine, data: int, *, alone: bool = False) -> None:

@@ -7,7 +7,7 @@ applied index is still the old one, and the log still has all entries from there
 no harm:
 
 * Answers: an answer that was decided at or after the stamp of the command that looks it up does not count
-  (`Outcomes.find`).
+  (`ClientTable.find`).
 * Superseded versions: no row refers to them, and they are written again with the same content.
 * Values: the first slice with values also writes `redo_until`, the last entry of the flush. Entries up to it are not
   validated again but *redone*: each command's answer is on disk by then, and a command that was written is put where

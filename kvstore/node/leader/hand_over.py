@@ -59,7 +59,7 @@ class HandOverMember:
             self._flush_until = state.applied.index
         is_archived = archive_next_piece(out.batch, source, partition, self._flush_until + source.offset_of(partition))
         if state.flushed.index < self._flush_until:
-            self._node.flusher.flush_now(source)
+            self._node.flush_scheduler.flush_now(source)
             return False
         return is_archived
 
@@ -69,7 +69,7 @@ class HandOverMember:
             return None
         is_archived = archive_next_piece(out.batch, source, hand_over.partition, seal.position)
         if source.flushed_seal(hand_over.partition) != seal:
-            self._node.flusher.flush_now(source, is_urgent=True)
+            self._node.flush_scheduler.flush_now(source, is_urgent=True)
             return None
         return seal if is_archived else None
 
@@ -78,6 +78,6 @@ class HandOverMember:
         if state is None or state.adopted < hand_over.number:
             return False
         if state.flushed_adopted < hand_over.number:
-            self._node.flusher.flush_now(target)
+            self._node.flush_scheduler.flush_now(target)
             return False
         return True

@@ -115,12 +115,12 @@ class PartitionGroup(RaftGroup):
         self,
         group: GroupId,
         raft: RaftReplica,
-        place: GroupMetadata,
+        group_metadata: GroupMetadata,
         context: GroupContext,
         open_state: Callable[[int], PartitionState | SharedState],
     ) -> None:
         """`open_state` opens the state with the rows of a data id."""
-        super().__init__(group, raft, place, context.snapshots, context.limits)
+        super().__init__(group, raft, group_metadata, context.snapshots, context.limits)
         self._clock, self.lease_reads, self.archive = context.clock, context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
         self._is_single_replica = len(raft.voters) == 1
@@ -188,14 +188,14 @@ class PartitionGroup(RaftGroup):
     @property
     def is_healthy(self) -> bool:
         """Whether this replica votes, has a leader, and has a state without known damage."""
-        return self._state is not None and self.raft.leader is not None and not self.place.standing
+        return self._state is not None and self.raft.leader is not None and not self.group_metadata.voter_status
 
     def data_of(self, partition: GroupId) -> int | None:
         """Return the data id of a partition's rows; None while its state is not open."""
-        return None if self._state is None else self.place.data
+        return None if self._state is None else self.group_metadata.data
 
     def _open_state(self) -> None:
-        self._state = self._open_state_of(self.place.data)
+        self._state = self._open_state_of(self.group_metadata.data)
 
     def _drop_state(self) -> None:
         self._state = None

@@ -20,8 +20,8 @@ from kvstore.replication.raft.effects import (
     PeerUp,
     Persisted,
     SnapshotChunkRequest,
-    Standing,
     TimePassed,
+    VoterStatus,
 )
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -66,9 +66,14 @@ class RaftGroup:
     """Common part of both kinds of groups: rows, messages, flushes, snapshots and log compaction."""
 
     def __init__(
-        self, group: GroupId, raft: RaftReplica, place: GroupMetadata, snapshots: SnapshotStore, limits: LogLimits
+        self,
+        group: GroupId,
+        raft: RaftReplica,
+        group_metadata: GroupMetadata,
+        snapshots: SnapshotStore,
+        limits: LogLimits,
     ) -> None:
-        self.group, self.raft, self.place = group, raft, place
+        self.group, self.raft, self.group_metadata = group, raft, group_metadata
         self._snapshots, self._limits = snapshots, limits
         self.voters: tuple[NodeId, ...] = ()
         self.wake_at: Millis | None = Millis(0)
@@ -98,7 +103,7 @@ class RaftGroup:
         raise NotImplementedError
 
     def _open_state(self) -> None:
-        """Open the state with the rows of `self.place.data`."""
+        """Open the state with the rows of `self.group_metadata.data`."""
         raise NotImplementedError
 
     def _drop_state(self) -> None:
@@ -159,10 +164,10 @@ class RaftGroup:
     def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.hard_state is not None:
             hard_state.put_hard_state(out.batch, self.group, effects.hard_state)
-        if effects.standing is not None:
-            self.has_recovered = effects.standing == Standing.VOTER
-            self.place = self.place.with_standing(effects.standing)
-            put_metadata(out.batch, self.group, self.place)
+        if effects.voter_status is not None:
+            self.has_recovered = effects.voter_status == VoterStatus.VOTER
+            self.group_metadata = self.group_metadata.with_voter_status(effects.voter_status)
+            put_metadata(out.batch, self.group, self.group_metadata)
         if effects.append or effects.truncate_from is not None:
             entry_log.append(out.batch, self.group, effects.append, effects.truncate_from)
             for entry in effects.append:
@@ -264,10 +269,10 @@ class RaftGroup:
         if cut <= self.raft.log_start.index:
             return
         self.step_replica(out, Compact(cut))
-        if self.raft.log_start != self.place.log_start:
+        if self.raft.log_start != self.group_metadata.log_start:
             entry_log.compact(out.batch, self.group, self.raft.log_start.index)
-            self.place = self.place.with_log_start(self.raft.log_start)
-            put_metadata(out.batch, self.group, self.place)
+            self.group_metadata = self.group_metadata.with_log_start(self.raft.log_start)
+            put_metadata(out.batch, self.group, self.group_metadata)
 
     def reclaim(self, out: StepOutput, *, full: bool) -> None:
         """Free space: on a full disk, cut the log as far as possible. Subclasses also delete outdated rows."""
@@ -280,7 +285,9 @@ class RaftGroup:
         if self.state is None:
             return  # damaged or being replaced: not fit for others
         try:
-            part = self._snapshots.read(self.group, wanted, self.place.data, with_partitions=self.carries_partitions)
+            part = self._snapshots.read(
+                self.group, wanted, self.group_metadata.data, with_partitions=self.carries_partitions
+            )
         except Corruption as error:
             self.on_damaged_read(out, error)
             return
@@ -290,22 +297,22 @@ class RaftGroup:
             )
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
-        if not chunk.cursor or not self.place.staging:
-            if self.place.staging:
-                self._snapshots.schedule_deletion(out.batch, self.place.staging)
-            self.place = self.place.with_staging(self._snapshots.new_data_id(), chunk.mark)
-            put_metadata(out.batch, self.group, self.place)
+        if not chunk.cursor or not self.group_metadata.staging:
+            if self.group_metadata.staging:
+                self._snapshots.schedule_deletion(out.batch, self.group_metadata.staging)
+            self.group_metadata = self.group_metadata.with_staging(self._snapshots.new_data_id(), chunk.mark)
+            put_metadata(out.batch, self.group, self.group_metadata)
         self._store_rows(out.batch, decode_part(chunk.data))
 
     def _store_rows(self, batch: Batch, rows: list[tuple[bytes, bytes]]) -> None:
         """Store received rows of a snapshot."""
-        self._snapshots.store(batch, self.place.staging, rows)
+        self._snapshots.store(batch, self.group_metadata.staging, rows)
 
     def _install(self, out: StepOutput, mark: LogPosition) -> None:
-        self._snapshots.schedule_deletion(out.batch, self.place.data)
+        self._snapshots.schedule_deletion(out.batch, self.group_metadata.data)
         entry_log.compact(out.batch, self.group, mark.index)
-        self.place = self.place.with_installed_snapshot(mark)
-        put_metadata(out.batch, self.group, self.place)
+        self.group_metadata = self.group_metadata.with_installed_snapshot(mark)
+        put_metadata(out.batch, self.group, self.group_metadata)
         out.log_ends[self.group] = mark
         out.snapshot_groups.append(self.group)
         self._pending_snapshots += 1

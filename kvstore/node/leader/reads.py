@@ -72,8 +72,8 @@ class LeaderPartitionReads:
         return self.carrier.raft
 
     @property
-    def place(self) -> GroupMetadata:
-        return self.carrier.place
+    def group_metadata(self) -> GroupMetadata:
+        return self.carrier.group_metadata
 
     @property
     def data(self) -> int | None:

@@ -1,8 +1,8 @@
 """The rows of sealed partitions on a node, which the target group of a hand-over takes over when it adopts them.
 
 At the decision, the node closes its replica of a source group with a single partition, and deletes the replica's
-log. Its metadata stays, with the standing `EMPTIED`: it keeps the rows until they are adopted, and prevents that a node
-whose ring on disk is older opens the replica again.
+log. Its metadata stays, with the voter status `EMPTIED`: it keeps the rows until they are adopted, and prevents that a
+node whose ring on disk is older opens the replica again.
 """
 
 from collections.abc import Callable
@@ -64,14 +64,14 @@ class SealedRows:
             self._close_group(out, source)
         self._put(out.batch, adoption.source, NO_DATA)
 
-    def add_emptied(self, batch: Batch, group: GroupId, place: GroupMetadata, *, is_complete: bool) -> None:
+    def add_emptied(self, batch: Batch, group: GroupId, group_metadata: GroupMetadata, *, is_complete: bool) -> None:
         """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
-        for data in (place.staging, NO_DATA if is_complete else place.data):
+        for data in (group_metadata.staging, NO_DATA if is_complete else group_metadata.data):
             if data:
                 self._snapshots.schedule_deletion(batch, data)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
-        self._put(batch, group, place.data if is_complete else NO_DATA)
+        self._put(batch, group, group_metadata.data if is_complete else NO_DATA)
 
     def remove_emptied(self, batch: Batch, group: GroupId) -> None:
         """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
@@ -82,4 +82,4 @@ class SealedRows:
 
     def _put(self, batch: Batch, group: GroupId, data: int) -> None:
         self.emptied[group] = data
-        put_metadata(batch, group, GroupMetadata(data, standing=EMPTIED))
+        put_metadata(batch, group, GroupMetadata(data, voter_status=EMPTIED))

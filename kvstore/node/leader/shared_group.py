@@ -54,7 +54,7 @@ class SharedGroup(PartitionGroup):
         self,
         group: GroupId,
         raft: RaftReplica,
-        place: GroupMetadata,
+        group_metadata: GroupMetadata,
         context: GroupContext,
         *,
         engine: Engine,
@@ -83,7 +83,7 @@ class SharedGroup(PartitionGroup):
             self._usage = LogUsage(context.limits, state.applied.index)
             return state
 
-        super().__init__(group, raft, place, context, open_state)
+        super().__init__(group, raft, group_metadata, context, open_state)
 
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -363,7 +363,7 @@ class SharedGroup(PartitionGroup):
     # ── snapshots ────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
-        if not chunk.cursor or not self.place.staging:
+        if not chunk.cursor or not self.group_metadata.staging:
             for row in self._received.values():
                 if row.data != NO_DATA:
                     self._snapshots.schedule_deletion(out.batch, row.data)

@@ -48,7 +48,7 @@ from kvstore.node.leader.client_table import (
     WINDOW_STAMPS,
     Answer,
     Answers,
-    Outcomes,
+    ClientTable,
     Window,
     expired,
 )
@@ -99,7 +99,7 @@ class PartitionState(PartitionRows):
         self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
         """Set while the partition is being handed over. It then serves no requests."""
         self._is_single_replica, self._value_bytes_max = alone, value_bytes_max
-        self._client_table = Outcomes(engine, data, alone=alone)
+        self._client_table = ClientTable(engine, data, alone=alone)
         self.open = OpenTransactions(engine, data)
         self.is_redoing = False
         """Whether the rows may already have what is being applied."""

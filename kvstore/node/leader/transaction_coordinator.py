@@ -57,7 +57,7 @@ class InternalRequest(NamedTuple):
     until: Millis
 
 
-class Coordination:
+class TransactionCoordinators:
     """The coordinators of one node, and their requests."""
 
     def __init__(self, run: Callable[[StepOutput, WriteRequest, Millis], int]) -> None:

@@ -23,7 +23,7 @@ from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, put_metadata
 
 HINTS_ONLY = 2
-"""Standing of a group for which a node has hints but no replica; `causal_partition.py` has the other values.
+"""Voter status of a group for which a node has hints but no replica; `causal_partition.py` has the other values.
 
 The metadata of such a group has no data id, because its log is all that is on disk.
 """
@@ -32,15 +32,15 @@ The metadata of such a group has no data id, because its log is all that is on d
 class HintStoreHost(EventDrivenReplica):
     """Connects one hint store with the node."""
 
-    def __init__(self, group: GroupId, place: GroupMetadata, store: HintStore, engine: Engine | None) -> None:
+    def __init__(self, group: GroupId, group_metadata: GroupMetadata, store: HintStore, engine: Engine | None) -> None:
         """Replay the log, or begin empty without an engine: it may still show the log of an earlier store, whose
         deletion is on its way to the disk.
 
         Raises Corruption if the log is damaged.
         """
-        self.group, self.place, self.hint_store = group, place, store
+        self.group, self.group_metadata, self.hint_store = group, group_metadata, store
         self.wake_at: Millis | None = Millis(0)
-        for entry in entry_log.load(engine, group, place.log_start.index) if engine is not None else ():
+        for entry in entry_log.load(engine, group, group_metadata.log_start.index) if engine is not None else ():
             store.replay(entry)
 
     def step_replica(self, out: StepOutput, event: HintStoreEvent) -> None:
@@ -50,8 +50,8 @@ class HintStoreHost(EventDrivenReplica):
             entry_log.append(out.batch, self.group, effects.append, None)
             out.log_ends[self.group] = self.hint_store.log_end
         if effects.compact is not None:
-            self.place = self.place.with_log_start(LogPosition(LOG_TERM, effects.compact))
-            put_metadata(out.batch, self.group, self.place)
+            self.group_metadata = self.group_metadata.with_log_start(LogPosition(LOG_TERM, effects.compact))
+            put_metadata(out.batch, self.group, self.group_metadata)
             entry_log.compact(out.batch, self.group, effects.compact)
         for peer, message in effects.send:
             out.send(self.group, peer, message)
@@ -99,17 +99,19 @@ class HintStores:
 
     def open(self, batch: Batch, found: dict[GroupId, GroupMetadata], ring: Ring | None) -> None:
         """Open the stores that are on disk at a start, except those of dropped keyspaces."""
-        for group, place in found.items():
+        for group, group_metadata in found.items():
             where = ring.place_of(group) if ring is not None else None
             try:
                 if where is None:
                     raise Corruption("the keyspace of these hints was dropped")
-                self._open(group, place, where)
+                self._open(group, group_metadata, where)
             except Corruption:  # acknowledged hints are lost, as with a lost disk: anti-entropy repairs their keys
                 entry_log.reset(batch, group)
                 delete_metadata(batch, group)
 
-    def _open(self, group: GroupId, place: GroupMetadata, where: Place, *, is_new: bool = False) -> HintStoreHost:
+    def _open(
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, *, is_new: bool = False
+    ) -> HintStoreHost:
         replicas = where.partition.replicas
         store = HintStore(
             me=self._me,
@@ -118,10 +120,10 @@ class HintStores:
             settings=self._settings_of(where),
             budget=self.budget,
             throttle=self._throttle,
-            log_start=Index(place.log_start.index),
+            log_start=Index(group_metadata.log_start.index),
             rng=Random(self._rng.getrandbits(64)),
         )
-        host = HintStoreHost(group, place, store, None if is_new else self._engine)
+        host = HintStoreHost(group, group_metadata, store, None if is_new else self._engine)
         self._hosts[group] = host
         return host
 
@@ -159,9 +161,9 @@ class HintStores:
             why = f"{self._me} has no leaderless partition with group {group}: it keeps no hints for {message.owner}"
             out.send(group, sender, NotStored(message.id, why))
             return
-        place = GroupMetadata(data=0, log_start=LOG_START, standing=HINTS_ONLY)
-        put_metadata(out.batch, group, place)
-        self._open(group, place, where, is_new=True)
+        group_metadata = GroupMetadata(data=0, log_start=LOG_START, voter_status=HINTS_ONLY)
+        put_metadata(out.batch, group, group_metadata)
+        self._open(group, group_metadata, where, is_new=True)
 
     def update_disk_full(self) -> None:
         """Update whether the disk has space for more hints."""

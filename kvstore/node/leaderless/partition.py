@@ -83,12 +83,12 @@ RESPONSE_TIME_MS = 250
 
 
 class LeaderlessPartition(CausalPartition):
-    """The replica of one partition. `place.log_start` is only for `verify`: the state has the same position."""
+    """The replica of one partition. The log start in its metadata is only for `verify`: the state has it too."""
 
     def __init__(
         self,
         group: GroupId,
-        place: GroupMetadata,
+        group_metadata: GroupMetadata,
         *,
         me: NodeId,
         where: Place,
@@ -107,11 +107,11 @@ class LeaderlessPartition(CausalPartition):
         either (see `flush.py`).
         """
         super().__init__(me, where, functions)
-        self.group, self.place, self._clock = group, place, clock
+        self.group, self.group_metadata, self._clock = group, group_metadata, clock
         self.voters: tuple[NodeId, ...] = where.partition.replicas
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
-        self.state = QuorumState(engine, place.data, lww=settings.lww)
+        self.state = QuorumState(engine, group_metadata.data, lww=settings.lww)
         counted = QuorumTree(self.state, bits_for(len(where.keyspace.partitions)))
         for entry in entry_log.load(engine, group, self.state.applied.index):
             self.state.replay(entry)
@@ -128,7 +128,7 @@ class LeaderlessPartition(CausalPartition):
             clock=clock,
             actor=rng.getrandbits(63) | 1,
             rng=rng,
-            recovering=int(self.place.standing) == RECOVERING,
+            recovering=int(self.group_metadata.voter_status) == RECOVERING,
             anti_entropy=AntiEntropyDriver(counted, rng, exchanges, throttle),
             fallback_nodes=fallback_nodes,
             slowness=slowness,
@@ -140,9 +140,9 @@ class LeaderlessPartition(CausalPartition):
         """Nodes whose failures and returns matter to the replica."""
         return self.voters + self.replica.fallback_nodes
 
-    def _set_standing(self, batch: Batch, standing: int) -> None:
-        self.place = self.place.with_standing(standing)
-        put_metadata(batch, self.group, self.place)
+    def _set_voter_status(self, batch: Batch, voter_status: int) -> None:
+        self.group_metadata = self.group_metadata.with_voter_status(voter_status)
+        put_metadata(batch, self.group, self.group_metadata)
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -169,8 +169,8 @@ class LeaderlessPartition(CausalPartition):
             self.state.advance(end)
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
-        if int(self.place.standing) == RECOVERING and not self.replica.is_recovering:
-            self._set_standing(out.batch, RECOVERED)
+        if int(self.group_metadata.voter_status) == RECOVERING and not self.replica.is_recovering:
+            self._set_voter_status(out.batch, RECOVERED)
 
     # ── requests ─────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -307,8 +307,8 @@ class LeaderlessPartition(CausalPartition):
     def on_slice_done(self, out: StepOutput) -> None:
         """Handle that a slice is on disk. After the last one, the log is not needed up to there."""
         if self.state.is_flushing and self.state.end_slice():
-            self.place = self.place.with_log_start(self.state.flushed)
-            put_metadata(out.batch, self.group, self.place)
+            self.group_metadata = self.group_metadata.with_log_start(self.state.flushed)
+            put_metadata(out.batch, self.group, self.group_metadata)
             entry_log.compact(out.batch, self.group, Index(self.state.flushed.index))
 
 

@@ -18,7 +18,7 @@ from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader.client_table import PARTS_PER_ROW, SWEEP_ROWS_MIN, WINDOW_STAMPS, Answer, Outcomes, expired
+from kvstore.node.leader.client_table import PARTS_PER_ROW, SWEEP_ROWS_MIN, WINDOW_STAMPS, Answer, ClientTable, expired
 from kvstore.node.leader.flush import PartitionMeta, load_meta
 from kvstore.node.leaderless.flush import QuorumFlush, RowTree
 from kvstore.node.leaderless.log import Step, load_rounds, log_payload, put_rounds, read_step
@@ -55,7 +55,7 @@ class QuorumState:
         """The last rounds of tombstone removal in which this replica voted, and which it completed. They are also in
         the log.
         """
-        self._client_table = Outcomes(engine, data, alone=True)
+        self._client_table = ClientTable(engine, data, alone=True)
         self._prefix = value_prefix(data)
         self.tree: RowTree | None = None
         """Gets every change; also those of the replayed log, if it is set before that."""

@@ -69,7 +69,7 @@ class MetadataGroup(RaftGroup):
     def __init__(
         self,
         raft: RaftReplica,
-        place: GroupMetadata,
+        group_metadata: GroupMetadata,
         snapshots: SnapshotStore,
         limits: LogLimits,
         *,
@@ -81,7 +81,7 @@ class MetadataGroup(RaftGroup):
         partition_limits: LimitsConfig,
         on_change: Callable[[StepOutput, Index], None],
     ) -> None:
-        super().__init__(METADATA_GROUP, raft, place, snapshots, limits)
+        super().__init__(METADATA_GROUP, raft, group_metadata, snapshots, limits)
         self._me, self._engine, self._rng, self._partition_limits = me, engine, rng, partition_limits
         self._cluster, self._founders, self._on_change = cluster, founders, on_change
         self._state: MetadataState | None = None
@@ -110,7 +110,7 @@ class MetadataGroup(RaftGroup):
         return self._latest.epoch
 
     def _open_state(self) -> None:
-        self._state = MetadataState(self._engine, self.place.data)
+        self._state = MetadataState(self._engine, self.group_metadata.data)
         if self._state.now.epoch >= self._latest.epoch:
             self._latest = self._state.now
 

@@ -21,7 +21,7 @@ from kvstore.node.config import LimitsConfig
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.offline_leaders import JOIN_FROM_EMPTY_FOLDER, REJOIN, Home, OutsideLeader, with_session
+from kvstore.placement.offline_leaders import JOIN_FROM_EMPTY_FOLDER, REJOIN, Home, OfflineLeader, with_session
 from kvstore.placement.ring import Ring
 from kvstore.placement.shared_groups import CarrierGroup, choose_groups, plan_groups
 from kvstore.storage.engine import Batch, Engine
@@ -128,7 +128,7 @@ class AdmitLeader(msgspec.Struct, frozen=True, tag="admit"):
     """Begin a session of an offline leader of a keyspace, which may be a new one."""
 
     keyspace: str
-    leader: OutsideLeader
+    leader: OfflineLeader
     before: tuple[int, ...]
 
 
@@ -406,24 +406,26 @@ def _with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
         raise WrongMode(
             f"keyspace {keyspace.name!r} cannot have offline leaders: only multileader keyspaces of a cluster can"
         )
-    others = {leader.name for each in state.keyspaces if each is not keyspace for leader in each.outside}
+    others = {leader.name for each in state.keyspaces if each is not keyspace for leader in each.offline_leaders}
     if change.leader.name in others:
         raise InvalidRequest(f"{change.leader.name} is an offline leader of another keyspace: choose another name")
     advice = JOIN_FROM_EMPTY_FOLDER if keyspace.settings.conflicts == "lww" else REJOIN
-    outside = with_session(keyspace.outside, change.leader, change.before, state.nodes, advice)
+    offline_leaders = with_session(keyspace.offline_leaders, change.leader, change.before, state.nodes, advice)
     return (
-        _replace_keyspace(state, msgspec.structs.replace(keyspace, outside=outside))
-        if outside != keyspace.outside
+        _replace_keyspace(state, msgspec.structs.replace(keyspace, offline_leaders=offline_leaders))
+        if offline_leaders != keyspace.offline_leaders
         else state
     )
 
 
 def _without_leader(state: Metadata, name: NodeId) -> Metadata:
     for keyspace in state.keyspaces:
-        rest = tuple(leader for leader in keyspace.outside if leader.name != name)
-        if rest != keyspace.outside:
-            return _replace_keyspace(state, msgspec.structs.replace(keyspace, outside=rest))
-    known = ", ".join(sorted(leader.name for keyspace in state.keyspaces for leader in keyspace.outside)) or "none"
+        rest = tuple(leader for leader in keyspace.offline_leaders if leader.name != name)
+        if rest != keyspace.offline_leaders:
+            return _replace_keyspace(state, msgspec.structs.replace(keyspace, offline_leaders=rest))
+    known = (
+        ", ".join(sorted(leader.name for keyspace in state.keyspaces for leader in keyspace.offline_leaders)) or "none"
+    )
     raise InvalidRequest(f"there is no offline leader {quoted(name)}; known: {known}", node=name)
 
 

@@ -89,7 +89,7 @@ class MultileaderPartition(CausalPartition):
     def __init__(
         self,
         group: GroupId,
-        place: GroupMetadata,
+        group_metadata: GroupMetadata,
         *,
         me: NodeId,
         where: Place,
@@ -109,12 +109,12 @@ class MultileaderPartition(CausalPartition):
         whether a node has sent, since the start, the last state of this node's disk that it knows.
         """
         super().__init__(me, where, functions)
-        self.group, self.place, self._clock = group, place, clock
+        self.group, self.group_metadata, self._clock = group, group_metadata, clock
         self.voters: tuple[NodeId, ...] = where.partition.replicas
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
-        self.state: MultileaderState = MultileaderState(engine, place.data, settings.policy)
-        log = open_log(engine, group, Index(place.log_start.index), self.state)
+        self.state: MultileaderState = MultileaderState(engine, group_metadata.data, settings.policy)
+        log = open_log(engine, group, Index(group_metadata.log_start.index), self.state)
         if self.state.applied != self.state.flushed:
             self.dirty_since = Millis(0)
         clock.observe(Stamp(self.state.stamp))
@@ -126,9 +126,9 @@ class MultileaderPartition(CausalPartition):
             log=log,
             clock=clock,
             rng=rng,
-            recovering=int(place.standing) == RECOVERING,
-            outside=offline_relations_of(where),
-            is_new_actor=place.disk not in ("", disk),
+            recovering=int(group_metadata.voter_status) == RECOVERING,
+            offline_relations=offline_relations_of(where),
+            is_new_actor=group_metadata.disk not in ("", disk),
         )
         self._disk, self._has_sent_heartbeat = disk, has_sent_heartbeat
         self._is_starting = True
@@ -188,14 +188,14 @@ class MultileaderPartition(CausalPartition):
             self.state.advance(end)
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
-        place, standing = self.place, RECOVERING if self.replica.is_recovering else RECOVERED
-        if int(place.standing) != standing:
-            place = place.with_standing(standing)
-        if effects.append and place.disk != self._disk:  # the log has the new actor from now on
-            place = place.with_disk(self._disk)
-        if place is not self.place:
-            self.place = place
-            put_metadata(out.batch, self.group, place)
+        group_metadata, voter_status = self.group_metadata, RECOVERING if self.replica.is_recovering else RECOVERED
+        if int(group_metadata.voter_status) != voter_status:
+            group_metadata = group_metadata.with_voter_status(voter_status)
+        if effects.append and group_metadata.disk != self._disk:  # the log has the new actor from now on
+            group_metadata = group_metadata.with_disk(self._disk)
+        if group_metadata is not self.group_metadata:
+            self.group_metadata = group_metadata
+            put_metadata(out.batch, self.group, group_metadata)
 
     def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
         """Handle that the log is on disk up to this entry."""
@@ -402,8 +402,8 @@ class MultileaderPartition(CausalPartition):
         if begins > max(1, replica.log.start_index):
             replica.log.truncate(begins)
             before = Index(begins - 1)
-            self.place = self.place.with_log_start(LogPosition(LOG_TERM, before))
-            put_metadata(out.batch, self.group, self.place)
+            self.group_metadata = self.group_metadata.with_log_start(LogPosition(LOG_TERM, before))
+            put_metadata(out.batch, self.group, self.group_metadata)
             entry_log.compact(out.batch, self.group, before)
 
     def _feed_log_start(self, flushed: Index) -> Index:
@@ -443,5 +443,5 @@ def offline_relations_of(where: Place) -> dict[NodeId, OfflineRelation]:
     """Return the leaders that are no replicas: offline leaders, or the home cluster's nodes in an embedded database."""
     home = where.keyspace.home
     if home is None:
-        return {leader.name: OfflineRelation(leader.prefix) for leader in where.keyspace.outside}
+        return {leader.name: OfflineRelation(leader.prefix) for leader in where.keyspace.offline_leaders}
     return {home.peer(node): OfflineRelation(home.prefix, is_home=True) for node in home.replicas[where.number]}

@@ -66,7 +66,7 @@ class Pace:
         self._is_busy = False
 
 
-class Flusher:
+class FlushScheduler:
     """Chooses the groups to flush.
 
     A slice is the content of one commit: as many rows as a transaction can have without delaying the next one

@@ -124,22 +124,22 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     if owner_of(engine) in (0, incarnation):
         return
     batch = Batch(urgent=True)
-    places = dict(load_all_metadata(engine))
-    zero = places.get(METADATA_GROUP)
+    all_metadata = dict(load_all_metadata(engine))
+    zero = all_metadata.get(METADATA_GROUP)
     ring = MetadataState(engine, zero.data).now.ring() if zero is not None else None
     data = next_data_id(engine)
-    for group, place in places.items():
-        if place.standing in (HINTS_ONLY, KEPT, EMPTIED):
+    for group, group_metadata in all_metadata.items():
+        if group_metadata.voter_status in (HINTS_ONLY, KEPT, EMPTIED):
             continue
         if _can_continue(engine, group, ring):
-            put_metadata(batch, group, place.as_behind())
+            put_metadata(batch, group, group_metadata.as_behind())
             continue
-        if kept_number(group) in places:  # a second older copy: records since the first one are of no use
-            batch.put(deletion_key(place.data), b"")
+        if kept_number(group) in all_metadata:  # a second older copy: records since the first one are of no use
+            batch.put(deletion_key(group_metadata.data), b"")
             entry_log.reset(batch, group)
         else:
             _move_log(engine, batch, group, kept_number(group))
-            put_metadata(batch, kept_number(group), place.with_standing(KEPT))
+            put_metadata(batch, kept_number(group), group_metadata.with_voter_status(KEPT))
         put_metadata(batch, group, GroupMetadata(data, LOG_START).as_behind())
         data += 1
     claim(engine, batch, incarnation)
@@ -167,18 +167,22 @@ def accept(engine: Engine) -> list[GroupId]:
     Corruption or StorageFull.
     """
     batch = Batch(urgent=True)
-    places = dict(load_all_metadata(engine))
-    accepted = [group for group, place in places.items() if place.standing == 1 and place.disk == BEHIND]
+    all_metadata = dict(load_all_metadata(engine))
+    accepted = [
+        group
+        for group, group_metadata in all_metadata.items()
+        if group_metadata.voter_status == 1 and group_metadata.disk == BEHIND
+    ]
     for group in accepted:
-        kept = places.get(kept_number(group))
+        kept = all_metadata.get(kept_number(group))
         if kept is not None:
-            batch.put(deletion_key(places[group].data), b"")
+            batch.put(deletion_key(all_metadata[group].data), b"")
             entry_log.reset(batch, group)
             _move_log(engine, batch, kept_number(group), group)
             delete_metadata(batch, kept_number(group))
-            put_metadata(batch, group, kept.with_standing(0))
+            put_metadata(batch, group, kept.with_voter_status(0))
             continue
-        put_metadata(batch, group, places[group].with_standing(0))
+        put_metadata(batch, group, all_metadata[group].with_voter_status(0))
         put_hard_state(batch, group, HardState(Term(load_hard_state(engine, group).term + _TERMS_SKIPPED), VOTE_USED))
     if accepted:
         engine.commit(batch)

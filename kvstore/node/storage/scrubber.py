@@ -163,7 +163,7 @@ def _data_of(partition: AnyPartition | None) -> int | None:
     """Return the data id of a partition's rows; None if it was dropped, or while its state is being replaced."""
     if partition is None:
         return None
-    return partition.data if isinstance(partition, LeaderPartition) else partition.place.data
+    return partition.data if isinstance(partition, LeaderPartition) else partition.group_metadata.data
 
 
 def _repair_row(out: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:

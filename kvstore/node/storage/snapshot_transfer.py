@@ -60,7 +60,7 @@ class Part(NamedTuple):
     done: bool
 
 
-class _Image(NamedTuple):
+class _OutgoingSnapshot(NamedTuple):
     mark: LogPosition
     snapshot: Snapshot
     data: int
@@ -78,7 +78,7 @@ class SnapshotStore:
         self._engine, self._chunk_bytes = engine, chunk_bytes
         self._next_data_id = next_data_id
         self._snapshots_taken = 0
-        self._open: dict[tuple[GroupId, NodeId], _Image] = {}
+        self._open: dict[tuple[GroupId, NodeId], _OutgoingSnapshot] = {}
         self._to_delete = deque(
             int.from_bytes(key[1:], "big") for key, _ in engine.scan(DELETING, DELETING + b"\xff" * 5)
         )
@@ -97,10 +97,10 @@ class SnapshotStore:
 
         Raises Corruption if a row of it is damaged: nothing of this part may be sent, and the snapshot is closed.
         """
-        image = self._open.get((group, wanted.peer))
-        if image is not None and image.mark == wanted.mark:
+        outgoing = self._open.get((group, wanted.peer))
+        if outgoing is not None and outgoing.mark == wanted.mark:
             try:
-                return self._next_part(group, wanted, image)
+                return self._next_part(group, wanted, outgoing)
             except Unavailable:  # the engine closed its snapshot: begin again
                 pass
             except Corruption:
@@ -109,21 +109,23 @@ class SnapshotStore:
         self.close(group, wanted.peer)
         return self._first_part(group, wanted, data, with_partitions)
 
-    def _next_part(self, group: GroupId, wanted: SnapshotChunkRequest, image: _Image) -> Part:
+    def _next_part(self, group: GroupId, wanted: SnapshotChunkRequest, outgoing: _OutgoingSnapshot) -> Part:
         """Raises Unavailable if the transfer cannot continue."""
         try:
-            return self._part(image, wanted.cursor)
+            return self._part(outgoing, wanted.cursor)
         except Unavailable:
-            cursor = wanted.cursor[len(image.number) :]
+            cursor = wanted.cursor[len(outgoing.number) :]
             if cursor[:1] != PARTITION:
                 raise
-        image = self._open[group, wanted.peer] = image._replace(snapshot=self._engine.snapshot(), number=self._number())
-        if not set(load_partitions(image.snapshot)).issuperset(image.partitions):
+        outgoing = self._open[group, wanted.peer] = outgoing._replace(
+            snapshot=self._engine.snapshot(), number=self._number()
+        )
+        if not set(load_partitions(outgoing.snapshot)).issuperset(outgoing.partitions):
             raise Unavailable("a partition has left the group")
-        if load_meta(image.snapshot, image.data).stamp - image.stamp > WINDOW_STAMPS // 2:
+        if load_meta(outgoing.snapshot, outgoing.data).stamp - outgoing.stamp > WINDOW_STAMPS // 2:
             # The receiver repeats transactions over several partitions by the outcomes that the newer ones recorded.
             raise Unavailable("the remaining partitions may have removed outcomes of entries after the mark")
-        return self._part(image, wanted.cursor)
+        return self._part(outgoing, wanted.cursor)
 
     def _number(self) -> bytes:
         self._snapshots_taken += 1
@@ -141,34 +143,38 @@ class SnapshotStore:
                 if row.group == group and not 0 < row.dropped_at <= mark.index  # later entries may need those
             ]
             stamp, number = (load_meta(snapshot, data).stamp, self._number()) if with_partitions else (0, b"")
-            image = _Image(mark, snapshot, data, partitions, stamp, number)
-            part = self._part(image, b"") if image.mark.index >= max(1, wanted.mark_min) else None
+            outgoing = _OutgoingSnapshot(mark, snapshot, data, partitions, stamp, number)
+            part = self._part(outgoing, b"") if outgoing.mark.index >= max(1, wanted.mark_min) else None
         except Corruption:
             snapshot.close()
             raise
         if part is None:
             snapshot.close()
         else:
-            self._open[group, wanted.peer] = image
+            self._open[group, wanted.peer] = outgoing
         return part
 
-    def _part(self, image: _Image, cursor: bytes) -> Part:
+    def _part(self, outgoing: _OutgoingSnapshot, cursor: bytes) -> Part:
         rows: list[tuple[bytes, bytes]] = []
         size = 0
-        after = cursor[len(image.number) :]
-        is_new = not cursor.startswith(image.number)
-        for row, value in self._rows_after(image, after, repeat_partition=is_new):
+        after = cursor[len(outgoing.number) :]
+        is_new = not cursor.startswith(outgoing.number)
+        for row, value in self._rows_after(outgoing, after, repeat_partition=is_new):
             if size >= self._chunk_bytes:
-                return Part(image.mark, cursor, msgspec.msgpack.encode(rows), image.number + rows[-1][0], done=False)
+                return Part(
+                    outgoing.mark, cursor, msgspec.msgpack.encode(rows), outgoing.number + rows[-1][0], done=False
+                )
             rows.append((row, value))
             size += len(row) + len(value)
-        end = image.number + rows[-1][0] if rows else cursor
-        return Part(image.mark, cursor, msgspec.msgpack.encode(rows), end, done=True)
+        end = outgoing.number + rows[-1][0] if rows else cursor
+        return Part(outgoing.mark, cursor, msgspec.msgpack.encode(rows), end, done=True)
 
-    def _rows_after(self, image: _Image, cursor: bytes, *, repeat_partition: bool) -> Iterator[tuple[bytes, bytes]]:
+    def _rows_after(
+        self, outgoing: _OutgoingSnapshot, cursor: bytes, *, repeat_partition: bool
+    ) -> Iterator[tuple[bytes, bytes]]:
         if cursor[:1] != PARTITION:
-            yield from _rows_of(image.snapshot, image.data, cursor)
-        for number, row in image.partitions:
+            yield from _rows_of(outgoing.snapshot, outgoing.data, cursor)
+        for number, row in outgoing.partitions:
             key = PARTITION + number.to_bytes(PARTITION_KEY_BYTES - 1, "big")
             if cursor[:1] == PARTITION and cursor[: len(key)] > key:
                 continue
@@ -177,17 +183,17 @@ class SnapshotStore:
             else:
                 yield key, encode_row(row)
                 after = b""
-            for name, value in _rows_of(image.snapshot, row.data, after):
+            for name, value in _rows_of(outgoing.snapshot, row.data, after):
                 yield key + name, value
 
     def marks(self, group: GroupId) -> list[LogPosition]:
         """Return the log positions of the snapshots of a group that are being sent."""
-        return [image.mark for (each, _), image in self._open.items() if each == group]
+        return [outgoing.mark for (each, _), outgoing in self._open.items() if each == group]
 
     def close(self, group: GroupId, peer: NodeId) -> None:
-        image = self._open.pop((group, peer), None)
-        if image is not None:
-            image.snapshot.close()
+        outgoing = self._open.pop((group, peer), None)
+        if outgoing is not None:
+            outgoing.snapshot.close()
 
     def close_all(self, group: GroupId) -> None:
         for opened, peer in list(self._open):

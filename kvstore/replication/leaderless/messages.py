@@ -260,19 +260,19 @@ class Collected(msgspec.Struct, frozen=True, gc=False):
     round: int
 
 
-class AskFloor(msgspec.Struct, frozen=True, gc=False):
+class GcFloorRequest(msgspec.Struct, frozen=True, gc=False):
     """Request of a replica that lost its disk: records with a tag below which round must it reject?"""
 
     id: int
 
 
-class Floor(msgspec.Struct, frozen=True, gc=False):
-    """The answer to `AskFloor`. From now on the collector counts no earlier vote of the requester."""
+class GcFloorReply(msgspec.Struct, frozen=True, gc=False):
+    """The answer to `GcFloorRequest`. From now on the collector counts no earlier vote of the requester."""
 
     id: int
     round: int
 
 
-Collection = Propose | Voted | Collect | Collected | AskFloor | Floor
+Collection = Propose | Voted | Collect | Collected | GcFloorRequest | GcFloorReply
 
 Message = Store | Stored | NotStored | Fetch | Fetched | FetchPage | PageFetched | Exchange | Collection

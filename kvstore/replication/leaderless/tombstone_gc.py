@@ -46,11 +46,11 @@ from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.replication.leaderless.effects import Effects, Refused, TombstoneKept, WhyNotGcRequested
 from kvstore.replication.leaderless.messages import (
-    AskFloor,
     Collect,
     Collected,
     Collection,
-    Floor,
+    GcFloorReply,
+    GcFloorRequest,
     Propose,
     Voted,
 )
@@ -287,9 +287,9 @@ class TombstoneCollector:
                     if not self._unconfirmed:
                         self._decision = None
                         self._begin_round(replica, now, out)
-            case AskFloor():
-                self._on_ask_floor(replica, now, sender, message, out)
-            case Floor(id=id_, round=number):
+            case GcFloorRequest():
+                self._on_floor_request(replica, now, sender, message, out)
+            case GcFloorReply(id=id_, round=number):
                 if id_ == self._floor_id and replica.gc_epochs.needs_floor:
                     replica.gc_epochs.set_floor(number)
 
@@ -342,10 +342,10 @@ class TombstoneCollector:
         self._floor_requested_at = now.monotonic
         self._floor_id = self._floor_id or replica.next_number()
         peers = replica.up if self.is_collector else [replica.replicas[0]]
-        out.send += [(peer, AskFloor(self._floor_id)) for peer in peers]
+        out.send += [(peer, GcFloorRequest(self._floor_id)) for peer in peers]
 
-    def _on_ask_floor(
-        self, replica: "LeaderlessReplica", now: Instant, sender: NodeId, message: AskFloor, out: Effects
+    def _on_floor_request(
+        self, replica: "LeaderlessReplica", now: Instant, sender: NodeId, message: GcFloorRequest, out: Effects
     ) -> None:
         if replica.gc_epochs.needs_floor:
             return
@@ -353,7 +353,7 @@ class TombstoneCollector:
             self._round.objections[sender] = "has lost its disk"
             self._end_round(replica, now, self._round, out)
         number = replica.gc_epochs.collected if self.is_collector else replica.gc_epochs.voted
-        out.send_after_fsync.append((sender, Floor(message.id, number)))
+        out.send_after_fsync.append((sender, GcFloorReply(message.id, number)))
 
 
 def _objection(replica: "LeaderlessReplica") -> str:

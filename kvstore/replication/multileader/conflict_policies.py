@@ -152,7 +152,7 @@ class LastWriterWins:
         return build_versions([max(left, key=write_order)] if left else [])
 
 
-class Merging:
+class MergePolicy:
     """Keeps one value that contains the changes of all writes. In a change, the value of the sibling is a `Delta`."""
 
     def change(self, known: Versions, intent: ProposedWrite, bytes_max: int) -> Change | Refusal:
@@ -189,7 +189,7 @@ class Merging:
 
 SIBLINGS: Final[Policy] = Siblings()
 LAST_WRITER_WINS: Final = LastWriterWins()
-CRDT: Final[Policy] = Merging()
+CRDT: Final[Policy] = MergePolicy()
 
 
 def policy_of(conflicts: str) -> Policy:

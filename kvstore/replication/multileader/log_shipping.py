@@ -99,9 +99,9 @@ class OfflineRelation(NamedTuple):
 class Link:
     """What this leader knows of another one, the peer, and what it is sending to the peer. Below, "it" is the peer."""
 
-    def __init__(self, peer: NodeId, outside: OfflineRelation | None = None) -> None:
+    def __init__(self, peer: NodeId, relation: OfflineRelation | None = None) -> None:
         self.peer = peer
-        self.offline_relation = outside
+        self.offline_relation = relation
         """None: it is a replica of the partition, like this leader."""
         self.vector: Context = {}
         """The vector on its disk, according to its last message."""

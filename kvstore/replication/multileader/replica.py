@@ -65,14 +65,14 @@ class MultileaderReplica:
         clock: HybridClock,
         rng: Random,
         recovering: bool = False,
-        outside: Mapping[NodeId, OfflineRelation] | None = None,
+        offline_relations: Mapping[NodeId, OfflineRelation] | None = None,
         is_new_actor: bool = False,
     ) -> None:
         """Create a leader whose table contains everything in its log. `recovering`: its disk was lost, or it stopped
         during a state transfer.
 
-        `outside`: the offline leaders, or the home cluster. `is_new_actor`: the disk is a copy, so another leader may
-        write as the actor in its log.
+        `offline_relations`: the offline leaders, or the home cluster. `is_new_actor`: the disk is a copy, so another
+        leader may write as the actor in its log.
         """
         assert me in replicas, f"{me} is not one of the replicas"
         self.me, self.replicas, self.settings, self.table, self.clock = me, replicas, settings, table, clock
@@ -86,7 +86,7 @@ class MultileaderReplica:
         self.links = {node: Link(node) for node in replicas if node != me}
         self.log_shipper = LogShipper()
         self.down: set[NodeId] = set()
-        self.set_offline_leaders(outside or {})
+        self.set_offline_leaders(offline_relations or {})
         self.causal_buffer, self._applies_left = CausalBuffer(settings.inbox_bytes_max), COMMITS_PER_STEP
         self.writes, self.reads, self.row_repair = Writes(), Reads(), RowRepair()
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
@@ -126,15 +126,17 @@ class MultileaderReplica:
             link.offline_relation is not None and not link.offline_relation.can_forward for link in self.links.values()
         )
 
-    def set_offline_leaders(self, outside: Mapping[NodeId, OfflineRelation]) -> None:
+    def set_offline_leaders(self, offline_relations: Mapping[NodeId, OfflineRelation]) -> None:
         """Replace the set of offline leaders. A new one is down until it connects."""
         for peer in [
-            peer for peer, link in self.links.items() if link.offline_relation not in (None, outside.get(peer))
+            peer
+            for peer, link in self.links.items()
+            if link.offline_relation not in (None, offline_relations.get(peer))
         ]:
             del self.links[peer]
             self.down.discard(peer)
-        for peer in [peer for peer in outside if peer not in self.links]:
-            self.links[peer] = Link(peer, outside[peer])
+        for peer in [peer for peer in offline_relations if peer not in self.links]:
+            self.links[peer] = Link(peer, offline_relations[peer])
             self.down.add(peer)
 
     def handles(self) -> list[int]:
@@ -393,8 +395,8 @@ class MultileaderReplica:
 
     def _on_fetch_state(self, sender: NodeId, request: FetchState, out: Effects) -> None:
         """Send a page of this leader's records with its vector."""
-        outside = self.links[sender].offline_relation
-        start, end = (request.start, b"") if outside is None else outside.range_from(request.start)
+        relation = self.links[sender].offline_relation
+        start, end = (request.start, b"") if relation is None else relation.range_from(request.start)
         records, upto, damaged = readable_page(self.table, start, end, request.limit, request.bytes_max)
         for key in damaged:
             self.on_damage(key)

@@ -11,7 +11,7 @@ values were replaced and which are new (`conflict_policies.py`). The merge loses
 accepted meanwhile, or long ago and could not send, are still in its records and its log. Until the merge, it serves its
 old state, which is consistent. If the pages are too large for the memory, or the disk was lost and there is no old
 state, the leader merges page by page and serves no client until the goal is reached. This is recorded on disk
-(`GroupMetadata.standing`), so a leader that crashes during the transfer starts it again.
+(`GroupMetadata.voter_status`), so a leader that crashes during the transfer starts it again.
 
 Both sides build their tree of hashes on request, a few records at a time, and keep it for a while; so writes pay
 nothing for it otherwise. One message contains all leaves. Leaderless replicas use the same tree

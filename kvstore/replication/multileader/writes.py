@@ -63,7 +63,7 @@ class Decision(NamedTuple):
     lost: Sequence[DroppedValue] = ()
 
 
-class Early(NamedTuple):
+class DeferredWrite(NamedTuple):
     """A write request whose client has seen writes that this leader has not applied."""
 
     request: WriteRequested
@@ -74,7 +74,7 @@ class Writes:
     """All write requests that one leader has in progress."""
 
     def __init__(self) -> None:
-        self._early: list[Early] = []
+        self._early: list[DeferredWrite] = []
         self._unpersisted: deque[Write] = deque()
         self._unreplicated: list[Write] = []
         """Writes that are on this leader's disk, but not on as many others as the client requested."""
@@ -125,7 +125,7 @@ class Writes:
                 self._execute(replica, now, request, contexts, out)
             else:
                 times_out_at = Millis(now.monotonic + replica.settings.context_timeout_ms)
-                self._early.append(Early(request, min(times_out_at, request.deadline)))
+                self._early.append(DeferredWrite(request, min(times_out_at, request.deadline)))
         except KvError as error:
             if isinstance(error, Corruption):
                 for command in request.rows:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.raft import commitment, follower, leader_transfer, lease, quiesce, recovery, snapshot
-from kvstore.replication.raft.effects import Effects, Propose, Standing
+from kvstore.replication.raft.effects import Effects, Propose, VoterStatus
 from kvstore.replication.raft.leader import LeaderState, Pace, Progress, ProgressEvent
 from kvstore.replication.raft.messages import AppendReply, AppendRequest
 
@@ -100,8 +100,8 @@ def on_append_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: 
         _step_back(replica, progress, reply)
     else:
         on_match(replica, now, progress, reply.match, out)
-    if reply.needs_image is not None:
-        snapshot.begin_repair(replica, now, progress, reply.needs_image, out)
+    if reply.needs_snapshot is not None:
+        snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
     if progress.next <= replica.log.last.index or progress.pace is Pace.PROBE:
         send_more(replica, now, leadership, progress, out)
 
@@ -173,8 +173,8 @@ def on_append_request(
                 state.verified,
                 request.sent_at,
                 follower.clock_for_leader(replica, now),
-                recovering=replica.standing is Standing.RECOVERING,
-                needs_image=snapshot.snapshot_needed(replica),
+                recovering=replica.voter_status is VoterStatus.RECOVERING,
+                needs_snapshot=snapshot.snapshot_needed(replica),
             ),
         )
     )
@@ -209,6 +209,6 @@ def _rejection(replica: "RaftReplica", now: Millis, request: AppendRequest) -> A
         follower.clock_for_leader(replica, now),
         rejected=previous.index,
         hint=log.last_possible_match(previous),
-        recovering=replica.standing is Standing.RECOVERING,
-        needs_image=snapshot.snapshot_needed(replica),
+        recovering=replica.voter_status is VoterStatus.RECOVERING,
+        needs_snapshot=snapshot.snapshot_needed(replica),
     )

@@ -2,7 +2,7 @@
 
 The caller of `RaftReplica.step` must keep this order:
 
-1. Everything to persist, of one step in one transaction, steps in their order: `hard_state`, `standing`,
+1. Everything to persist, of one step in one transaction, steps in their order: `hard_state`, `voter_status`,
 `truncate_from`, `append`, `store_chunk`, `install`. 2. `send` may leave at once. `send_after_fsync` may leave only when
 everything that this step *and all earlier steps of the group* had to persist is on disk; in their order. 3. `committed`
 goes to the state machine, in order. Entries at or below its applied index (after a restart) are skipped. 4. When a step
@@ -19,7 +19,7 @@ from kvstore.core.log_entries import Entry, HardState, LogPosition
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 
 
-class Standing(IntEnum):
+class VoterStatus(IntEnum):
     """Whether a replica's disk still holds everything that it acknowledged."""
 
     VOTER = 0
@@ -143,7 +143,7 @@ class Effects(msgspec.Struct):
     """What the caller has to carry out, by the rules above."""
 
     hard_state: HardState | None = None
-    standing: Standing | None = None
+    voter_status: VoterStatus | None = None
     truncate_from: Index | None = None
     """Delete persisted entries from here on."""
     append: list[Entry] = []

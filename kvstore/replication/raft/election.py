@@ -10,7 +10,7 @@ from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState
 from kvstore.replication.quorum import Verdict, verdict
 from kvstore.replication.raft import follower, quiesce
-from kvstore.replication.raft.effects import Effects, Standing
+from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
 
 if TYPE_CHECKING:
@@ -113,12 +113,12 @@ def on_vote_request(replica: "RaftReplica", now: Millis, sender: NodeId, request
 
 def may_vote_for(replica: "RaftReplica", request: VoteRequest) -> bool:
     """§5.4.1: "the voter denies its vote if its own log is more up-to-date than that of the candidate"."""
-    return replica.standing is Standing.VOTER and request.log_end >= replica.log.last
+    return replica.voter_status is VoterStatus.VOTER and request.log_end >= replica.log.last
 
 
 def on_timeout_now(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     """Campaign at once and without a pre-vote, since the leader transfers its leadership (§3.10)."""
     if replica.is_leader:
         return
-    if replica.standing is Standing.VOTER and not replica.damaged:
+    if replica.voter_status is VoterStatus.VOTER and not replica.damaged:
         campaign(replica, now, out, pre=False, transfer=True)

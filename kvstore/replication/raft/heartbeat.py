@@ -14,7 +14,7 @@ from kvstore.replication.raft import (
     recovery,
     snapshot,
 )
-from kvstore.replication.raft.effects import Effects, Standing
+from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.leader import Pace, Progress, ProgressEvent
 from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply
 
@@ -62,8 +62,8 @@ def on_heartbeat(replica: "RaftReplica", now: Millis, sender: NodeId, heartbeat:
         commit=replica.commit,
         missing=state.verified < heartbeat.sent,
         quiesced=replica.quiesced,
-        recovering=replica.standing is Standing.RECOVERING,
-        needs_image=snapshot.snapshot_needed(replica),
+        recovering=replica.voter_status is VoterStatus.RECOVERING,
+        needs_snapshot=snapshot.snapshot_needed(replica),
     )
     out.send.append((sender, reply))
     if replica.recovery is not None:
@@ -101,8 +101,8 @@ def _repair_lost_appends(
     """Detect lost appends and replies from a follower's log position, and probe again from there."""
     if reply.persisted > progress.match and progress.pace is not Pace.PROBE:
         append.on_match(replica, now, progress, reply.persisted, out)
-    if reply.needs_image is not None:
-        snapshot.begin_repair(replica, now, progress, reply.needs_image, out)
+    if reply.needs_snapshot is not None:
+        snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
     stalled = progress.window and now - progress.moved_at >= replica.settings.append_retry_ms
     if progress.pace is Pace.STREAM and (reply.missing or stalled) and reply.sent_at > progress.lost_at:
         progress.change_pace(ProgressEvent.LOST)

@@ -153,7 +153,7 @@ class Progress:
         "lost_at",
         "match",
         "moved_at",
-        "needs_image",
+        "needs_snapshot",
         "next",
         "pace",
         "peer",
@@ -178,7 +178,7 @@ class Progress:
         self.lost_at = Millis(0)  # when a loss was last detected
         self.probed_at: Millis | None = None  # a probe is in flight since
         self.transfer: Transfer | None = None
-        self.needs_image: Index | None = None
+        self.needs_snapshot: Index | None = None
 
         self.replied_at = now  # for check-quorum: when any reply arrived
         self.heartbeat_sent_at = Millis(0)  # for the lease: when the latest answered heartbeat was sent

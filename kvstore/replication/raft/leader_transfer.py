@@ -28,7 +28,7 @@ def on_transfer_leadership(replica: "RaftReplica", now: Millis, event: TransferL
 
 def can_lead(replica: "RaftReplica", progress: Progress) -> bool:
     """Return whether that follower could lead, once it is up to date."""
-    return progress.peer not in replica.down and not progress.recovering and progress.needs_image is None
+    return progress.peer not in replica.down and not progress.recovering and progress.needs_snapshot is None
 
 
 def best_follower(replica: "RaftReplica", leadership: LeaderState) -> NodeId | None:

@@ -56,7 +56,7 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False):
 
     `rejected` is the index of that `previous` (0: accepted); `hint` is then the follower's last entry that may still be
     in the leader's log, and `match` is how far they are equal, on disk or not. `recovering`: the follower lost its disk
-    and must not be counted. `needs_image`: its state is damaged, and it needs a snapshot of at least this index
+    and must not be counted. `needs_snapshot`: its state is damaged, and it needs a snapshot of at least this index
     although the logs match.
     """
 
@@ -67,7 +67,7 @@ class AppendReply(msgspec.Struct, frozen=True, gc=False):
     rejected: Index = Index(0)
     hint: LogPosition = LOG_START
     recovering: bool = False
-    needs_image: Index | None = None
+    needs_snapshot: Index | None = None
 
 
 class Heartbeat(msgspec.Struct, frozen=True, gc=False):
@@ -104,7 +104,7 @@ class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
     missing: bool = False
     quiesced: bool = False
     recovering: bool = False
-    needs_image: Index | None = None
+    needs_snapshot: Index | None = None
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, gc=False):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft import follower, leader_transfer, lease
-from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, Standing
+from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, VoterStatus
 from kvstore.replication.raft.leader import LeaderState
 from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply
 
@@ -90,7 +90,7 @@ def follow_leader(replica: "RaftReplica", leader: NodeId, message: Heartbeat) ->
     if (
         leader not in replica.down
         and replica.follower_state.verified == log.last.index == log.persisted == message.commit == replica.commit
-        and replica.standing is Standing.VOTER
+        and replica.voter_status is VoterStatus.VOTER
         and not replica.damaged
     ):
         replica.quiesced = True

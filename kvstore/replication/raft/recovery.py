@@ -40,7 +40,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState, LogPosition
 from kvstore.replication.raft import follower, lease, quiesce, read_index
-from kvstore.replication.raft.effects import Effects, Standing
+from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import RecoveryQuery, RecoveryReply, TermQuery, TermReply
 
@@ -112,7 +112,7 @@ def finish_if_caught_up(replica: "RaftReplica", now: Millis, out: Effects) -> No
     if min(replica.log.persisted, replica.follower_state.verified) < recovery.target.index:
         return
     replica.recovery = None
-    replica.standing = out.standing = Standing.VOTER
+    replica.voter_status = out.voter_status = VoterStatus.VOTER
     replica.follower_state.leader_message_at = now  # as after a restart: no vote for an election timeout
     follower.reset_election_timer(replica, now)
 

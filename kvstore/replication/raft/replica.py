@@ -31,9 +31,9 @@ from kvstore.replication.raft.effects import (
     Propose,
     ReadRequested,
     Received,
-    Standing,
     TimePassed,
     TransferLeadership,
+    VoterStatus,
 )
 from kvstore.replication.raft.election import Campaign
 from kvstore.replication.raft.follower import FollowerState
@@ -95,7 +95,7 @@ class RaftReplica:
         "rng",
         "role",
         "settings",
-        "standing",
+        "voter_status",
         "voters",
         "wake_at",
     )
@@ -110,7 +110,7 @@ class RaftReplica:
         hard_state: HardState,
         log_start: LogPosition,
         entries: Iterable[Entry],
-        standing: Standing,
+        voter_status: VoterStatus,
         now: Millis,
         rng: Random,
         preferred_leader: NodeId | None = None,
@@ -131,7 +131,7 @@ class RaftReplica:
         self.preferred_leader = preferred_leader
 
         self.hard_state = hard_state
-        self.standing = standing
+        self.voter_status = voter_status
         self.log = Log(log_start, entries)
         self.commit: Index = log_start.index
 
@@ -141,7 +141,7 @@ class RaftReplica:
         self.leader_state: LeaderState | None = None
         self.incoming_snapshot: IncomingSnapshot | None = None
         self.installing: LogPosition | None = None  # the mark of a snapshot that is being written to disk
-        self.recovery = Recovery(rng.getrandbits(62), now) if standing is Standing.RECOVERING else None
+        self.recovery = Recovery(rng.getrandbits(62), now) if voter_status is VoterStatus.RECOVERING else None
         self.damaged = False
         self.quiesced = False
         self.down: set[NodeId] = set()  # peers whose node cannot be reached
@@ -191,7 +191,7 @@ class RaftReplica:
         """Leader: whether a follower needs a snapshot, and no other one is known to be able to send it."""
         followers = () if self.leader_state is None else self.leader_state.followers
         has_successor = any(progress.match and leader_transfer.can_lead(self, progress) for progress in followers)
-        return not has_successor and any(progress.needs_image is not None for progress in followers)
+        return not has_successor and any(progress.needs_snapshot is not None for progress in followers)
 
     def has_lease(self, now: Millis) -> bool:
         """Return whether no other leader can have been elected by now, so that this commit index is current."""
@@ -325,7 +325,7 @@ class RaftReplica:
         """Reply to a leader of an earlier term with the current one. It answers nothing: zero instants, nothing
         matched.
         """
-        lost = self.standing is Standing.RECOVERING
+        lost = self.voter_status is VoterStatus.RECOVERING
         return AppendReply(self.hard_state.term, Index(0), Millis(0), Millis(0), rejected=Index(1), recovering=lost)
 
     def _on_time_passed(self, now: Millis, out: Effects) -> None:
@@ -388,7 +388,7 @@ class RaftReplica:
     def become_candidate(self, now: Millis, out: Effects, attempt: Campaign) -> None:
         """Start an election, or a pre-vote (`pre`)."""
         assert self.leader_state is None, "a leader does not campaign"
-        assert self.standing is Standing.VOTER, "a replica that lost its disk does not campaign"
+        assert self.voter_status is VoterStatus.VOTER, "a replica that lost its disk does not campaign"
         if not attempt.pre:
             self.follower_state.verified = self.commit
         self.campaign = attempt

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.raft import commitment, follower, lease, quiesce, recovery
-from kvstore.replication.raft.effects import ChunkRead, Effects, SnapshotChunkRequest, Standing
+from kvstore.replication.raft.effects import ChunkRead, Effects, SnapshotChunkRequest, VoterStatus
 from kvstore.replication.raft.leader import LeaderState, Pace, Progress, ProgressEvent, Transfer
 from kvstore.replication.raft.messages import AppendReply, SnapshotChunk, SnapshotReply
 
@@ -33,7 +33,7 @@ def begin_repair(replica: "RaftReplica", now: Millis, progress: Progress, at_lea
     leadership = replica.leader_state
     if leadership is not None and leadership.quiescing_since is not None:
         quiesce.wake(replica, now, out)
-    progress.needs_image = at_least
+    progress.needs_snapshot = at_least
     _open(replica, now, progress, at_least, out)
 
 
@@ -46,7 +46,7 @@ def _open(replica: "RaftReplica", now: Millis, progress: Progress, at_least: Ind
 
 
 def _request_chunk(replica: "RaftReplica", progress: Progress, transfer: Transfer, out: Effects) -> None:
-    at_least = Index(max(replica.log.start.index, progress.needs_image or 0))
+    at_least = Index(max(replica.log.start.index, progress.needs_snapshot or 0))
     out.chunks_wanted.append(SnapshotChunkRequest(progress.peer, transfer.mark, transfer.cursor, at_least))
 
 
@@ -83,7 +83,7 @@ def on_snapshot_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply
         return
     transfer.replied_at = now
     if reply.done:
-        progress.needs_image = None
+        progress.needs_snapshot = None
         progress.accept(now, Index(max(progress.match, reply.mark.index)))
         close(progress, ProgressEvent.INSTALLED, out)
     elif reply.cursor != transfer.cursor:
@@ -96,7 +96,7 @@ def close_if_caught_up(replica: "RaftReplica", progress: Progress, out: Effects)
     """Close a transfer that the follower does not need any more, perhaps because the reply to the last chunk was
     lost.
     """
-    if progress.pace is Pace.SNAPSHOT and progress.needs_image is None and progress.match >= replica.log.start.index:
+    if progress.pace is Pace.SNAPSHOT and progress.needs_snapshot is None and progress.match >= replica.log.start.index:
         close(progress, ProgressEvent.INSTALLED, out)
 
 
@@ -155,8 +155,8 @@ def report_damage(replica: "RaftReplica", now: Millis, out: Effects) -> None:
                 replica.follower_state.verified,
                 Millis(0),
                 follower.clock_for_leader(replica, now),
-                recovering=replica.standing is Standing.RECOVERING,
-                needs_image=snapshot_needed(replica),
+                recovering=replica.voter_status is VoterStatus.RECOVERING,
+                needs_snapshot=snapshot_needed(replica),
             ),
         )
     )
@@ -232,6 +232,6 @@ def _reply(
         done,
         chunk.sent_at,
         follower.clock_for_leader(replica, now),
-        recovering=replica.standing is Standing.RECOVERING,
+        recovering=replica.voter_status is VoterStatus.RECOVERING,
     )
     out.send_after_fsync.append((leader, reply))

@@ -43,7 +43,7 @@ from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, dec
 from kvstore.server.grpc_api.retry import first_known, retry
 from kvstore.server.grpc_api.scan import Scan
 from kvstore.server.grpc_api.session_stream import GrpcSessionStream
-from kvstore.server.grpc_api.transact import Transacting
+from kvstore.server.grpc_api.transact import TransactCall
 from kvstore.server.grpc_api.watch import Access, WatchCall
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import Session, SessionStream
@@ -153,7 +153,7 @@ class KvService(kv_pb2_grpc.KvServicer):
     async def Transact(self, request: pb.TransactRequest, context: Context) -> pb.TransactReply:
         async with handle_errors(context):
             request_node, get = partial(self._request, context), partial(self._get, context)
-            return await Transacting(request, self._encoder, self._operation, request_node, get).run()
+            return await TransactCall(request, self._encoder, self._operation, request_node, get).run()
 
     async def Scan(self, request: pb.ScanRequest, context: Context) -> AsyncIterator[pb.ScanReply]:
         async with handle_errors(context):

@@ -30,7 +30,7 @@ _PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
 @dataclass(frozen=True, slots=True)
-class Transacting:
+class TransactCall:
     """One call, with the functions of the service that it needs."""
 
     request: pb.TransactRequest

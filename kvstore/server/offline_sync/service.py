@@ -25,7 +25,7 @@ from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import NodeId
 from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
 from kvstore.node.requests import AdmitRequest, Failure
-from kvstore.placement.offline_leaders import OutsideLeader
+from kvstore.placement.offline_leaders import OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.grpc_api.retry import commit_change
@@ -75,7 +75,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
         runtime.node.clock.check(now, Stamp(hello.stamp))
         if self._is_current(ring, hello):
             return
-        leader = OutsideLeader(NodeId(hello.name), hello.session, hello.prefix, joined_ms=now, seen_ms=now)
+        leader = OfflineLeader(NodeId(hello.name), hello.session, hello.prefix, joined_ms=now, seen_ms=now)
         await commit_change(runtime, AdmitRequest(hello.keyspace, leader, tuple(hello.before)), _ADMIT_MS_MAX)
         await AdminApi(runtime).wait_for_ring(lambda ring: self._is_current(ring, hello), _ADMIT_MS_MAX)
 
@@ -104,7 +104,10 @@ class SyncService(sync_pb2_grpc.SyncServicer):
     def _is_current(ring: Ring, hello: pb.SyncHello) -> bool:
         """Return whether the session is the last one that the cluster accepted for this leader."""
         leaders = [
-            leader for keyspace in ring.keyspaces if keyspace.name == hello.keyspace for leader in keyspace.outside
+            leader
+            for keyspace in ring.keyspaces
+            if keyspace.name == hello.keyspace
+            for leader in keyspace.offline_leaders
         ]
         return any((leader.name, leader.session) == (hello.name, hello.session) for leader in leaders)
 

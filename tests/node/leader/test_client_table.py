@@ -5,7 +5,7 @@ import pytest
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.leader import client_table
-from kvstore.node.leader.client_table import ROW_SEQUENCES, WINDOW_STAMPS, Answer, Outcomes
+from kvstore.node.leader.client_table import ROW_SEQUENCES, WINDOW_STAMPS, Answer, ClientTable
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import OUTCOME, outcome_key, table_range
@@ -15,13 +15,13 @@ DATA, CLIENT = 3, 77
 NOW = 100 * WINDOW_STAMPS
 
 
-def give(kept: Outcomes, answers: dict[int, Answer], client: int = CLIENT) -> None:
+def give(kept: ClientTable, answers: dict[int, Answer], client: int = CLIENT) -> None:
     window = kept.window(client)
     for sequence, answer in answers.items():
         window.record_answer(sequence, answer)
 
 
-def flush(kept: Outcomes, engine: MemoryEngine, slice_answers: int = 1_000) -> None:
+def flush(kept: ClientTable, engine: MemoryEngine, slice_answers: int = 1_000) -> None:
     kept.freeze()
     while kept.has_slices:
         batch = Batch()
@@ -36,8 +36,8 @@ def engine() -> MemoryEngine:
 
 
 @pytest.fixture
-def kept(engine: MemoryEngine) -> Outcomes:
-    return Outcomes(engine, DATA)
+def kept(engine: MemoryEngine) -> ClientTable:
+    return ClientTable(engine, DATA)
 
 
 ANSWERS: dict[int, Answer] = {
@@ -51,7 +51,7 @@ ANSWERS: dict[int, Answer] = {
 
 @pytest.mark.parametrize("slice_answers", [1, 2, 1_000])
 def test_answers_are_the_same_in_memory_in_a_flush_and_in_rows(
-    kept: Outcomes, engine: MemoryEngine, slice_answers: int
+    kept: ClientTable, engine: MemoryEngine, slice_answers: int
 ) -> None:
     give(kept, ANSWERS)
     told = {sequence: kept.find(CLIENT, sequence, NOW + 10) for sequence in ANSWERS}
@@ -63,13 +63,13 @@ def test_answers_are_the_same_in_memory_in_a_flush_and_in_rows(
         assert kept.flush_slice(batch, slice_answers) <= slice_answers
         engine.commit(batch)
     kept.end_flush(DeferredFree())
-    for reader in (kept, Outcomes(engine, DATA)):
+    for reader in (kept, ClientTable(engine, DATA)):
         assert {sequence: reader.find(CLIENT, sequence, NOW + 10) for sequence in ANSWERS} == ANSWERS
         assert reader.window(CLIENT).sequence_max == 9000
 
 
 def test_a_row_that_was_read_is_read_again_once_it_was_flushed_anew(
-    kept: Outcomes, engine: MemoryEngine, monkeypatch: pytest.MonkeyPatch
+    kept: ClientTable, engine: MemoryEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_table, "ROWS_READ_MAX", 2)
     told: dict[int, Answer] = {}
@@ -84,7 +84,7 @@ def test_a_row_that_was_read_is_read_again_once_it_was_flushed_anew(
 
 @pytest.mark.parametrize("slice_parts", [1, 2, 1_000])
 def test_runs_are_the_same_in_memory_in_a_flush_and_in_rows(
-    kept: Outcomes, engine: MemoryEngine, slice_parts: int
+    kept: ClientTable, engine: MemoryEngine, slice_parts: int
 ) -> None:
     window = kept.window(CLIENT)
     window.written(3, 600, NOW)  # over three rows
@@ -95,7 +95,7 @@ def test_runs_are_the_same_in_memory_in_a_flush_and_in_rows(
     told |= {605: (1, 0, NOW + 602), 700: (0, NOW + 700)}
     told |= dict.fromkeys((0, 1, 2, 606, 699, 701, 100_000))
 
-    def check(reader: Outcomes) -> None:
+    def check(reader: ClientTable) -> None:
         assert {sequence: reader.find(CLIENT, sequence, NOW + 1_000) for sequence in told} == told
         assert reader.window(CLIENT).sequence_max == 700
 
@@ -109,11 +109,11 @@ def test_runs_are_the_same_in_memory_in_a_flush_and_in_rows(
         check(kept)
     kept.end_flush(DeferredFree())
     check(kept)
-    check(Outcomes(engine, DATA))
+    check(ClientTable(engine, DATA))
 
 
 def test_an_operation_decided_again_after_it_was_forgotten_has_its_new_answer(
-    kept: Outcomes, engine: MemoryEngine
+    kept: ClientTable, engine: MemoryEngine
 ) -> None:
     kept.window(CLIENT).written(1, 10, NOW)
     late = NOW + 2 * WINDOW_STAMPS
@@ -122,7 +122,7 @@ def test_an_operation_decided_again_after_it_was_forgotten_has_its_new_answer(
         assert kept.find(CLIENT, 4, late + 1) == (2, 9, late) and kept.find(CLIENT, 5, late + 1) is None
         assert kept.recorded(CLIENT, 5) == (0, NOW + 4)
         flush(kept, engine)
-    assert Outcomes(engine, DATA).find(CLIENT, 4, late + 1) == (2, 9, late)
+    assert ClientTable(engine, DATA).find(CLIENT, 4, late + 1) == (2, 9, late)
 
 
 @pytest.fixture
@@ -132,7 +132,7 @@ def forgetful(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("forgetful")
-def test_a_row_is_as_young_as_its_youngest_answer_however_they_came(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_a_row_is_as_young_as_its_youngest_answer_however_they_came(kept: ClientTable, engine: MemoryEngine) -> None:
     """A single answer before a run, and one after it; each but the youngest is forgotten when the sweep comes."""
     window = kept.window(CLIENT)
     window.record_answer(1, (1, 0, NOW))
@@ -143,21 +143,21 @@ def test_a_row_is_as_young_as_its_youngest_answer_however_they_came(kept: Outcom
     engine.commit(batch)
     assert kept.find(CLIENT, 51, NOW + 59 + WINDOW_STAMPS) == (0, NOW + 59)
     batch = Batch()
-    Outcomes(engine, DATA).sweep(batch, NOW + 60 + WINDOW_STAMPS, rows_max=10)
+    ClientTable(engine, DATA).sweep(batch, NOW + 60 + WINDOW_STAMPS, rows_max=10)
     assert batch.operations == [(outcome_key(DATA, CLIENT, 0), None, None)]
 
 
-def test_other_clients_and_other_states_have_answers_of_their_own(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_other_clients_and_other_states_have_answers_of_their_own(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {1: (0, NOW)})
     give(kept, {7: (0, NOW + 1)}, client=CLIENT + 1)
     flush(kept, engine)
     assert kept.find(CLIENT + 1, 1, NOW + 10) is None
-    assert Outcomes(engine, DATA + 1).find(CLIENT, 1, NOW + 10) is None
-    assert Outcomes(engine, DATA).window(CLIENT).sequence_max == 1
-    assert Outcomes(engine, DATA).window(CLIENT - 1).sequence_max == 0
+    assert ClientTable(engine, DATA + 1).find(CLIENT, 1, NOW + 10) is None
+    assert ClientTable(engine, DATA).window(CLIENT).sequence_max == 1
+    assert ClientTable(engine, DATA).window(CLIENT - 1).sequence_max == 0
 
 
-def test_an_answer_is_forgotten_at_the_same_stamp_wherever_it_lies(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_an_answer_is_forgotten_at_the_same_stamp_wherever_it_lies(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {1: (0, NOW)})
     for _ in range(2):
         assert kept.find(CLIENT, 1, NOW + WINDOW_STAMPS) == (0, NOW)
@@ -166,20 +166,20 @@ def test_an_answer_is_forgotten_at_the_same_stamp_wherever_it_lies(kept: Outcome
     assert WINDOW_STAMPS == OUTCOME_WINDOW_MS << 16, "the window is in hybrid time"
 
 
-def test_the_age_of_a_refusal_is_its_own_not_that_of_what_it_found(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_the_age_of_a_refusal_is_its_own_not_that_of_what_it_found(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {1: (2, 5, NOW)})
     for _ in range(2):
         assert kept.find(CLIENT, 1, NOW + 1) == (2, 5, NOW)
         flush(kept, engine)
 
 
-def test_an_answer_that_is_yet_to_be_given_is_none(kept: Outcomes) -> None:
+def test_an_answer_that_is_yet_to_be_given_is_none(kept: ClientTable) -> None:
     """A crash in a flush leaves answers on disk that the log is about to decide again."""
     give(kept, {1: (0, NOW)})
     assert kept.find(CLIENT, 1, NOW) is None and kept.recorded(CLIENT, 1) == (0, NOW)
 
 
-def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: ClientTable, engine: MemoryEngine) -> None:
     """Its row is rewritten and swept in the same batch: what the row says now counts, not what it said."""
     give(kept, {1: (0, NOW)})
     flush(kept, engine)
@@ -191,11 +191,11 @@ def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: Outcomes, e
     kept.flush_slice(batch, 100)
     engine.commit(batch)
     kept.end_flush(DeferredFree())
-    assert Outcomes(engine, DATA).find(CLIENT, 2, late + 1) == (0, late)
+    assert ClientTable(engine, DATA).find(CLIENT, 2, late + 1) == (0, late)
 
 
 @pytest.mark.usefixtures("forgetful")
-def test_forgotten_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_forgotten_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {ROW_SEQUENCES * row: (0, NOW + row) for row in range(1, 21)})
     flush(kept, engine)
     late = NOW + 10 + WINDOW_STAMPS
@@ -211,7 +211,7 @@ def test_forgotten_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: Outco
 
 @pytest.mark.parametrize("rows_max", [2, 3, 100])
 def test_the_last_forgotten_row_tells_how_old_an_operation_is(
-    kept: Outcomes, engine: MemoryEngine, rows_max: int
+    kept: ClientTable, engine: MemoryEngine, rows_max: int
 ) -> None:
     """It stays for a week; those before it go, and so do not those of others."""
     give(kept, {ROW_SEQUENCES * row: (0, NOW + row) for row in range(1, 8)})
@@ -237,7 +237,7 @@ def test_the_last_forgotten_row_tells_how_old_an_operation_is(
 
 
 @pytest.mark.usefixtures("forgetful")
-def test_rounds_of_the_sweep_keep_their_distance(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_rounds_of_the_sweep_keep_their_distance(kept: ClientTable, engine: MemoryEngine) -> None:
     """Nothing is forgotten so soon after a round that looking again would pay."""
     kept.sweep(Batch(), NOW, rows_max=3)
     give(kept, {1: (0, NOW - WINDOW_STAMPS)})
@@ -249,7 +249,7 @@ def test_rounds_of_the_sweep_keep_their_distance(kept: Outcomes, engine: MemoryE
 
 
 def test_many_clients_are_not_all_remembered_and_none_is_mistaken_for_new(
-    kept: Outcomes, engine: MemoryEngine, monkeypatch: pytest.MonkeyPatch
+    kept: ClientTable, engine: MemoryEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_table, "WINDOWS_MAX", 5)
     for client in range(1, 11):
@@ -261,17 +261,17 @@ def test_many_clients_are_not_all_remembered_and_none_is_mistaken_for_new(
     kept.flush_slice(batch, 1_000)
     engine.commit(batch)
     kept.end_flush(DeferredFree())
-    assert all(Outcomes(engine, DATA).window(client).sequence_max == client for client in range(1, 11))
+    assert all(ClientTable(engine, DATA).window(client).sequence_max == client for client in range(1, 11))
 
 
-def test_a_damaged_row_is_never_taken_for_an_unknown_operation(kept: Outcomes, engine: MemoryEngine) -> None:
+def test_a_damaged_row_is_never_taken_for_an_unknown_operation(kept: ClientTable, engine: MemoryEngine) -> None:
     """The write would happen twice."""
     give(kept, {1: (0, NOW)})
     flush(kept, engine)
     batch = Batch()
     batch.put(outcome_key(DATA, CLIENT, 0), b"damaged")
     engine.commit(batch)
-    fresh = Outcomes(engine, DATA)
+    fresh = ClientTable(engine, DATA)
     with pytest.raises(Corruption, match="outcomes"):
         fresh.find(CLIENT, 1, NOW + 1)
     with pytest.raises(Corruption, match="outcomes"):

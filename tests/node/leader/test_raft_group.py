@@ -30,7 +30,7 @@ def trio() -> Trio:
 def data_of(trio: Trio, name: NodeId, group: int) -> int:
     host = trio.nodes[name].groups.get(GroupId(group))
     assert host is not None
-    return host.place.data
+    return host.group_metadata.data
 
 
 def damage(trio: Trio, name: NodeId, group: int, table: bytes, ending: bytes = b"") -> bytes:

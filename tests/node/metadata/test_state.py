@@ -37,7 +37,7 @@ from kvstore.node.metadata.state import (
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.offline_leaders import OutsideLeader
+from kvstore.placement.offline_leaders import OfflineLeader
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import meta_key
 from kvstore.storage.memory_engine import MemoryEngine
@@ -244,9 +244,9 @@ def test_a_leader_outside_is_known_by_one_name_in_one_keyspace_until_it_is_forgo
     state = apply_change(FORMED, create("carts"))
     for name in ("notes", "plans"):
         state = apply_change(state, CreateKeyspace(Settings(name, "multileader", 1, 1), ((NodeId("n1"),),)))
-    laptop = OutsideLeader(NodeId("laptop"), 7)
+    laptop = OfflineLeader(NodeId("laptop"), 7)
     state = apply_change(state, AdmitLeader("notes", laptop, ()))
-    assert (state.epoch, state.ring().keyspace("notes").outside) == (5, (laptop,))
+    assert (state.epoch, state.ring().keyspace("notes").offline_leaders) == (5, (laptop,))
     assert apply_change(state, AdmitLeader("notes", laptop, ())) is state
     refused: list[tuple[Change, type[KvError]]] = [
         (AdmitLeader("carts", laptop, ()), WrongMode),
@@ -258,7 +258,7 @@ def test_a_leader_outside_is_known_by_one_name_in_one_keyspace_until_it_is_forgo
         with pytest.raises(kind):
             apply_change(state, change)
     state = apply_change(state, ForgetLeader(NodeId("laptop")))
-    assert (state.epoch, state.ring().keyspace("notes").outside) == (6, ())
+    assert (state.epoch, state.ring().keyspace("notes").offline_leaders) == (6, ())
 
 
 def test_a_state_from_before_there_were_leaders_outside_is_read() -> None:

@@ -224,7 +224,7 @@ def half_a_slice(nodes: SlowDisks) -> LeaderPartition:
     """A group that has made a piece of its next slice, and not the whole."""
     nodes.step(N1, [ClientRequest(1_000, nodes.batch(many(nodes, 60)), Millis(nodes.now + 5_000))])
     host = host_of(nodes, N1, b"k0")
-    while not nodes.nodes[N1].flusher._slice_groups:
+    while not nodes.nodes[N1].flush_scheduler._slice_groups:
         assert nodes.inbox, "the flush must begin when the entries are on disk"
         nodes.step(N1, [nodes.inbox.popleft()[1]])
     assert host.state is not None and host.state.is_flushing and nodes.rows_per_batch[-1:] != [STORAGE.flush_slice_rows]
@@ -236,7 +236,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes = SlowDisks(1, storage=StorageConfig(flush_interval_ms=200, flush_rows_max=50, flush_slice_rows=40))
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
-    doomed, batch = host.place.data, Batch()
+    doomed, batch = host.group_metadata.data, Batch()
     nodes.nodes[N1].groups._snapshots.schedule_deletion(batch, doomed)  # as when an image takes its place
     nodes.engines[N1].commit(batch)
     host.carrier._drop_state()
@@ -288,7 +288,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_with_half_a_slice_in_the_ma
     while not (host.state is not None and host.state.is_flushing and not host.state.has_slices):
         nodes.run(10)
     assert not nodes.rows_of, "all its rows are in the slice, which others are filling"
-    data = host.place.data
+    data = host.group_metadata.data
     assert nodes.answer(N1, DropKeyspaceRequest("brief")) == AdminResult()
     nodes.run(5_000)
     assert unflushed(host_of(nodes, N1, b"k0")) == 0

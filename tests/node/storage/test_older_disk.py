@@ -27,11 +27,11 @@ def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
     trio.run(5_000)
     assert set(trio.behind) == {N2, N3}
     group = trio.group_of(b"k")
-    assert all(trio.nodes[name].groups.get(group).place.standing for name in copies)  # type: ignore[union-attr]
+    assert all(trio.nodes[name].groups.get(group).group_metadata.voter_status for name in copies)  # type: ignore[union-attr]
     trio.crash(N2)  # one is enough: it votes for the node that has everything, and the other one recovers
     assert group in accept(trio.engines[N2])
     trio.start(N2)
     trio.run(8_000)
-    assert not any(trio.nodes[name].groups.get(group).place.standing for name in trio.names)  # type: ignore[union-attr]
+    assert not any(trio.nodes[name].groups.get(group).group_metadata.voter_status for name in trio.names)  # type: ignore[union-attr]
     answer = trio.answer(trio.leader_of(b"k"), ReadRequest(group, [b"k"]))
     assert isinstance(answer, Found) and b"old" in answer.versions

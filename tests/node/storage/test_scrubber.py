@@ -31,7 +31,7 @@ def flip(trio: Trio, name: NodeId, group: GroupId, table: bytes, end: bytes = b"
     """Flip a bit in a row whose key ends so; its key in the engine."""
     host = trio.nodes[name].groups.get(group)
     assert host is not None
-    data = host.data if isinstance(host, LeaderPartition) else host.place.data
+    data = host.data if isinstance(host, LeaderPartition) else host.group_metadata.data
     rows = [row for row in trio.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
     key, row = rows[0]
     batch = Batch()

@@ -118,7 +118,7 @@ class Lab:
         self.replicas[name] = MultileaderReplica(
             me=name, replicas=(name,) if name in self.outside else self.inside, settings=self.settings, table=table,
             log=log, clock=clock, rng=Random(f"{name}{self.lives}"),
-            recovering=disk.is_recovering, outside=self.outside_of(name),
+            recovering=disk.is_recovering, offline_relations=self.outside_of(name),
         )  # fmt: skip
         self.promised[name] = []
         for other in self.names:

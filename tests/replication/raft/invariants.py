@@ -7,7 +7,7 @@ what must be on disk before it is said, one vote a term over all lives of a disk
 from kvstore.core.ids import Index, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
 from kvstore.replication.quorum import majority
-from kvstore.replication.raft.effects import Effects, Event, ReadRequested, Standing
+from kvstore.replication.raft.effects import Effects, Event, ReadRequested, VoterStatus
 from kvstore.replication.raft.messages import (
     AppendReply,
     Message,
@@ -59,7 +59,7 @@ class Laws(Watch):
                 self._vote(sender, term, sender, disk.ballot)
             case AppendReply(rejected=0, recovering=recovering, match=match):
                 assert disk.end.index >= match, f"persist before promise: {sender} has {disk.end}, says {match}"
-                assert recovering or disk.standing is Standing.VOTER, f"{sender} is no voter on its disk"
+                assert recovering or disk.voter_status is VoterStatus.VOTER, f"{sender} is no voter on its disk"
             case TermReply(term=term):
                 assert disk.ballot.term >= term, f"persist before promise: {sender} tells an unrecorded term"
 

@@ -8,8 +8,8 @@ from kvstore.replication.raft.effects import (
     PeerDown,
     PeerUp,
     ReadRequested,
-    Standing,
     TransferLeadership,
+    VoterStatus,
 )
 from kvstore.replication.raft.settings import RaftSettings
 from tests.raft_cluster import Lab, Node
@@ -203,9 +203,9 @@ class Storm:
 
     def wipe(self) -> None:
         """A minority at most may be without its memory at any time."""
-        lost = sum(node.disk.standing is Standing.RECOVERING for node in self.lab.nodes.values())
+        lost = sum(node.disk.voter_status is VoterStatus.RECOVERING for node in self.lab.nodes.values())
         node = self.rng.choice(list(self.lab.nodes.values()))
-        if lost < (len(self.lab.nodes) - 1) // 2 or node.disk.standing is Standing.RECOVERING:
+        if lost < (len(self.lab.nodes) - 1) // 2 or node.disk.voter_status is VoterStatus.RECOVERING:
             self.laws.disk_lost(node.name)
             self.lab.wipe(node.name)
             self._tell(PeerDown(node.name))
@@ -265,7 +265,7 @@ class Storm:
         assert leaders, f"nobody leads: {lab.describe()}"
         leader = max(leaders, key=lambda node: node.alive.term)
         for node in lab.nodes.values():
-            assert node.alive.standing is Standing.VOTER, f"{node.name} did not recover: {lab.describe()}"
+            assert node.alive.voter_status is VoterStatus.VOTER, f"{node.name} did not recover: {lab.describe()}"
             assert not node.alive.damaged, f"{node.name} was not mended: {lab.describe()}"
         before = len(self.laws.committed)
         effects = lab.propose(leader.name, "at last")

@@ -98,7 +98,7 @@ def tell(message: Message) -> str:
 
 
 def _condition(reply: AppendReply | HeartbeatReply) -> str:
-    return words((reply.recovering, "recovering"), (reply.needs_image is not None, "needs an image"))
+    return words((reply.recovering, "recovering"), (reply.needs_snapshot is not None, "needs an image"))
 
 
 class Narrator(Laws):
@@ -124,7 +124,7 @@ class Narrator(Laws):
 
     def _decided(self, effects: Effects) -> list[str]:
         said: list[str] = []
-        if effects.standing is not None:
+        if effects.voter_status is not None:
             said.append(f"is a {effects.standing.name.lower()} again")
         if not self.brief:
             if effects.hard_state is not None:

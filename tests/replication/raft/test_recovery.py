@@ -2,7 +2,7 @@
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import HardState, LogPosition
-from kvstore.replication.raft.effects import Effects, Received, Standing, TimePassed
+from kvstore.replication.raft.effects import Effects, Received, TimePassed, VoterStatus
 from kvstore.replication.raft.messages import (
     AppendReply,
     Heartbeat,
@@ -56,7 +56,7 @@ def know_the_terms(lab: Lab, *terms: int) -> Effects:
 def test_it_comes_back_by_itself() -> None:
     lab = wiped()
     lab.run(1_500)
-    assert lab["n3"].standing is lab.nodes[N3].disk.standing is Standing.VOTER
+    assert lab["n3"].voter_status is lab.nodes[N3].disk.voter_status is VoterStatus.VOTER
     assert lab.nodes[N3].applied == lab.nodes[N1].applied
     assert not lab["n1"].followers()[1].recovering
 
@@ -66,7 +66,7 @@ def test_it_comes_back_with_an_image() -> None:
     lab.compact("n1")
     lab.compact("n2")
     lab.run(1_500)
-    assert lab["n3"].standing is Standing.VOTER and lab["n3"].log_start.index == 2
+    assert lab["n3"].voter_status is VoterStatus.VOTER and lab["n3"].log_start.index == 2
 
 
 def test_it_comes_back_while_the_group_is_silent() -> None:
@@ -79,7 +79,7 @@ def test_it_comes_back_while_the_group_is_silent() -> None:
     lab.wipe("n3")
     lab.start("n3")
     lab.run(2_000)
-    assert lab["n3"].standing is Standing.VOTER
+    assert lab["n3"].voter_status is VoterStatus.VOTER
 
 
 def test_two_of_five_come_back_together() -> None:
@@ -89,7 +89,7 @@ def test_two_of_five_come_back_together() -> None:
     lab.wipe("n4")
     lab.start("n4")
     lab.run(2_500)
-    assert lab["n3"].standing is lab["n4"].standing is Standing.VOTER
+    assert lab["n3"].voter_status is lab["n4"].voter_status is VoterStatus.VOTER
 
 
 def test_it_does_not_vote() -> None:
@@ -212,28 +212,28 @@ def told(upto: int, term: int = 1, *, number: int | None = None) -> tuple[Lab, E
 
 def test_it_is_a_voter_when_its_disk_has_what_the_leader_said() -> None:
     lab, effects = told(2)
-    assert effects.standing is None, "it has it in memory only"
+    assert effects.voter_status is None, "it has it in memory only"
     lab.sync("n3")
-    assert lab["n3"].standing is Standing.VOTER
+    assert lab["n3"].voter_status is VoterStatus.VOTER
 
 
 def test_it_is_no_voter_before_that() -> None:
     lab, effects = told(3)
     lab.sync("n3")
-    assert effects.standing is None and lab["n3"].standing is Standing.RECOVERING
+    assert effects.voter_status is None and lab["n3"].voter_status is VoterStatus.RECOVERING
 
 
 def test_another_loss_s_answer_does_not_make_it_a_voter() -> None:
     lab, _ = told(2, number=1)
     lab.sync("n3")
-    assert lab["n3"].standing is Standing.RECOVERING
+    assert lab["n3"].voter_status is VoterStatus.RECOVERING
 
 
 def test_what_another_leader_said_does_not_make_it_a_voter() -> None:
     lab, _ = told(2)
     hear(lab, "n2", Heartbeat(Term(2), Index(0), Index(0), Millis(9)))
     lab.sync("n3")
-    assert lab["n3"].standing is Standing.RECOVERING
+    assert lab["n3"].voter_status is VoterStatus.RECOVERING
     lab.mail.clear()
     lab.pass_time(250)
     lab.sync("n3")
@@ -253,7 +253,7 @@ def test_its_promises_as_a_voter_wait_for_its_standing() -> None:
     lab.nodes[N3].disk.sync()
     lab.mail.clear()
     lab.notify("n3")
-    assert lab["n3"].standing is Standing.VOTER and lab.nodes[N3].disk.standing is Standing.RECOVERING
+    assert lab["n3"].voter_status is VoterStatus.VOTER and lab.nodes[N3].disk.voter_status is VoterStatus.RECOVERING
     before = [m.message for m in lab.mail if isinstance(m.message, AppendReply)]
     assert before and all(reply.recovering for reply in before), "promised while it was recovering"
     lab.settle()
@@ -273,4 +273,4 @@ def test_a_single_voter_has_nobody_to_ask() -> None:
     lab.wipe("n1")
     lab.start("n1")
     lab.run(3_000)
-    assert lab["n1"].standing is Standing.RECOVERING and not lab["n1"].is_leader
+    assert lab["n1"].voter_status is VoterStatus.RECOVERING and not lab["n1"].is_leader

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
 from kvstore.replication.raft import effects, messages
-from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, Persisted, Received, Standing, TimePassed
+from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, Persisted, Received, TimePassed, VoterStatus
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.replication.raft.settings import RaftSettings
@@ -29,7 +29,7 @@ def newborn(
         hard_state=INITIAL_HARD_STATE,
         log_start=start,
         entries=[Entry(Term(1), Index(start.index + i + 1), b"x") for i in range(entries)],
-        standing=Standing.VOTER,
+        voter_status=VoterStatus.VOTER,
         now=Millis(1_000),
         rng=Random(1),
     )

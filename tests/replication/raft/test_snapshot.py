@@ -271,7 +271,7 @@ def test_an_image_from_before_our_log_is_not_installed() -> None:
     effects = lab["n1"].step(now, chunk(end(3), 0, 3, done=True))
     assert effects.install is None and effects.store_chunk is None and lab["n1"].damaged
     reply = lab["n1"].step(now, Received(N2, Heartbeat(Term(1), Index(4), Index(6), Millis(9)))).send[0][1]
-    assert getattr(reply, "needs_image", None) == 4
+    assert getattr(reply, "needs_snapshot", None) == 4
 
 
 def test_an_image_waits_for_our_own_disk() -> None:

@@ -75,7 +75,7 @@ def test_a_storm_is_a_storm() -> None:
     told = "".join(story_of(seed, STEPS) for seed in range(20))
     for sign in (
         "committed=[Entry",
-        "standing=<Standing.VOTER",
+        "voter_status=<VoterStatus.VOTER",
         "install=LogPosition",
         "truncate_from=",
         "TimeoutNow(",
@@ -86,7 +86,7 @@ def test_a_storm_is_a_storm() -> None:
         "reads_failed=[",
         "quiesced=True",
         "recovering=True",
-        "needs_image=",
+        "needs_snapshot=",
         "transfer=True",
     ):
         assert sign in told, sign

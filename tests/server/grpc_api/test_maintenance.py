@@ -19,7 +19,7 @@ def replica(stage: Stage, name: str) -> tuple[int, bytes]:
     assert node.ring is not None
     host = node.groups.leaderless_partition(node.ring.keyspace("carts").partitions[0].group)
     assert host is not None
-    return host.place.data, host.state.record(b"key")
+    return host.group_metadata.data, host.state.record(b"key")
 
 
 async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_mend_it(tmp_path: Path) -> None:

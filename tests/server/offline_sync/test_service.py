@@ -83,7 +83,7 @@ async def test_who_is_not_let_in(stage: Stage, changes: dict[str, Any], kind: ty
     with pytest.raises(kind, match=words):
         raise error
     ring = stage.one.node.ring
-    assert ring is not None and ring.keyspace("notes").outside == ()
+    assert ring is not None and ring.keyspace("notes").offline_leaders == ()
 
 
 async def test_a_stream_begins_with_a_hello(stage: Stage) -> None:

@@ -42,12 +42,12 @@ class CountedTree(Protocol):
         ...
 
     def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> Page:
-        """See `Knowledge.page`."""
+        """See `ReplicaView.page`."""
         ...
 
 
 class ReplicaViewAdapter:
-    """Implements `Knowledge` for a replica."""
+    """Implements `ReplicaView` for a replica."""
 
     def __init__(self, replica: "LeaderlessReplica", counted: CountedTree) -> None:
         self._replica, self._counted = replica, counted
@@ -86,7 +86,7 @@ class ReplicaViewAdapter:
         self._replica.merge_each(records)
 
 
-class RepairDemand:
+class PendingRepair:
     """A client request that waits for comparisons with these peers."""
 
     __slots__ = ("deadline", "outcomes", "waiting")
@@ -103,7 +103,7 @@ class AntiEntropyDriver:
         """`throttle` may be shared by all replicas of a node."""
         self._counted, self._rng, self._settings, self._throttle = counted, rng, settings, throttle
         self._scheduler: ExchangeScheduler | None = None
-        self._demands: dict[int, RepairDemand] = {}
+        self._demands: dict[int, PendingRepair] = {}
         """By the handle of the client request."""
 
     @property
@@ -137,7 +137,7 @@ class AntiEntropyDriver:
     ) -> None:
         """Compare with the requested peers as soon as possible."""
         peers = [peer for peer in request.peers if peer in replica.peers]
-        self._demands[request.handle] = RepairDemand(peers, request.deadline)
+        self._demands[request.handle] = PendingRepair(peers, request.deadline)
         if not peers:
             self._answer(request.handle, now.monotonic, out)
             return

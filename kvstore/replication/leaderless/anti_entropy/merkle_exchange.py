@@ -23,7 +23,7 @@ import msgspec
 
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.ranges import is_within
-from kvstore.replication.leaderless.anti_entropy.replica_view import Knowledge, is_young
+from kvstore.replication.leaderless.anti_entropy.replica_view import ReplicaView, is_young
 from kvstore.replication.leaderless.messages import (
     Answer,
     CompareTrees,
@@ -120,7 +120,7 @@ class Difference(NamedTuple):
 class Comparison:
     """One exchange between the replica behind `ours` and a peer. The driver sets `wall` before each step."""
 
-    def __init__(self, ours: Knowledge, settings: ExchangeSettings, outcome: Outcome, *, thorough: bool) -> None:
+    def __init__(self, ours: ReplicaView, settings: ExchangeSettings, outcome: Outcome, *, thorough: bool) -> None:
         self.outcome = outcome
         self.wall = Millis(0)
         self.cost = 0.0

@@ -22,7 +22,7 @@ class Page(NamedTuple):
     inspected: int
 
 
-class Knowledge(Protocol):
+class ReplicaView(Protocol):
     """The records of one replica. They do not change between two calls, except by `merge`."""
 
     @property

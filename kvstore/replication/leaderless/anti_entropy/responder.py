@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, assert_never
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import Instant, Millis
 from kvstore.placement.hashing import key_hash, record_digest
-from kvstore.replication.leaderless.anti_entropy.replica_view import Knowledge, is_young
+from kvstore.replication.leaderless.anti_entropy.replica_view import ReplicaView, is_young
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import (
     Answer,
@@ -36,7 +36,7 @@ _HASHES_MAX: Final = 1 << BITS_MAX
 _REQUESTS_PER_TICK: Final = 100
 
 
-def respond_to(request: Question, ours: Knowledge, settings: ExchangeSettings, wall: Millis) -> Answer:
+def respond_to(request: Question, ours: ReplicaView, settings: ExchangeSettings, wall: Millis) -> Answer:
     """Return the response to a request. Raise InvalidRequest if the request is invalid."""
     match request:
         case CompareTrees():
@@ -53,7 +53,7 @@ def respond_to(request: Question, ours: Knowledge, settings: ExchangeSettings, w
             assert_never(request)
 
 
-def _compare_trees(request: CompareTrees, ours: Knowledge) -> TreesCompared:
+def _compare_trees(request: CompareTrees, ours: ReplicaView) -> TreesCompared:
     tree, recovering = ours.tree, ours.recovering
     if tree.bits != request.bits:
         return TreesCompared(request.id, tree.bits, recovering=recovering)
@@ -63,7 +63,7 @@ def _compare_trees(request: CompareTrees, ours: Knowledge) -> TreesCompared:
     return TreesCompared(request.id, tree.bits, recovering=recovering, hashes=hashes)
 
 
-def _fetch_hashes(request: FetchHashes, ours: Knowledge) -> HashesFetched:
+def _fetch_hashes(request: FetchHashes, ours: ReplicaView) -> HashesFetched:
     depth, nodes, below = request.depth, request.nodes, request.below
     if not depth <= below <= ours.tree.bits:
         raise InvalidRequest(f"there are no hashes at depth {below} below depth {depth}")
@@ -72,14 +72,14 @@ def _fetch_hashes(request: FetchHashes, ours: Knowledge) -> HashesFetched:
     return HashesFetched(request.id, ours.tree.hashes(below, children(nodes, depth, below)))
 
 
-def _list_leaves(request: ListLeaves, ours: Knowledge, settings: ExchangeSettings) -> LeavesListed:
+def _list_leaves(request: ListLeaves, ours: ReplicaView, settings: ExchangeSettings) -> LeavesListed:
     leaves = frozenset(request.leaves) if request.leaves else None
     page = ours.page(leaves, request.start, max(1, min(request.limit, settings.page_keys)))
     keys = [key for key, _ in page.entries]
     return LeavesListed(request.id, keys, [digest for _, digest in page.entries], page.upto)
 
 
-def _pull(request: Pull, ours: Knowledge, settings: ExchangeSettings, wall: Millis) -> Pulled:
+def _pull(request: Pull, ours: ReplicaView, settings: ExchangeSettings, wall: Millis) -> Pulled:
     records: list[bytes] = []
     size = 0
     for key, digest in zip(request.keys, request.digests, strict=True):
@@ -95,7 +95,7 @@ def _pull(request: Pull, ours: Knowledge, settings: ExchangeSettings, wall: Mill
     return Pulled(request.id, records, ours.tag)
 
 
-def _repair(request: Repair, ours: Knowledge) -> Repaired:
+def _repair(request: Repair, ours: ReplicaView) -> Repaired:
     before = [ours.record(key) for key, _ in request.records]
     ours.merge(request.records)
     changed = sum(ours.record(key) != was for (key, _), was in zip(request.records, before, strict=True))

@@ -26,7 +26,7 @@ from kvstore.replication.leaderless.anti_entropy.merkle_exchange import (
     Pause,
     Steps,
 )
-from kvstore.replication.leaderless.anti_entropy.replica_view import Knowledge
+from kvstore.replication.leaderless.anti_entropy.replica_view import ReplicaView
 from kvstore.replication.leaderless.anti_entropy.responder import respond_to
 from kvstore.replication.leaderless.messages import (
     Answer,
@@ -88,7 +88,7 @@ class Exchanged(msgspec.Struct):
     """Finished exchanges that this replica began."""
 
 
-class Demand(NamedTuple):
+class RequestedExchange(NamedTuple):
     """A request to compare with this peer, not before the time `at`."""
 
     peer: NodeId
@@ -102,7 +102,7 @@ class _ActiveExchange:
 
     __slots__ = ("comparison", "demand", "outcome", "request", "steps", "tries", "wake_at")
 
-    def __init__(self, comparison: Comparison, demand: Demand | None) -> None:
+    def __init__(self, comparison: Comparison, demand: RequestedExchange | None) -> None:
         self.comparison, self.outcome, self.demand = comparison, comparison.outcome, demand
         self.steps: Steps[None] = comparison.run()
         self.request: Question | None = None
@@ -126,7 +126,7 @@ class ExchangeScheduler:
         self,
         me: NodeId,
         peers: Sequence[NodeId],
-        ours: Knowledge,
+        ours: ReplicaView,
         settings: ExchangeSettings,
         throttle: Throttle,
         rng: Random,
@@ -145,7 +145,7 @@ class ExchangeScheduler:
         self._down: set[NodeId] = set()
         self._due = {peer: Millis(now.monotonic + rng.randrange(settings.interval_ms)) for peer in peers}
         self._exchange_counts = dict.fromkeys(peers, 0)
-        self._demands: list[Demand] = []
+        self._demands: list[RequestedExchange] = []
         self._active: _ActiveExchange | None = None
         self._served: _ServedExchange | None = None
         self._repaired: dict[NodeId, Repaired] = {}
@@ -207,7 +207,7 @@ class ExchangeScheduler:
         """
         out = Exchanged()
         wanted = [peer for peer in self._peers if peers is None or peer in peers]
-        self._demands += [Demand(peer, ticket, check, now.monotonic) for peer in wanted]
+        self._demands += [RequestedExchange(peer, ticket, check, now.monotonic) for peer in wanted]
         self._fail_unreachable_demands(now, out)
         return self._advance(now, out)
 

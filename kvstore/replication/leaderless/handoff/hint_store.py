@@ -84,7 +84,7 @@ class Hint(NamedTuple):
     tag: int
 
 
-class Returning(NamedTuple):
+class HintsInFlight(NamedTuple):
     """Hints that were sent to their owner and are not acknowledged yet."""
 
     number: int
@@ -126,7 +126,7 @@ class HintStore:
         self._number = rng.getrandbits(60)
         self._hints: dict[NodeId, dict[bytes, Hint]] = {}
         """By owner and key, in the order of the log."""
-        self._unacknowledged: dict[NodeId, Returning] = {}
+        self._unacknowledged: dict[NodeId, HintsInFlight] = {}
         self._entry_bytes: dict[Index, int] = {}
         """Sizes of the entries in the log, in order."""
         self._log_bytes = self._hint_bytes = 0
@@ -317,7 +317,7 @@ class HintStore:
             batch[key] = hint
             size += len(key) + len(hint.record)
         self._number += 1
-        self._unacknowledged[owner] = Returning(self._number, batch, now.monotonic)
+        self._unacknowledged[owner] = HintsInFlight(self._number, batch, now.monotonic)
         self._throttle.charge(now.monotonic, len(batch), size)
         tag = min(hint.tag for hint in batch.values())
         out.send.append((owner, Store(self._number, [(key, hint.record) for key, hint in batch.items()], tag=tag)))

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
 
-class Returning:
+class HintsInFlight:
     """Hints that were sent and are not acknowledged yet."""
 
     __slots__ = ("keys", "number", "sent_at")
@@ -31,7 +31,7 @@ class Hints:
     def __init__(self, keys_max: int) -> None:
         self._keys_max = keys_max
         self._missed_keys: dict[NodeId, dict[bytes, None]] = {}
-        self._unacknowledged: dict[NodeId, Returning] = {}
+        self._unacknowledged: dict[NodeId, HintsInFlight] = {}
         self.overflowed: set[NodeId] = set()
         """Replicas for which hints were dropped, so that they need anti-entropy."""
         self.created = self.returned = self.dropped = 0
@@ -107,7 +107,7 @@ class Hints:
             del missed[key]
         if records:
             number = replica.next_number()
-            self._unacknowledged[peer] = Returning(number, keys, now.monotonic)
+            self._unacknowledged[peer] = HintsInFlight(number, keys, now.monotonic)
             out.send.append((peer, Store(number, records, tag=replica.gc_epochs.tag)))
         elif not missed:
             del self._missed_keys[peer]
