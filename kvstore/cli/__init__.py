@@ -19,7 +19,7 @@
     completion.py          completion for the shell and for bash, zsh and fish
     terminal.py            standard streams, colours, line folding; progress.py: the progress bar of imports
     cluster_view.py        combines the status reports of all nodes
-    file_formats/          the files that import reads and export writes; import_writer.py writes them to a cluster
+    file_formats/          the files that import reads and export writes
     programs.py            runs programs of the user; supervisor.py is their parent process and ends them with kvstore
 
 Start-up time matters: `kvstore get` imports neither rich nor prompt_toolkit nor aiohttp, and imports the client only

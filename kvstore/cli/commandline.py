@@ -10,11 +10,11 @@ from click.shell_completion import CompletionItem
 
 from kvstore.cli import completion
 from kvstore.cli import help as helping
+from kvstore.cli.completion import PROGRAM
 from kvstore.cli.global_options import convert
 from kvstore.cli.lexer import Word
 from kvstore.cli.other_commands import OPTIONS, hint_for, hint_for_set
 from kvstore.cli.registry import Argument, Availability, Command, Kind, Option, Parsed, Registry
-from kvstore.cli.shell_completion import PROGRAM
 
 _NEGATIVE_NUMBER = re.compile(r"-\.?\d")
 """The beginning of a word that is a value, although it begins with a hyphen: `put sensor:1 -3.25`."""

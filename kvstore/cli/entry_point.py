@@ -9,12 +9,12 @@ import click
 from kvstore.cli import error_messages
 from kvstore.cli.commandline import HelpRequested, Verbs, usage_error_lines
 from kvstore.cli.commands import make_registry
+from kvstore.cli.completion import COMPLETE_VARIABLE, PROGRAM, print_completions
 from kvstore.cli.connection import connect as connect_now
 from kvstore.cli.context import Connect, Context
 from kvstore.cli.execute import FAILED, INTERRUPTED, execute
 from kvstore.cli.global_options import Settings
 from kvstore.cli.registry import Command, Parsed
-from kvstore.cli.shell_completion import COMPLETE_VARIABLE, PROGRAM, print_completions
 from kvstore.cli.terminal import Terminal
 
 USAGE = 2

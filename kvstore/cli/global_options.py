@@ -8,8 +8,8 @@ from typing import Any
 
 from kvstore.cli.formats import KEY_FORMATS, OUTPUTS
 from kvstore.cli.registry import Kind, Option
-from kvstore.core.quantities import bytes_from
-from kvstore.core.quantities import seconds_from as seconds_from
+from kvstore.core.text_format import bytes_from
+from kvstore.core.text_format import seconds_from as seconds_from
 
 CONSISTENCIES = ("linearizable", "leader", "follower")
 ACKS = ("majority", "all", "leader")

@@ -20,7 +20,7 @@ from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMo
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, STAMP_MAX, last_stamp_at
 from kvstore.core.ids import Millis, TimelineId
 from kvstore.core.limits import TTL_MS_MAX
-from kvstore.core.quantities import seconds_from
+from kvstore.core.text_format import seconds_from
 from kvstore.core.versions import Version
 from kvstore.placement.keyspaces import majority_of
 from kvstore.v1 import kv_pb2 as pb

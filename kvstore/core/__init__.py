@@ -10,11 +10,13 @@ versions.py               version tokens, for compare-and-set and as context
 session_token.py          the writes that a session has seen, as a token
 commands.py               writes of clients to a partition, their results, and log entries
 transaction_messages.py   the same for transactions
+group_entries.py          log entries of a Raft group that carries many partitions
+format_levels.py          which rows and log entries a cluster may write
 log_entries.py            Raft's persistent records: entries and hard state
 change_feed.py            changes for watches, cursors, and the replicas that a watch reads from
 checksummed.py            the envelope of everything that is written to disk
 ranges.py                 key ranges
-text_format.py            bytes and names in messages
+text_format.py            bytes and names in messages; durations and sizes as text
 crdt/                     conflict-free replicated data types: counters, sets, maps …
 merge_functions/          user-defined functions that combine concurrent values
 """

@@ -3,13 +3,11 @@
 Start reading at `cluster.py`.
 
     cluster.py          LocalCluster: one cluster and its nodes
-    clusters.py         named clusters: up, attach, list_clusters
+    clusters.py         named clusters: up, attach, list_clusters, status
     topology.py         parses and checks cluster files
-    cluster_files.py    the stored state of a cluster, and its registration for clients
-    node_files.py       folders and configuration files of nodes; free ports
+    cluster_files.py    stored state, configuration files of nodes, free ports, registration for clients
     process.py          one process: start, identification, signals
     parent_watchdog.py  a process that ends a cluster when the process that created it is gone
-    status.py           status of all nodes
     health_checks.py    requests to the HTTP port of a node
     fault_injector.py   applies the faults of kvstore/sim/faults.py
     injected_faults.py  the active faults that nodes apply to themselves

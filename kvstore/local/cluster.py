@@ -22,10 +22,10 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, Self
 
 from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster_files, fault_store
-from kvstore.local.cluster_files import ClusterRecord, NodeRecord
-from kvstore.local.health_checks import is_ready, readiness_problem, status_of
-from kvstore.local.node_files import (
+from kvstore.local.cluster_files import (
     HOST,
+    ClusterRecord,
+    NodeRecord,
     config_file,
     created_files,
     data_folder,
@@ -34,6 +34,7 @@ from kvstore.local.node_files import (
     log_file,
     write_node_files,
 )
+from kvstore.local.health_checks import is_ready, readiness_problem, status_of
 from kvstore.local.process import AwakeTimeout, Process, start, start_watching, wait_until
 from kvstore.local.topology import Topology
 from kvstore.node.config_schema import split_address

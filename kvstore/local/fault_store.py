@@ -11,13 +11,10 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster_files import ClusterRecord
+from kvstore.local.cluster_files import FAULTS, ClusterRecord
 
 if TYPE_CHECKING:
     from kvstore.local.injected_faults import InjectedFaults
-
-FILE = "faults.json"
-"""File in the cluster's folder. Each node also has its part of the faults next to its configuration."""
 
 
 def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[InjectedFaults], None]") -> None:
@@ -30,7 +27,7 @@ def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[Inject
     from kvstore.local.node_rpc import set_faults
 
     names = [node.id for node in record.nodes]
-    before, now = (conditions.load(folder / FILE, names) for _ in range(2))
+    before, now = (conditions.load(folder / FAULTS, names) for _ in range(2))
     try:
         update(now)
     except KeyError as error:
@@ -39,11 +36,11 @@ def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[Inject
     affected = [
         node for node in record.nodes if node.listens and messages[node.id] != before.message_for(NodeId(node.id))
     ]
-    conditions.save(folder / FILE, now)
+    conditions.save(folder / FAULTS, now)
     try:
         set_faults(messages, affected)
     except KvError:
-        conditions.save(folder / FILE, before)
+        conditions.save(folder / FAULTS, before)
         with suppress(KvError):
             set_faults({name: before.message_for(NodeId(name)) for name in names}, affected, timeout_s=0)
         raise
@@ -62,19 +59,19 @@ def on_disk_removed(folder: Path, node: str) -> None:
 
 
 def _update(folder: Path, update: "Callable[[InjectedFaults], None]") -> None:
-    if (folder / FILE).exists():
+    if (folder / FAULTS).exists():
         from kvstore.local import injected_faults as conditions
 
-        now = conditions.load(folder / FILE, ())
+        now = conditions.load(folder / FAULTS, ())
         update(now)
-        conditions.save(folder / FILE, now)
+        conditions.save(folder / FAULTS, now)
 
 
 def on_resume(folder: Path, record: ClusterRecord, node: str) -> None:
     """Send the current faults to a node that was paused, as it may have missed changes."""
-    if (folder / FILE).exists():
+    if (folder / FAULTS).exists():
         from kvstore.local import injected_faults as conditions
         from kvstore.local.node_rpc import set_faults
 
-        faults = {node: conditions.load(folder / FILE, ()).message_for(NodeId(node))}
+        faults = {node: conditions.load(folder / FAULTS, ()).message_for(NodeId(node))}
         set_faults(faults, [each for each in record.nodes if each.id == node])

@@ -25,7 +25,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Place, Ring
-from kvstore.replication.leaderless.handoff.fallback_nodes import fallback_nodes_of
+from kvstore.replication.leaderless.handoff.coordinator import fallback_nodes_of
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of

@@ -11,7 +11,7 @@ import pytest
 from click.shell_completion import CompletionItem
 
 import kvstore
-from kvstore.cli.shell_completion import print_completions
+from kvstore.cli.completion import print_completions
 
 KEYS = ["user:1", "user:two words", "a,b", "a@b", "it's", 'say "$x"']
 

@@ -14,8 +14,8 @@ from kvstore.client.discovery import discover
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotReady
 from kvstore.local.cluster import LocalCluster, environment
+from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
-from kvstore.local.status import status
 from kvstore.local.topology import Topology
 from kvstore.node.config_schema import split_address
 

@@ -8,8 +8,8 @@ import pytest
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, NotConnected, QuorumUnreachable
 from kvstore.local.cluster import LocalCluster
+from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
-from kvstore.local.status import status
 from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster

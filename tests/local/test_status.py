@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from kvstore.local.cluster import LocalCluster
+from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
-from kvstore.local.status import status
 from kvstore.local.topology import Topology
 
 FAKE = (sys.executable, str(Path(__file__).with_name("fake_node.py")))

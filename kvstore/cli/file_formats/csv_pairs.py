@@ -1,25 +1,244 @@
-"""Reads CSV and TSV files as kvstore, spreadsheets and databases write them.
+"""Reads CSV and TSV files as kvstore, spreadsheets, databases and `redis-cli --csv` write them.
 
-Columns are found by the header. A cell is text; {"b64":"…"} stands for other bytes, as in `formats.py`.
+The first lines show the layout: the separator, the header, and which columns are key and value. A cell is text;
+{"b64":"…"} stands for other bytes, as in `formats.py`. The output of redis-cli is converted to plain CSV first: its
+cells have backslash escapes, and HGETALL is one long row.
 """
 
 import csv
 import io
 import re
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from itertools import chain
 from typing import BinaryIO
 
 import msgspec
 
-from kvstore.cli.file_formats import csv_escapes
-from kvstore.cli.file_formats.csv_layout import Layout, find_layout
-from kvstore.cli.file_formats.expiry import expiry_from
-from kvstore.cli.file_formats.pairs import BadLine, Entries, Note, Pair, ReadOptions, not_utf8
+from kvstore.cli.context import Refused
+from kvstore.cli.file_formats.pairs import (
+    EXPIRY_NAMES,
+    REFUSED,
+    BadLine,
+    Entries,
+    Note,
+    Pair,
+    ReadOptions,
+    expiry_from,
+    not_utf8,
+    quoted_names,
+)
+from kvstore.cli.file_formats.redis_commands import unquoted
 from kvstore.cli.file_formats.streams import HEAD_BYTES
-from kvstore.cli.formats import B64_BEGINS, bytes_from_csv
+from kvstore.cli.formats import B64_BEGINS, bytes_from_csv, csv_bytes, csv_row, format_count
 from kvstore.core.limits import REQUEST_BYTES_MAX
+
+# ── the output of redis-cli --csv ─────────────────────────────────────────────────────────────────────────────────────
+
+_QUOTED = r'"(?:[^"\\]++|\\["\\nrtab]|\\x[0-9a-f]{2})*+"'
+_CELL = re.compile(rf'({_QUOTED}|[^",\r\n]*+)(,|\r?\n?\Z)')
+_ROW = re.compile(rf'(?:(?:{_QUOTED}|[^",\r\n]*+)(?:,|\r?\n?\Z))++')
+_QUOTED_ROW = re.compile(rf"{_QUOTED}(?:,{_QUOTED})*+\r?\n?")
+_REDIS_ESCAPE = re.compile(r'\\"[^,\r\n]|\\x[0-9a-f]{2}')
+_POSSIBLE_ESCAPE = re.compile(r"\\[nrtab\\]")
+_ROW_OF_PAIRS = re.compile(rf"{_QUOTED},{_QUOTED}(?:,{_QUOTED},{_QUOTED})++\r?\n?")
+
+
+def has_escapes(sample: list[str]) -> bool:
+    """Return whether all lines are rows of redis-cli, and some have an escape that plain CSV does not allow."""
+    return any('"' in line and _REDIS_ESCAPE.search(line) for line in sample) and all(map(_ROW.fullmatch, sample))
+
+
+def may_have_escapes(sample: list[str]) -> bool:
+    """Return whether there is text such as "a\\nb", and all cells are quoted as redis-cli does it."""
+    return any(map(_POSSIBLE_ESCAPE.search, sample)) and all(map(_QUOTED_ROW.fullmatch, sample))
+
+
+def is_row_of_pairs(sample: list[str]) -> bool:
+    """Return whether the file is one row with a key and a value in turn."""
+    return len(sample) == 1 and _ROW_OF_PAIRS.fullmatch(sample[0]) is not None
+
+
+def plain_rows(lines: Iterable[str]) -> Iterator[str]:
+    """Return each row as plain CSV."""
+    return (csv_row(_cells(line)).decode() for line in lines)
+
+
+def pair_rows(line: str) -> Iterator[str]:
+    """Return a row for each pair of cells."""
+    cells = iter(_cells(line))
+    return (csv_row(pair).decode() for pair in zip(cells, cells, strict=True))
+
+
+def _cells(line: str) -> Iterator[str]:
+    """Yield the cells of a row without escapes. NULL, a key that does not exist, is left out."""
+    for cell, end in _CELL.findall(line):
+        if cell != "NULL":
+            data = cell.encode("utf-8", "surrogateescape")
+            yield csv_bytes(unquoted(data) if data[:1] == b'"' else data)
+        if end != ",":
+            return
+
+
+# ── layout ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars"}
+_NAMED = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
+_SEPARATOR_LINE = re.compile(r'"?sep=(.)"?\s*', re.IGNORECASE | re.DOTALL)
+_DECIMAL_COMMAS = re.compile(r"(?:[^,]|(?<=\d),(?=\d))*")
+_HEADER_AT_MAX = 30
+"""The header is one of the first rows of a file."""
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """Where the pairs of a table are. Columns count from 0."""
+
+    separator: str
+    lines_before: int = 0
+    """Lines up to the header, to be skipped."""
+    names: tuple[str, ...] = ()
+    """The header, if there is one."""
+    key: int = 0
+    value: int | None = 1
+    """None: the value is the whole row."""
+    expires: int | None = None
+    keyspace: int | None = None
+    quote: str = '"'
+    has_blanks: bool = False
+    """Whether a blank follows each separator."""
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(slots=True)
+class _Rows:
+    """The first rows of a file, split by one separator."""
+
+    separator: str
+    rows: list[tuple[int, list[str]]] = field(default_factory=list)
+    """The number of lines up to the end of each row, and its cells."""
+
+    @classmethod
+    def of(cls, lines: Sequence[str], separator: str) -> "_Rows":
+        found, reader = cls(separator), csv.reader(lines, delimiter=separator, skipinitialspace=True)
+        with suppress(csv.Error):  # the rows up to here count
+            for row in reader:
+                if any(row):
+                    found.rows.append((reader.line_num, row))
+        return found
+
+    @property
+    def pairs(self) -> int:
+        """The number of rows with two cells; 0 if most rows have others."""
+        count = sum(len(row) == 2 for _, row in self.rows)
+        return count if 2 * count >= len(self.rows) else 0
+
+
+def find_layout(lines: Sequence[str], options: ReadOptions) -> Layout:
+    """Return the layout of a table that begins with these lines. Raises Refused if the columns are not known."""
+    first = next((number for number, line in enumerate(lines) if line.strip()), 0)
+    separator = _NAMED.get(options.separator or "", options.separator)
+    if separator is None and options.format == "tsv":
+        separator = "\t"
+    if lines and (found := _SEPARATOR_LINE.fullmatch(lines[first])):
+        separator, first = separator or found[1], first + 1
+    if separator is not None and (len(separator) != 1 or separator in '"\r\n'):
+        raise Refused(f"{separator!r} cannot separate columns", "--separator takes one character, or tab")
+    tables = [_Rows.of(lines[first:], one) for one in ([separator] if separator else SEPARATORS)]
+    for table in tables:
+        layout = _with_header(table, options)
+        if layout is not None:
+            header = lines[first + layout.lines_before - 1]
+            blanks = header.count(table.separator + " ") == header.count(table.separator)
+            return replace(layout, lines_before=first + layout.lines_before, has_blanks=blanks)
+    layout = _without_header(tables, lines[first:], options)
+    return replace(layout, lines_before=first + layout.lines_before)
+
+
+def _with_header(table: _Rows, options: ReadOptions) -> Layout | None:
+    """Return the layout if one of the first rows names the columns of key and value."""
+    for number, (line, row) in enumerate(table.rows[:_HEADER_AT_MAX]):
+        quote = "'" if all(len(cell) > 1 and cell[0] == cell[-1] == "'" for cell in row) else '"'
+        names = [cell.strip().strip("'" if quote == "'" else None) for cell in row]
+        lower = [name.lower() for name in names]
+        key = _column(lower, options.key_column, "key")
+        value = None if options.whole_rows else _column(lower, options.value_column, "value")
+        if key is None and lower[0] == "" and value:  # the index of pandas
+            key = 0
+        if key is None or (value is None and not options.whole_rows):
+            continue
+        above = [cells for _, cells in table.rows[:number]]
+        if any(len(cells) > max(key, value or 0) and cells[key] and cells[value or 0] for cells in above):
+            return None  # there is data above, so this is data, too
+        below = [cells for _, cells in table.rows[number + 1 :]]
+        return _described(Layout(table.separator, line, tuple(names), key, value, quote=quote), len(above), below)
+    return None
+
+
+def _column(names: list[str], chosen: str | None, usual: str) -> int | None:
+    wanted = (chosen or usual).strip().lower()
+    return names.index(wanted) if names.count(wanted) == 1 else None
+
+
+def _described(layout: Layout, above: int, below: list[list[str]]) -> Layout:
+    """Return the layout with its other known columns, and notes about what is left out: rows above the header, and
+    columns that have a name or cells.
+    """
+    lower, used = [name.lower() for name in layout.names], {layout.key, layout.value}
+    expires = next((at for at, name in enumerate(lower) if name in EXPIRY_NAMES and at not in used), None)
+    keyspace = next((at for at, name in enumerate(lower) if name == "keyspace" and at not in used), None)
+    notes = [f"{format_count(above, 'row')} above the header left out"] if above else []
+    omitted = [
+        name
+        for at, name in enumerate(layout.names)
+        if at not in used | {expires, keyspace} and (name or any(row[at : at + 1] > [""] for row in below))
+    ]
+    if layout.value is not None and omitted:
+        notes.append(f"columns left out: {quoted_names(omitted)}")
+    return replace(layout, expires=expires, keyspace=keyspace, notes=tuple(notes))
+
+
+def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOptions) -> Layout:
+    """Return the layout of a table without a header. Only one with two columns, or with columns chosen by number."""
+    table = max(tables, key=lambda one: one.pairs)  # the first of equals, so commas come first
+    others = [one for one in tables if one.separator != "," and one.pairs == len(one.rows)]
+    if table.separator == "," and others and all(map(_DECIMAL_COMMAS.fullmatch, lines)):
+        table = others[0]
+    if not table.pairs:
+        table = max(tables, key=lambda one: len(one.rows[0][1]) if one.rows else 0)
+    if not table.rows:
+        return Layout(table.separator)
+    line, row = table.rows[0]
+    if len(row) == 2 and not row[0]:  # the index of pandas, and a column with any name
+        return Layout(table.separator, line, tuple(row), notes=(f"keys are in column 1, values in {row[1]}",))
+    chosen = [options.key_column, "1" if options.whole_rows else options.value_column]
+    if all(name and name.isdecimal() and 0 < int(name) <= len(row) for name in chosen):
+        key, value = (int(name or 0) - 1 for name in chosen)
+        return Layout(table.separator, key=key, value=None if options.whole_rows else value, notes=(_as_data(row),))
+    columns = f"the columns are {quoted_names(row)}"
+    if any(chosen) or options.whole_rows:
+        missing = options.key_column or options.value_column or "key"
+        raise Refused(f"there is no column {missing}: {columns}", "give a name, or numbers if there is no header",
+                      exit_code=REFUSED)  # fmt: skip
+    if len(row) == 1 and not table.pairs:
+        what = "the file has one column: no comma, semicolon, tab or bar separates keys from values"
+        raise Refused(what, "name another separator with --separator; etcdctl get needs -w json", exit_code=REFUSED)
+    if not table.pairs or {"key", "value"} & {cell.strip().lower() for cell in row}:
+        raise Refused(f"the columns of key and value are not known: {columns}",
+                      "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
+    return Layout(table.separator, notes=(_as_data(row),))
+
+
+def _as_data(row: list[str]) -> str:
+    return (
+        f"there is no header with key and value, so the first row was taken as data ({quoted_names(row)[:60]}); "
+        "if it is a header, add --key-column and --value-column"
+    )
+
+
+# ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 CELL_CHARS_MAX = 4 * REQUEST_BYTES_MAX
 """Maximum length of a row. A longer one means that a quotation mark is not closed, or that this is no CSV."""
@@ -64,15 +283,15 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
         length += len(line)
     rest = iter(lambda: text.readline(CELL_CHARS_MAX), "")
     if options.format is None:
-        if csv_escapes.is_row_of_pairs(sample):
+        if is_row_of_pairs(sample):
             yield Note(
                 "the file is one row: keys and values were taken in turn, as redis-cli --csv HGETALL writes them"
             )
-            sample = ["key,value\n", *csv_escapes.pair_rows(sample[0])]
-        elif csv_escapes.has_escapes(sample):
+            sample = ["key,value\n", *pair_rows(sample[0])]
+        elif has_escapes(sample):
             yield Note("backslashes were read as escapes, as redis-cli --csv writes them; --format csv keeps them")
-            sample, rest = list(csv_escapes.plain_rows(sample)), csv_escapes.plain_rows(rest)
-        elif csv_escapes.may_have_escapes(sample):
+            sample, rest = list(plain_rows(sample)), plain_rows(rest)
+        elif may_have_escapes(sample):
             yield Note("backslashes were kept as text, also in \\n and \\t")
     csv.field_size_limit(CELL_CHARS_MAX)
     layout = find_layout(sample, options)
@@ -105,7 +324,7 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
 def _row_reader(layout: Layout, options: ReadOptions) -> Callable[[int, list[str]], Pair | BadLine]:
     """Return the function that converts a row to a pair."""
     width, needed = len(layout.names) or 2, max(layout.key, layout.value or 0) + 1
-    may_have_escapes = layout.separator == "\t" and not layout.names
+    is_plain_tsv = layout.separator == "\t" and not layout.names
 
     def pair_of(number: int, row: list[str]) -> Pair | BadLine:
         if not needed <= len(row) <= max(width, needed):
@@ -114,7 +333,7 @@ def _row_reader(layout: Layout, options: ReadOptions) -> Callable[[int, list[str
             return BadLine(number, f"expected {expected}, got {len(row)}{quotes}")
         try:
             key, value = row[layout.key], _value(row, layout)
-            if may_have_escapes and _ESCAPE.search(key + value):
+            if is_plain_tsv and _ESCAPE.search(key + value):
                 return BadLine(number, "\\t, \\n, \\\\ or \\x may be an escape of scan or text: use a file of export, "
                                "or add a header with key and value if it is text")  # fmt: skip
             name = bytes_from_csv(key) if key.startswith(B64_BEGINS) else options.key(key)

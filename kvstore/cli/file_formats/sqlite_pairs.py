@@ -11,9 +11,17 @@ from typing import Any, BinaryIO
 import msgspec
 
 from kvstore.cli.context import Refused
-from kvstore.cli.file_formats.expiry import NAMES as EXPIRY_NAMES
-from kvstore.cli.file_formats.expiry import expiry_from
-from kvstore.cli.file_formats.pairs import REFUSED, BadLine, Entries, Note, Pair, ReadOptions, quoted_names
+from kvstore.cli.file_formats.pairs import (
+    EXPIRY_NAMES,
+    REFUSED,
+    BadLine,
+    Entries,
+    Note,
+    Pair,
+    ReadOptions,
+    expiry_from,
+    quoted_names,
+)
 from kvstore.cli.formats import json_bytes
 
 MAGIC = b"SQLite format 3\0"

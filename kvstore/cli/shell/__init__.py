@@ -1,8 +1,7 @@
 """The interactive shell: the verbs of the command line and backslash commands, at a prompt or from a script.
 
-interpreter.py      parses and runs one line and prints the result; needs no terminal
+interpreter.py      parses and runs lines from the prompt, -e, -f or a pipe; needs no terminal
 backslash.py        the commands that begin with a backslash
-scripts.py          commands from -e, -f or a pipe, without a prompt; the exit code is that of the last error
 prompt.py           the prompt: history, completion, bottom line (the only module that uses prompt_toolkit)
 prompt_context.py   names for completion, the text of the prompt, the greeting, the content of the bottom line
 """
@@ -18,8 +17,7 @@ if TYPE_CHECKING:
 
 def start(context: "Context", commands: Sequence[str], file: str | None, keep_history: bool) -> Result:
     """Run a shell session: commands, a file, a pipe, or an interactive prompt."""
-    from kvstore.cli.shell.interpreter import Shell
-    from kvstore.cli.shell.scripts import finish, run_commands, run_file, run_stream
+    from kvstore.cli.shell.interpreter import Shell, finish, run_commands, run_file, run_stream
 
     shell = Shell(context)
     if commands:

@@ -17,10 +17,9 @@ from kvstore.cli.global_options import ACKS, CONSISTENCIES, QUORUMS, flag_from, 
 from kvstore.cli.lexer import ENCODING, ERRORS, Word, split
 from kvstore.cli.registry import Argument, Availability, Command, Example, Kind, Parsed
 from kvstore.cli.results import Column, Line, Report, Result, Table, Text
-from kvstore.cli.shell.interpreter import Shell
-from kvstore.cli.shell.scripts import run_file
+from kvstore.cli.shell.interpreter import Shell, run_file
 from kvstore.core.errors import NotConnected
-from kvstore.core.quantities import seconds_from
+from kvstore.core.text_format import seconds_from
 
 CLEAR_SCREEN = "\x1b[H\x1b[2J"
 KEYSPACE_DEFAULT = "default"

@@ -26,9 +26,8 @@ from prompt_toolkit.utils import get_cwidth
 from kvstore.cli.completion import candidates
 from kvstore.cli.connection import Health
 from kvstore.cli.formats import format_count
-from kvstore.cli.shell.interpreter import Shell
+from kvstore.cli.shell.interpreter import Shell, complete_commands
 from kvstore.cli.shell.prompt_context import HealthWatch, greeting, health_of, hint, names_of, prompt_names
-from kvstore.cli.shell.scripts import complete_commands
 from kvstore.cli.verbs.transactions import CONTINUE_CODES
 from kvstore.core.transaction_messages import OPERATIONS_MAX
 

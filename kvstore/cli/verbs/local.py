@@ -135,9 +135,9 @@ def ls(context: Context, parsed: Parsed) -> Result:
 
 
 def status(context: Context, parsed: Parsed) -> Result:
-    from kvstore.local.status import status as look
+    from kvstore.local.clusters import status as read_status
 
-    found = look(cluster_of(context, parsed.text("name")))
+    found = read_status(cluster_of(context, parsed.text("name")))
     rows = [
         (
             n.id,

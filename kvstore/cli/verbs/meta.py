@@ -29,7 +29,7 @@ def show_help(context: Context, parsed: Parsed) -> Result:
 
 def completion(context: Context, parsed: Parsed) -> Result:
     from kvstore.cli.commandline import Verbs
-    from kvstore.cli.shell_completion import completion_script
+    from kvstore.cli.completion import completion_script
 
     shell = str(parsed.word("shell")).lower()
     context.note(f"add to {WHERE_TO[shell]}")

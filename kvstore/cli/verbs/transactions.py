@@ -81,8 +81,7 @@ def _shell(context: Context) -> "Shell":
 
 def txn(context: Context, parsed: Parsed) -> Result:
     """Run all commands of a file in one transaction and commit it."""
-    from kvstore.cli.shell.interpreter import Shell
-    from kvstore.cli.shell.scripts import complete_commands
+    from kvstore.cli.shell.interpreter import Shell, complete_commands
 
     file = parsed.text("file") or "-"
     try:

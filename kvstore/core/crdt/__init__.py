@@ -8,7 +8,8 @@ seen is new to it. There are no tombstones. A removal drops exactly what was see
 
     updates.py      the updates, and their encoding, whose size does not depend on that of the value
     dots.py         the two kinds of dot store, and their merge; all types are based on it
-    counters.py · registers.py · flags.py · max_min.py · sets.py · maps.py     one type each: update, value
+    data_types.py   counters, registers, flags, maxima, minima and sets: update and value
+    maps.py         maps, whose fields have all types; the table of each type's functions
     state.py        a key's whole value: its types and its context; merge, update, read, encode
     deltas.py       the difference that one write makes, for replicas that receive writes in causal order
     apply.py        apply an update to a stored value, or refuse it

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 from kvstore.core.causality import Context, Sibling, Versions
 from kvstore.core.commands import Status
 from kvstore.core.crdt import updates
-from kvstore.core.crdt.counters import BoundsExceeded
+from kvstore.core.crdt.data_types import BoundsExceeded
 from kvstore.core.crdt.dots import Dot
 from kvstore.core.crdt.maps import TypeDiffers
 from kvstore.core.crdt.state import State, applied, decode, encode, merged_all

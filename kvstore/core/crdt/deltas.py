@@ -14,10 +14,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.causality import Context
-from kvstore.core.crdt.counters import value as sum_of
+from kvstore.core.crdt.data_types import counter_value, largest, smallest
 from kvstore.core.crdt.dots import EMPTY_STORE, Dot, Leaf, Store
 from kvstore.core.crdt.maps import Fields, merged_fields, pack_fields, unpack_fields
-from kvstore.core.crdt.max_min import largest, smallest
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import Corruption, InvalidRequest
 
@@ -116,7 +115,7 @@ def _store_with_dot(kind: int, store: Store, dot: Dot) -> Store:
         case Type.SET:
             return {element: {dot: True} for element in store}
         case Type.COUNTER:
-            return {dot: sum_of(store)}
+            return {dot: counter_value(store)}
         case Type.MAXIMUM:
             return {dot: largest(store)}
         case Type.MINIMUM:
@@ -135,8 +134,8 @@ _DECODER = msgspec.msgpack.Decoder(tuple[list[int], msgspec.Raw, msgspec.Raw])
 def encode(delta: Delta) -> bytes:
     """Encode as MessagePack [[actor …], removed fields, added fields]."""
     actors = sorted({actor for fields in delta for actor, _ in dots_in(fields)})
-    places = {actor: place for place, actor in enumerate(actors)}
-    return _ENCODER.encode((actors, pack_fields(delta.removed, places), pack_fields(delta.added, places)))
+    actor_indexes = {actor: index for index, actor in enumerate(actors)}
+    return _ENCODER.encode((actors, pack_fields(delta.removed, actor_indexes), pack_fields(delta.added, actor_indexes)))
 
 
 def decode(data: bytes) -> Delta:

@@ -12,12 +12,12 @@ from typing import Any, NamedTuple, get_args
 import msgspec
 
 from kvstore.core.causality import Context
-from kvstore.core.crdt import counters, flags, max_min, registers, sets
+from kvstore.core.crdt import data_types
 from kvstore.core.crdt.dots import EMPTY_STORE, Dot, Leaf, Merge, Store, merged_branches, merged_leaves
 from kvstore.core.crdt.updates import DEPTH_MAX, Element, Scalar, Type, Update, Verb
 
 Fields = dict[int, Store]
-Places = dict[int, int]
+ActorIndexes = dict[int, int]
 """{actor: its position in the context}. Dots are stored with this position, which takes one byte, not nine."""
 
 
@@ -32,7 +32,7 @@ class Rules(NamedTuple):
     """Return the store after an update under a new dot, at a stamp; a removal drops the dots that `seen` covers."""
     merged: Merge
     value: Callable[[Store], Any]
-    pack: Callable[[Store, Places], Any]
+    pack: Callable[[Store, ActorIndexes], Any]
     """Convert to objects for MessagePack; equal stores give equal bytes."""
     unpack: Callable[[msgspec.Raw, list[int], int], Store]
     """The inverse of `pack`, given the actors by position and the depth of nested maps."""
@@ -90,8 +90,8 @@ def value_at(fields: Fields, path: tuple[str, ...], kind: int) -> Any:
     return RULES[kind].value(fields[kind]) if fields else None
 
 
-def pack_fields(fields: Fields, places: Places) -> Any:
-    return [(kind, RULES[kind].pack(store, places)) for kind, store in sorted(fields.items())]
+def pack_fields(fields: Fields, actor_indexes: ActorIndexes) -> Any:
+    return [(kind, RULES[kind].pack(store, actor_indexes)) for kind, store in sorted(fields.items())]
 
 
 _FIELDS = msgspec.msgpack.Decoder(list[tuple[Type, msgspec.Raw]])
@@ -125,8 +125,8 @@ def _map_value(store: Store) -> dict[str, Any]:
     return {name: fields_value(fields) for name, fields in sorted(store.items())}
 
 
-def _pack_map(store: Store, places: Places) -> Any:
-    return [(name, pack_fields(fields, places)) for name, fields in sorted(store.items())]
+def _pack_map(store: Store, actor_indexes: ActorIndexes) -> Any:
+    return [(name, pack_fields(fields, actor_indexes)) for name, fields in sorted(store.items())]
 
 
 _MAP = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]])
@@ -139,8 +139,8 @@ def _unpack_map(packed: msgspec.Raw, actors: list[int], depth: int) -> Store:
 # ── leaves and sets ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _pack_leaf(store: Leaf, places: Places) -> Any:
-    return [(places[actor], counter, payload) for (actor, counter), payload in sorted(store.items())]
+def _pack_leaf(store: Leaf, actor_indexes: ActorIndexes) -> Any:
+    return [(actor_indexes[actor], counter, payload) for (actor, counter), payload in sorted(store.items())]
 
 
 def _leaf_unpacker(payload: Any) -> Callable[[msgspec.Raw, list[int], int], Store]:
@@ -148,7 +148,7 @@ def _leaf_unpacker(payload: Any) -> Callable[[msgspec.Raw, list[int], int], Stor
     decoder = msgspec.msgpack.Decoder(list[tuple[int, int, payload]])
 
     def unpack(packed: msgspec.Raw, actors: list[int], depth: int) -> Store:
-        return {(actors[place], counter): held for place, counter, held in decoder.decode(packed)}
+        return {(actors[index], counter): held for index, counter, held in decoder.decode(packed)}
 
     return unpack
 
@@ -169,47 +169,57 @@ def _check_types(values: Iterable[Any], allowed: UnionType) -> None:
         raise ValueError(f"a value that is not {allowed}")
 
 
-def _pack_set(store: Store, places: Places) -> Any:
+def _pack_set(store: Store, actor_indexes: ActorIndexes) -> Any:
     """Pack a set by columns, since sets may be large: the elements, then the position and counter of each one's
     first dot, then the other dots, if any, as (index of the element, position, counter).
     """
-    elements = sets.ordered(store)
+    elements = data_types.ordered(store)
     leaves = [store[element] for element in elements]
     if all(len(leaf) == 1 for leaf in leaves):  # nearly always
         dots = [dot for leaf in leaves for dot in leaf]
-        return elements, [places[actor] for actor, _ in dots], [counter for _, counter in dots], []
+        return elements, [actor_indexes[actor] for actor, _ in dots], [counter for _, counter in dots], []
     first = [min(leaf) if len(leaf) > 1 else next(iter(leaf)) for leaf in leaves]
     more = [
-        (number, places[actor], counter)
+        (number, actor_indexes[actor], counter)
         for number, leaf in enumerate(leaves)
         if len(leaf) > 1
         for actor, counter in sorted(leaf)[1:]
     ]
-    return elements, [places[actor] for actor, _ in first], [counter for _, counter in first], more
+    return elements, [actor_indexes[actor] for actor, _ in first], [counter for _, counter in first], more
 
 
 _SET = msgspec.msgpack.Decoder(tuple[list[Any], list[int], list[int], list[tuple[int, int, int]]])
 
 
 def _unpack_set(packed: msgspec.Raw, actors: list[int], depth: int) -> Store:
-    elements, places, counters, more = _SET.decode(packed)
+    elements, actor_indexes, counters, more = _SET.decode(packed)
     _check_types(elements, Element)
-    dots = zip([actors[place] for place in places], counters, strict=True)
+    dots = zip([actors[index] for index in actor_indexes], counters, strict=True)
     store: Store = {element: {dot: True} for element, dot in zip(elements, dots, strict=True)}
-    for number, place, counter in more:
-        store[elements[number]][actors[place], counter] = True
+    for number, index, counter in more:
+        store[elements[number]][actors[index], counter] = True
     return store
 
 
 RULES = {
-    int(Type.COUNTER): Rules(counters.updated, merged_leaves, counters.value, _pack_leaf, _leaf_unpacker(int)),
-    int(Type.SET): Rules(sets.updated, sets.merged, sets.value, _pack_set, _unpack_set),
-    int(Type.REGISTER): Rules(registers.updated, merged_leaves, registers.newest, _pack_leaf, _unpack_register),
-    int(Type.MULTI_REGISTER): Rules(
-        registers.updated, merged_leaves, registers.all_values, _pack_leaf, _unpack_register
+    int(Type.COUNTER): Rules(
+        data_types.update_counter, merged_leaves, data_types.counter_value, _pack_leaf, _leaf_unpacker(int)
     ),
-    int(Type.FLAG): Rules(flags.updated, merged_leaves, flags.value, _pack_leaf, _leaf_unpacker(bool)),
+    int(Type.SET): Rules(data_types.update_set, data_types.merged_sets, data_types.set_value, _pack_set, _unpack_set),
+    int(Type.REGISTER): Rules(
+        data_types.update_register, merged_leaves, data_types.newest_value, _pack_leaf, _unpack_register
+    ),
+    int(Type.MULTI_REGISTER): Rules(
+        data_types.update_register, merged_leaves, data_types.all_values, _pack_leaf, _unpack_register
+    ),
+    int(Type.FLAG): Rules(
+        data_types.update_flag, merged_leaves, data_types.flag_value, _pack_leaf, _leaf_unpacker(bool)
+    ),
     int(Type.MAP): Rules(_remove_fields, partial(merged_branches, merged_fields), _map_value, _pack_map, _unpack_map),
-    int(Type.MAXIMUM): Rules(max_min.updated, merged_leaves, max_min.largest, _pack_leaf, _unpack_number_leaf),
-    int(Type.MINIMUM): Rules(max_min.updated, merged_leaves, max_min.smallest, _pack_leaf, _unpack_number_leaf),
+    int(Type.MAXIMUM): Rules(
+        data_types.update_extreme, merged_leaves, data_types.largest, _pack_leaf, _unpack_number_leaf
+    ),
+    int(Type.MINIMUM): Rules(
+        data_types.update_extreme, merged_leaves, data_types.smallest, _pack_leaf, _unpack_number_leaf
+    ),
 }

@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from kvstore.core.causality import Context, joined
+from kvstore.core.crdt.data_types import ordered
 from kvstore.core.crdt.dots import EMPTY_STORE, Dot
 from kvstore.core.crdt.maps import Fields, fields_value, merged_fields, pack_fields, unpack_fields, updated_fields
-from kvstore.core.crdt.sets import ordered
 from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update
 from kvstore.core.errors import Corruption
 
@@ -127,8 +127,8 @@ def encode(state: State) -> bytes:
     """Encode as MAGIC, then MessagePack [[[actor, counter] …], fields]."""
     global _recent
     seen = sorted(state.seen.items())
-    places = {actor: place for place, (actor, _) in enumerate(seen)}
-    data = MAGIC + _ENCODER.encode((seen, pack_fields(state.fields, places)))
+    actor_indexes = {actor: index for index, (actor, _) in enumerate(seen)}
+    data = MAGIC + _ENCODER.encode((seen, pack_fields(state.fields, actor_indexes)))
     if LARGE_BYTES <= len(data) <= RECENT_BYTES_MAX:
         _recent = ((data, state), *_recent[:1])
     return data

@@ -2,11 +2,15 @@
 
 Writes are collected as in the other modes (`Replicas.finish`): the writes of a step, or those of several steps while
 the disk is busy, become one commit. So many clients cost little more than one.
+
+A request of a client that has seen more (`core/session_token.py`) than is applied here waits for those writes. After a
+timeout the client gets an error that lets it try another leader, because this one may be cut off.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
+from typing import NamedTuple
 
 from msgspec import json
 from msgspec.msgpack import encode
@@ -27,10 +31,10 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.core.session_token import UNKNOWN_WRITES, decode_position
 from kvstore.core.text_format import quoted
 from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition, check_kinds
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
-from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
 from kvstore.node.multileader.state import MultileaderState, open_log
 from kvstore.node.requests import (
     Acks,
@@ -76,6 +80,73 @@ from kvstore.replication.multileader.step_log import LOG_TERM
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
+
+# ── waits of sessions ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class DeferredRequest(NamedTuple):
+    """A request, what has to be applied before it, and how to serve it then (raises KvError)."""
+
+    handle: int
+    after: Context
+    until: Millis
+    serve: Callable[[StepOutput], None]
+
+
+class SessionWaits:
+    """The waiting requests of one leader."""
+
+    def __init__(self) -> None:
+        self._requests: list[DeferredRequest] = []
+
+    def __len__(self) -> int:
+        return len(self._requests)
+
+    @property
+    def wake_at(self) -> Millis | None:
+        """When the first request times out."""
+        return min((each.until for each in self._requests), default=None)
+
+    def add(self, handle: int, after: Context, until: Millis, serve: Callable[[StepOutput], None]) -> None:
+        self._requests.append(DeferredRequest(handle, after, until, serve))
+
+    def on_applied(self, out: StepOutput, vector: Context) -> None:
+        """Serve the requests that waited for this vector."""
+        ready = [each for each in self._requests if descends(vector, each.after)]
+        if not ready:
+            return
+        self._requests = [each for each in self._requests if each not in ready]
+        for each in ready:
+            try:
+                each.serve(out)
+            except KvError as error:
+                out.reply(each.handle, Failure.of(error))
+
+    def fail_timed_out(self, out: StepOutput, now: Millis, why: str) -> None:
+        """Answer the requests that have timed out."""
+        late = [each for each in self._requests if each.until <= now]
+        self._requests = [each for each in self._requests if each.until > now]
+        for each in late:
+            out.reply(each.handle, Failure.of(NotReady(why)))
+
+    def pop_handles(self) -> list[int]:
+        """Remove all requests. Return their handles."""
+        early, self._requests = self._requests, []
+        return [each.handle for each in early]
+
+
+def decode_seen(after: bytes, actor: int, counter: int) -> Context:
+    """Return what the client has seen. Raises InvalidRequest if that is more of `actor` than its `counter`.
+
+    Whether other actors have written that much is unknown here: if not, the request times out.
+    """
+    seen = decode_position(after)
+    if seen.get(actor, 0) > counter:
+        raise InvalidRequest(UNKNOWN_WRITES)
+    return seen
+
+
+# ── the partition ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 RESTORED_PER_STEP = 100
 """Entries that are read at once from a log that was put aside."""

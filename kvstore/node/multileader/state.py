@@ -9,8 +9,7 @@ from kvstore.node.leaderless.merkle_tree import QuorumTree
 from kvstore.node.leaderless.state import QuorumState
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import Policy
-from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, decode_step
-from kvstore.replication.multileader.log_replay import replay
+from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, decode_step, replay
 from kvstore.replication.multileader.state_transfer import TREE_BITS
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine

@@ -19,7 +19,7 @@ compare-and-set. With R + W <= N, or with sloppy quorums while replicas are down
 write is lost only if all disks that acknowledged it are lost.
 
 *Sloppy quorums*: while replicas are down, a write that allows it (`sloppy`) can still reach its quorum. Fallback nodes,
-which are not replicas of the key, store hints for the missing replicas on disk (`handoff/fallback_nodes.py`) and return
+which are not replicas of the key, store hints for the missing replicas on disk (`handoff/coordinator.py`) and return
 them later (`handoff/hint_store.py`).
 
 *Expiry*: the coordinator computes when a value expires from its stamp and the ttl, and the time travels with the value.
@@ -48,8 +48,7 @@ replicas may still have what it sent before that, so each incarnation writes as 
     range_reads.py     reads by range, rebuild of a lost disk     staleness.py      stale replicas, many siblings
     tombstone_gc.py    removal of tombstones, by vote
 
-    handoff/hints.py                  hints that a coordinator keeps in memory for the other replicas
-    handoff/fallback_nodes.py         fallback nodes that store hints for a sloppy write
+    handoff/coordinator.py            hints that a coordinator keeps in memory; fallback nodes for sloppy writes
     handoff/hint_store.py             the hints of a fallback node, on disk
     anti_entropy/driver.py            connects anti-entropy to the steps of a replica
     anti_entropy/scheduler.py         when to compare with which replica; requests and timeouts

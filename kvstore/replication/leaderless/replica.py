@@ -25,7 +25,7 @@ from kvstore.replication.leaderless.effects import (
     WriteRequested,
     WritesRequested,
 )
-from kvstore.replication.leaderless.handoff.hints import Hints
+from kvstore.replication.leaderless.handoff.coordinator import Hints
 from kvstore.replication.leaderless.hedging import NEVER, Hedging
 from kvstore.replication.leaderless.messages import (
     Collection,

@@ -16,8 +16,8 @@ accepted, and there is no compare-and-set.
 Read `change_sets.py` first: it explains the idea in one page.
 
     change_sets.py        commits, vectors, causal order; table of records
-    messages.py           messages between leaders               log.py              the log of a leader
-    effects.py            client requests, results, effects      log_replay.py       applies the log at a start
+    messages.py           messages between leaders               log.py              the log of a leader, and its replay
+    effects.py            client requests, results, effects
     replica.py            dispatches events                      step_log.py         one log entry for each step
     writes.py             client writes                          log_shipping.py     sends commits to other leaders
     batch_puts.py         fast path for many puts                state_transfer.py   for leaders that no log can serve

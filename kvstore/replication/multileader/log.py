@@ -3,6 +3,8 @@
 The log restores the state after a crash (rows are written to disk later), and it is what other leaders are sent: each
 may continue from its own vector. An entry is a `Step` and contains the vector after it. So the position for a vector is
 found by binary search, and a restart reads one entry to restore the vector.
+
+At a start the entries are replayed into the table, which may contain some of them already.
 """
 
 from collections import deque
@@ -11,10 +13,11 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.causality import Context
+from kvstore.core.causality import Context, decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
-from kvstore.replication.multileader.change_sets import Logged, Record
+from kvstore.replication.multileader.change_sets import Logged, Record, Table, decode_commit
+from kvstore.replication.multileader.conflict_policies import Policy, encode_record
 
 TAIL_BYTES: Final = 1 << 20
 """Bytes at the end of the log that are kept in memory: nearly everything that is sent is there."""
@@ -173,3 +176,39 @@ def _find_last(holds: Callable[[Index], bool], low: Index, high: Index) -> Index
         else:
             high = Index(middle - 1)
     return low
+
+
+# ── replay ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def replay(table: Table, step: Step, policy: Policy) -> None:
+    """Apply one entry. A damaged row stays damaged unless the entry has the whole record. Raise Corruption if the
+    entry is damaged.
+    """
+    for key, record in step.records:
+        table.put(key, record)
+        for sibling in decode(record).siblings if record else ():
+            _remember(table, sibling.client, sibling.sequence, sibling.stamp)
+    for logged in step.commits:
+        for change in decode_commit(logged.data).changes:
+            sibling = change.sibling
+            _remember(table, sibling.client, sibling.sequence, sibling.stamp)
+            try:
+                known = table.known(change.key)
+            except Corruption:
+                continue
+            after = policy.after(known, change)
+            if after is not known:
+                table.put(change.key, encode_record(after))
+
+
+def _remember(table: Table, client: int, sequence: int, stamp: int) -> None:
+    """Remember an operation unless it is remembered already."""
+    if not client:
+        return
+    try:
+        is_known = table.outcome(client, sequence) is not None
+    except Corruption:
+        is_known = False
+    if not is_known:
+        table.remember(client, sequence, stamp)

@@ -6,14 +6,20 @@ replica at that index, for ever, as long as a majority of the disks survives; an
 communicate. The implementation follows Ongaro's thesis ("Consensus: Bridging Theory and Practice", 2014); section
 numbers in comments refer to it.
 
-    event ──►  replica.py  dispatches events  ──► effects: persist, send, commit, answer reads, set the alarm
-                  │ ├── election.py    pre-vote, votes, candidates       follower.py         election timeout, freshness
-                  ├── append.py      proposals, entries, log matching  leader.py           state and followers of a
-                  leader ├── commitment.py  the commit index                  log.py              entries in memory ├──
-                  heartbeat.py   the leader's tick, lost appends   lease.py            lease, check-quorum ├──
-                  read_index.py  linearizable reads                leader_transfer.py  planned changes of the leader ├──
-                  snapshot.py    state for followers far behind    quiesce.py          idle groups: no heartbeats └──
-                  recovery.py    replicas whose disk was lost      settings.py         limits and times
+    event ──► replica.py ──► effects: persist, send, commit, answer reads, set the timer
+                  ├── election.py         pre-vote, votes, candidates
+                  ├── append.py           proposals, entries, log matching
+                  ├── commitment.py       the commit index
+                  ├── heartbeat.py        the leader's tick, lost appends
+                  ├── lease.py            lease, check-quorum
+                  ├── read_index.py       linearizable reads
+                  ├── snapshot.py         state for followers far behind
+                  ├── leader_transfer.py  planned changes of the leader
+                  ├── quiesce.py          idle groups send no heartbeats
+                  └── recovery.py         replicas whose disk was lost
+
+    log.py       entries in memory                   follower.py  election timeout, freshness
+    leader.py    state and followers of a leader     settings.py  limits and times
 
 Read `messages.py` first, then `effects.py` with the ordering rules between events and effects, then `replica.py`, then
 one rule at a time. Each rule is a module of plain functions on the replica; `become_follower`, `become_candidate` and

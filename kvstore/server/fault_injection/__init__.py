@@ -6,7 +6,6 @@ replacing the node's connections, clock, disk functions and environment.
     injector.py            applies a set of faults; wrong clocks
     message_faults.py      draws the fault of each message (lost, late, repeated, corrupted), and holds delayed ones
     links.py               frames between nodes
-    client_interceptor.py  gRPC calls of clients
-    sessions.py            sessions of clients, over gRPC and framed TCP
+    client_faults.py       gRPC calls of clients, and their sessions over gRPC and framed TCP
     disk.py                slow or failing fsync, full disk; points at which the process is killed or a thread sleeps
 """

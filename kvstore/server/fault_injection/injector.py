@@ -19,7 +19,7 @@ from prometheus_client.registry import Collector
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import Millis
 from kvstore.server.clock import Clock
-from kvstore.server.fault_injection.client_interceptor import ClientFaultInterceptor
+from kvstore.server.fault_injection.client_faults import ClientFaultInterceptor
 from kvstore.server.fault_injection.disk import FailpointEnvironment, Failpoints, FaultyDisk
 from kvstore.server.fault_injection.links import FaultyConnections
 from kvstore.server.grpc_api.errors import handle_errors

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.entry_point import run_program
-from kvstore.cli.import_writer import ImportWriter
 from kvstore.cli.verbs import import_keys
+from kvstore.cli.verbs.import_keys import ImportWriter
 from kvstore.core.errors import DeadlineExceeded, NotConnected, OutcomeUnknown
 from tests.cli.fake_client import CommandLine
 

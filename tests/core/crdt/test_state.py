@@ -52,7 +52,7 @@ def test_a_counter_stays_within_64_bits() -> None:
 
 
 def test_a_counter_that_is_deleted_while_it_counts_keeps_what_its_counting_actor_had() -> None:
-    """As said in `counters.py`: the one thing that a delete does not forget."""
+    """See `data_types.py`: this is the only state that a delete does not remove."""
     ann, bob = Writer(1), Writer(2)
     both = merged(ann(EMPTY_STATE, Type.COUNTER, Verb.ADD, 5), bob(EMPTY_STATE, Type.COUNTER, Verb.ADD, 10))
     deleted, counted = emptied(both, (3, 1)), ann(both, Type.COUNTER, Verb.ADD, 1)

@@ -30,8 +30,7 @@ from kvstore.replication.multileader.effects import (
     WriteRequested,
     WritesRequested,
 )
-from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, Step, decode_step
-from kvstore.replication.multileader.log_replay import replay
+from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, Step, decode_step, replay
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.messages import Message
 from kvstore.replication.multileader.replica import MultileaderReplica

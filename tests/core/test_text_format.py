@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.quantities import bytes_from, seconds_from
+from kvstore.core.text_format import bytes_from, seconds_from
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,139 @@
+"""The data types other than maps: how an update changes the dot store of each, and which value the store has.
+
+- *Counter*: each actor stores the sum of its additions, under the dot of the last one (a PN-counter, Shapiro 2011
+  §3.1). Only the actor itself changes its sum and it never loses it, so of two sums of one actor the later one includes
+  the other. A delete removes the sums that it has seen. A concurrent addition restores what the same actor had added
+  before.
+- *Register*: one value, assigned as a whole. Of concurrent values a read returns the newest, or all of them.
+- *Flag*: enabled or disabled. Disabling removes the enables that it has seen, so a concurrent enable wins.
+- *Maximum, minimum*: the largest or smallest number assigned since the last delete.
+- *Set*: elements under the dots of their adds. A removal drops the adds that it has seen, so a concurrent add wins.
+"""
+
+from collections.abc import Iterable
+from typing import Any
+
+from kvstore.core.causality import Context
+from kvstore.core.crdt.dots import EMPTY_STORE, Dot, Leaf, Store, merged_branches, merged_leaves
+from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update, Verb
+
+# ── counters ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class BoundsExceeded(Exception):
+    """The sum would leave the bounds of the update."""
+
+
+def update_counter(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+    """Add an amount. Raises OverflowError if the sum does not fit into 64 bits, BoundsExceeded.
+
+    Bounds are only safe where one node knows the whole sum: with several actors each would need a share of the
+    remaining amount (escrow).
+    """
+    amount, *bounds = update.arguments
+    if bounds and not bounds[0] <= counter_value(store) + amount <= bounds[1]:
+        raise BoundsExceeded()
+    mine = amount + sum(part for (actor, _), part in store.items() if actor == dot[0])
+    if not -INTEGER_MAX <= mine <= INTEGER_MAX:
+        raise OverflowError(f"the counter would leave 64 bits by adding {amount}")
+    return {**{each: part for each, part in store.items() if each[0] != dot[0]}, dot: mine}
+
+
+def counter_value(store: Leaf) -> Any:
+    """Return the sum of all actors."""
+    return sum(store.values())
+
+
+# ── registers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def update_register(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+    """Assign a value; it replaces all that were there."""
+    (assigned,) = update.arguments
+    return {dot: (stamp, assigned)}
+
+
+def newest_value(store: Leaf) -> Any:
+    """Return the value of the last writer: the one with the largest stamp, then dot."""
+    _, (_, last) = max(store.items(), key=lambda item: (item[1][0], item[0]))
+    return last
+
+
+def all_values(store: Leaf) -> list[Any]:
+    """Return all values that were not replaced, each once, oldest first."""
+    found = {}
+    for _, (_, held) in sorted(store.items(), key=lambda item: (item[1][0], item[0])):
+        found[type(held), held] = held  # 1, 1.0 and True are three values
+    return list(found.values())
+
+
+# ── flags ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def update_flag(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+    """Enable or disable."""
+    if update.verb == Verb.REMOVE:
+        return merged_leaves(store, EMPTY_STORE, EMPTY_STORE, seen)
+    return {dot: True}
+
+
+def flag_value(store: Leaf) -> bool:
+    """Return whether the flag is enabled; a disabled flag has an empty store."""
+    return bool(store)
+
+
+# ── maxima and minima ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def update_extreme(store: Leaf, update: Update, dot: Dot, stamp: int, seen: Context) -> Leaf:
+    """Assign a number. The extreme gets the new dot even if it does not change, so that it survives a concurrent
+    delete.
+    """
+    extreme = largest if update.type == Type.MAXIMUM else smallest
+    return {dot: extreme({**store, dot: update.arguments[0]})}
+
+
+def largest(store: Leaf) -> Any:
+    """Return the maximum; of 1 and 1.0 always the integer, so that all replicas agree."""
+    return max(sorted(store.values(), key=_is_float))
+
+
+def smallest(store: Leaf) -> Any:
+    return min(sorted(store.values(), key=_is_float))
+
+
+def _is_float(number: float) -> bool:
+    return isinstance(number, float)
+
+
+# ── sets ──────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def update_set(store: Store, update: Update, dot: Dot, stamp: int, seen: Context) -> Store:
+    """Add or remove elements. An element that is present already gets the new dot, so that it survives a concurrent
+    removal.
+    """
+    if update.verb == Verb.ADD:
+        return {**store, **{element: {dot: True} for element in update.arguments}}
+    left = dict(store)
+    for element in update.arguments:
+        dots: Leaf = merged_leaves(left.pop(element, EMPTY_STORE), EMPTY_STORE, EMPTY_STORE, seen)
+        if dots:
+            left[element] = dots
+    return left
+
+
+def merged_sets(one: Store, seen: Context, other: Store, other_seen: Context) -> Store:
+    return merged_branches(merged_leaves, one, seen, other, other_seen)
+
+
+def set_value(store: Store) -> frozenset[Any]:
+    return frozenset(store)
+
+
+def ordered(elements: Iterable[Any]) -> list[Any]:
+    """Sort elements: numbers, then text, then bytes."""
+    try:
+        return sorted(elements)  # the usual case: all have one type
+    except TypeError:
+        return sorted(elements, key=lambda each: (isinstance(each, bytes), isinstance(each, str), each))
