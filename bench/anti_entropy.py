@@ -171,7 +171,7 @@ class Pair:
         """Run one exchange, started by the first replica."""
         self.bytes = self.messages = 0
         before = len(self._finished)
-        self._apply_effects(ONE, self._exchangers[ONE].demand(_instant(), 1))
+        self._apply_effects(ONE, self._exchangers[ONE].request_exchanges(_instant(), 1))
         while len(self._finished) == before:
             self._run_next()
 

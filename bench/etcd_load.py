@@ -34,7 +34,7 @@ SILENCE_S_MAX = 20.0
 RECONNECTS_MAX = 16
 
 
-class Lane:
+class Channel:
     """One connection, and its calls in progress."""
 
     def __init__(self, host: str, port: int) -> None:
@@ -70,11 +70,11 @@ class EtcdLoad:
 
     def __init__(self, endpoint: str, connections: int) -> None:
         host, _, port = endpoint.rpartition(":")
-        self._lanes = [Lane(host, int(port)) for _ in range(connections)]
+        self._channels = [Channel(host, int(port)) for _ in range(connections)]
         self._epoll = select.epoll()
-        self._by_fd: dict[int, Lane] = {}
-        for lane in self._lanes:
-            self._watch(lane)
+        self._by_fd: dict[int, Channel] = {}
+        for channel in self._channels:
+            self._watch(channel)
         self._put, self._range, self._txn = (
             request_block(path, endpoint)
             for path in (etcd_messages.PUT_PATH, etcd_messages.RANGE_PATH, etcd_messages.TXN_PATH)
@@ -122,11 +122,11 @@ class EtcdLoad:
 
     def drive(self, requests: Iterator[Request], outstanding: int, tally: Tally) -> None:
         """Keep `outstanding` calls in progress until `requests` ends and every call is answered."""
-        for number, lane in enumerate(self._lanes):
-            lane.share = outstanding // len(self._lanes) + (number < outstanding % len(self._lanes))
-            self._fill(lane, requests)
+        for number, channel in enumerate(self._channels):
+            channel.share = outstanding // len(self._channels) + (number < outstanding % len(self._channels))
+            self._fill(channel, requests)
         silent_since = time.perf_counter()
-        while any(lane.in_progress for lane in self._lanes):
+        while any(channel.in_progress for channel in self._channels):
             ready = self._epoll.poll(POLL_S)
             tally.advance(time.perf_counter_ns())
             for fd, _ in ready:
@@ -138,84 +138,84 @@ class EtcdLoad:
 
     def close(self) -> None:
         self._epoll.close()
-        for lane in self._lanes:
-            lane.socket.close()
+        for channel in self._channels:
+            channel.socket.close()
 
-    def _serve(self, lane: Lane, requests: Iterator[Request], tally: Tally) -> None:
+    def _serve(self, channel: Channel, requests: Iterator[Request], tally: Tally) -> None:
         """Read once, handle the replies, send the next requests."""
         try:
-            data = lane.socket.recv(READ_BYTES)
+            data = channel.socket.recv(READ_BYTES)
         except BlockingIOError:  # woken because the socket is writable
-            self._flush(lane)
+            self._flush(channel)
             return
         except ConnectionError:
             data = b""
         if data:
-            self._handle_replies(lane, data, tally)
-        if not data or (lane.http2.closing and not lane.in_progress):
-            self._reconnect(lane, tally)
-        self._fill(lane, requests)
+            self._handle_replies(channel, data, tally)
+        if not data or (channel.http2.closing and not channel.in_progress):
+            self._reconnect(channel, tally)
+        self._fill(channel, requests)
 
-    def _handle_replies(self, lane: Lane, data: bytes, tally: Tally) -> None:
-        replies = lane.http2.receive(data)
+    def _handle_replies(self, channel: Channel, data: bytes, tally: Tally) -> None:
+        replies = channel.http2.receive(data)
         now = time.perf_counter_ns()
         for stream, message, status in replies:
-            sent_at, size_min, successor = lane.in_progress.pop(stream)
+            sent_at, size_min, successor = channel.in_progress.pop(stream)
             if message is not None and len(message) >= size_min:
                 request = None if successor is None else successor(message)
                 if request is None:
                     self.acknowledged += 1
                     self.last_reply = message
                     tally.ended(now - sent_at)
-                elif lane.http2.closing:
-                    tally.failed(lane.http2.last_error)
+                elif channel.http2.closing:
+                    tally.failed(channel.http2.last_error)
                 else:
-                    self._call(lane, request, sent_at)
+                    self._call(channel, request, sent_at)
             elif status:
-                tally.failed(lane.http2.last_error)
+                tally.failed(channel.http2.last_error)
             else:
                 tally.failed(f"a response of {len(message or b'')} bytes, expected at least {size_min}")
 
-    def _fill(self, lane: Lane, requests: Iterator[Request]) -> None:
-        if not lane.http2.closing:
-            while len(lane.in_progress) < lane.share:
+    def _fill(self, channel: Channel, requests: Iterator[Request]) -> None:
+        if not channel.http2.closing:
+            while len(channel.in_progress) < channel.share:
                 request = next(requests, None)
                 if request is None:
                     break
-                self._call(lane, request, time.perf_counter_ns())
-        self._flush(lane)
+                self._call(channel, request, time.perf_counter_ns())
+        self._flush(channel)
 
     @staticmethod
-    def _call(lane: Lane, request: Request, sent_at: int) -> None:
+    def _call(channel: Channel, request: Request, sent_at: int) -> None:
         block, message, size_min, successor = request
-        lane.in_progress[lane.http2.call(block, message)] = (sent_at, size_min, successor)
+        channel.in_progress[channel.http2.call(block, message)] = (sent_at, size_min, successor)
 
-    def _flush(self, lane: Lane) -> None:
+    def _flush(self, channel: Channel) -> None:
         try:
-            done = lane.flush()
+            done = channel.flush()
         except ConnectionError:
             return  # the next read returns the end of the stream
-        if done == lane.waits_until_writable:
-            lane.waits_until_writable = not done
-            self._epoll.modify(lane.socket, select.EPOLLIN if done else select.EPOLLIN | select.EPOLLOUT)
+        if done == channel.waits_until_writable:
+            channel.waits_until_writable = not done
+            self._epoll.modify(channel.socket, select.EPOLLIN if done else select.EPOLLIN | select.EPOLLOUT)
 
-    def _watch(self, lane: Lane) -> None:
-        self._epoll.register(lane.socket, select.EPOLLIN)
-        self._by_fd[lane.socket.fileno()] = lane
+    def _watch(self, channel: Channel) -> None:
+        self._epoll.register(channel.socket, select.EPOLLIN)
+        self._by_fd[channel.socket.fileno()] = channel
 
-    def _reconnect(self, lane: Lane, tally: Tally) -> None:
+    def _reconnect(self, channel: Channel, tally: Tally) -> None:
         """Replace a connection that the server closed; its calls have failed."""
-        for _ in lane.in_progress:
-            tally.failed(lane.http2.last_error or "etcd closed the connection")
-        lane.in_progress.clear()
+        for _ in channel.in_progress:
+            tally.failed(channel.http2.last_error or "etcd closed the connection")
+        channel.in_progress.clear()
         self._reconnects += 1
         if self._reconnects > RECONNECTS_MAX:
             raise LoadFailed(f"etcd closed the connection {self._reconnects} times")
-        self._epoll.unregister(lane.socket)
-        del self._by_fd[lane.socket.fileno()]
-        lane.socket.close()
-        lane.connect()
-        self._watch(lane)
+        self._epoll.unregister(channel.socket)
+        del self._by_fd[channel.socket.fileno()]
+        channel.socket.close()
+        channel.connect()
+        self._watch(channel)
 
 
 def preload(load: EtcdLoad, workload: Workload) -> None:

@@ -141,11 +141,11 @@ def _environment() -> dict[str, str]:
 
 
 def _healthy(port: int) -> bool:
-    return _ask(port, "GET", "/health").get("health") in ("true", True)
+    return _http_request(port, "GET", "/health").get("health") in ("true", True)
 
 
 def _status(port: int) -> dict[str, object]:
-    return _ask(port, "POST", "/v3/maintenance/status", {})
+    return _http_request(port, "POST", "/v3/maintenance/status", {})
 
 
 def _member_id(status: dict[str, object]) -> object:
@@ -153,5 +153,5 @@ def _member_id(status: dict[str, object]) -> object:
     return header.get("member_id") if isinstance(header, dict) else None
 
 
-def _ask(port: int, verb: str, path: str, body: object = None) -> dict[str, object]:
+def _http_request(port: int, verb: str, path: str, body: object = None) -> dict[str, object]:
     return request_json(f"127.0.0.1:{port}", verb, path, body, wait_s=ANSWER_S_MAX)

@@ -57,13 +57,13 @@ class Delays:
     """Draws the delay of each frame."""
 
     def __init__(self, scenario: str, slow: NodeId, rng: Random) -> None:
-        self._scene, self._slow, self._rng = scenario, slow, rng
+        self._scenario, self._slow, self._rng = scenario, slow, rng
 
     def __call__(self, frame: FrameArrived) -> Micros:
         delay = 500 + round(self._rng.expovariate(1 / 200)) + (30 * MILLI if self._rng.randrange(1_000) == 0 else 0)
-        if self._scene == "slow" and frame.sender == self._slow:
+        if self._scenario == "slow" and frame.sender == self._slow:
             return delay + 50 * MILLI
-        return delay + self._rng.randrange(50 * MILLI) if self._scene == "all slow" else delay
+        return delay + self._rng.randrange(50 * MILLI) if self._scenario == "all slow" else delay
 
 
 class Readers:
@@ -118,7 +118,7 @@ def measure(scenario: str, budget: int, *, reads: int, seed: int) -> Figure:
         p50_ms=p50,
         p99_ms=p99,
         p999_ms=p999,
-        asked=sum(count.asked for count in counts),
+        asked=sum(count.sent for count in counts),
         won=sum(count.won for count in counts),
         refused=sum(count.refused for count in counts),
     )

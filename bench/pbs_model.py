@@ -53,11 +53,11 @@ class Mixture:
     """The first distribution with this probability, else the other one."""
 
     share: float
-    often: DelayDistribution
-    seldom: DelayDistribution
+    usual: DelayDistribution
+    rare: DelayDistribution
 
     def sample(self, rng: Random) -> float:
-        return (self.often if rng.random() < self.share else self.seldom).sample(rng)
+        return (self.usual if rng.random() < self.share else self.rare).sample(rng)
 
 
 @dataclass(frozen=True, slots=True)

@@ -83,15 +83,17 @@ class PouchdbPair(PeerServers):
             self._servers.append(spawn(command, self._log(number)))
         for number, endpoint in enumerate(self.endpoints, 1):
             self._wait_for(endpoint, number)
-            _ask(endpoint, "PUT", f"/{DATABASE}")
+            _http_request(endpoint, "PUT", f"/{DATABASE}")
         one, other = (f"http://{endpoint}/{DATABASE}" for endpoint in self.endpoints)
         for endpoint, source, target in zip(self.endpoints, (one, other), (other, one), strict=True):
-            if not _ask(endpoint, "POST", "/_replicate", {"source": source, "target": target, "continuous": True}):
+            if not _http_request(
+                endpoint, "POST", "/_replicate", {"source": source, "target": target, "continuous": True}
+            ):
                 raise StoreFailed(f"{endpoint} does not replicate: {last_lines(self._log(1))}")
 
     def _wait_for(self, endpoint: str, number: int) -> None:
         deadline = time.monotonic() + START_S_MAX
-        while not _ask(endpoint, "GET", "/"):
+        while not _http_request(endpoint, "GET", "/"):
             if self._servers[number - 1].poll() is not None or time.monotonic() > deadline:
                 raise StoreFailed(f"PouchDB server {number} did not start: {last_lines(self._log(number))}")
             time.sleep(_POLL_S)
@@ -103,11 +105,11 @@ class PouchdbPair(PeerServers):
     def settle(self) -> None:
         """Wait until both servers have all documents that were loaded."""
         deadline = time.monotonic() + START_S_MAX * 10
-        while len({_ask(endpoint, "GET", f"/{DATABASE}").get("doc_count") for endpoint in self.endpoints}) > 1:
+        while len({_http_request(endpoint, "GET", f"/{DATABASE}").get("doc_count") for endpoint in self.endpoints}) > 1:
             if time.monotonic() > deadline:
                 raise StoreFailed("the PouchDB servers did not become equal in time")
             time.sleep(_POLL_S)
 
 
-def _ask(endpoint: str, verb: str, path: str, body: object = None) -> dict[str, object]:
+def _http_request(endpoint: str, verb: str, path: str, body: object = None) -> dict[str, object]:
     return request_json(endpoint, verb, path, body, wait_s=ANSWER_S_MAX)

@@ -102,18 +102,18 @@ def median_round(rounds: Sequence[Row]) -> Row:
 
 def with_ratios(rows: Sequence[Row], against: str) -> list[Row]:
     """Add the ratios to the row of store `against` with the same op and outstanding; without one they stay None."""
-    yardsticks = {(row.op, row.outstanding): row for row in rows if row.store == against}
-    return [_with_ratios_to(row, yardsticks.get((row.op, row.outstanding))) for row in rows]
+    baselines = {(row.op, row.outstanding): row for row in rows if row.store == against}
+    return [_with_ratios_to(row, baselines.get((row.op, row.outstanding))) for row in rows]
 
 
-def _with_ratios_to(row: Row, yardstick: Row | None) -> Row:
-    if yardstick is None:
+def _with_ratios_to(row: Row, baseline: Row | None) -> Row:
+    if baseline is None:
         return row
     return replace(
         row,
-        ops_per_s_ratio=_ratio(row.ops_per_s, yardstick.ops_per_s),
-        p50_ratio=_ratio(row.p50_ms, yardstick.p50_ms),
-        p99_ratio=_ratio(row.p99_ms, yardstick.p99_ms),
+        ops_per_s_ratio=_ratio(row.ops_per_s, baseline.ops_per_s),
+        p50_ratio=_ratio(row.p50_ms, baseline.p50_ms),
+        p99_ratio=_ratio(row.p99_ms, baseline.p99_ms),
     )
 
 

@@ -86,14 +86,14 @@ class SimulatedStore:
     """A simulated cluster with a keyspace, in which keys are written and read."""
 
     def __init__(self, model: Model, read: int, write: int, seed: int) -> None:
-        calm = NetworkFaults(delay_us_min=OTHER_DELAY, delay_us_max=OTHER_DELAY, in_order=False)
+        steady = NetworkFaults(delay_us_min=OTHER_DELAY, delay_us_max=OTHER_DELAY, in_order=False)
         settings = SimSettings(
             seed=f"staleness {model.name} {read} {write} {seed}",
             nodes=REPLICAS,
             raft=RaftConfig(heartbeat_ms=1_000, election_timeout_ms_min=5_000, election_timeout_ms_max=10_000),
             # No repeated or hedged requests and no anti-entropy, which the model does not have.
             leaderless=LeaderlessConfig(retry_ms=60_000, hedged_reads_percent=0, exchange_interval_ms=3_600_000),
-            network=calm,
+            network=steady,
             fsync_us=(0, 0),
             step_us=(0, 0),
         )

@@ -28,7 +28,7 @@ HOT_KEYS = (1_000, 10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scene:
+class Scenario:
     """One kind of load."""
 
     name: str
@@ -40,51 +40,63 @@ class Scene:
     """Target throughput, relative to puts, with 64 outstanding calls."""
 
 
-PUT = Scene(name="put", op="put")
+PUT = Scenario(name="put", op="put")
 SAME, APART = (
-    Scene(name="transfer in a partition", op="transfer"),
-    Scene(name="transfer between two", op="transfer-apart", wanted=0.25),
+    Scenario(name="transfer in a partition", op="transfer"),
+    Scenario(name="transfer between two", op="transfer-apart", wanted=0.25),
 )
-COSTS = (PUT, Scene(name="rewrite a key", op="rmw", wanted=0.6), SAME, APART, Scene(name="read two", op="read-two"))
+COSTS = (
+    PUT,
+    Scenario(name="rewrite a key", op="rmw", wanted=0.6),
+    SAME,
+    APART,
+    Scenario(name="read two", op="read-two"),
+)
 CONTENTION = tuple(
-    Scene(name=f"{strategy}, {f'{hot:,} hot keys' if hot else 'all keys'}", op="rmw", strategy=strategy, hot_keys=hot)
+    Scenario(
+        name=f"{strategy}, {f'{hot:,} hot keys' if hot else 'all keys'}", op="rmw", strategy=strategy, hot_keys=hot
+    )
     for hot in (0, *HOT_KEYS)
     for strategy in STRATEGIES
 )
 
 
 def measure_scenarios(
-    scenes: Sequence[Scene], ask: Measurement, rounds: int, folder: Path | None, tell: Callable[[Row], None]
+    scenarios: Sequence[Scenario],
+    measurement: Measurement,
+    rounds: int,
+    folder: Path | None,
+    on_row: Callable[[Row], None],
 ) -> dict[str, Row]:
     """Return the median round of each scenario, by name, with the ratio to puts. Raises BenchError.
 
-    `ask` has the common parameters. Every second round runs in reverse order, see `compare`.
+    `measurement` has the common parameters. Every second round runs in reverse order, see `compare`.
     """
-    measured: dict[str, list[Row]] = {scene.name: [] for scene in scenes}
+    measured: dict[str, list[Row]] = {scenario.name: [] for scenario in scenarios}
     with KvstoreCluster(NODES_DEFAULT, folder) as cluster:
-        run_generator(cluster.generator, replace(ask.plan_for(cluster), seconds=0))
+        run_generator(cluster.generator, replace(measurement.plan_for(cluster), seconds=0))
         for number in range(rounds):
-            for scene in scenes if number % 2 == 0 else reversed(scenes):
-                result = run_generator(cluster.generator, plan_of(scene, ask.plan_for(cluster)))
+            for scenario in scenarios if number % 2 == 0 else reversed(scenarios):
+                result = run_generator(cluster.generator, plan_of(scenario, measurement.plan_for(cluster)))
                 if result is None:
-                    raise BenchError(f"the load generator reported nothing for: {scene.name}")
-                row = row_of(scene.name, scene.op, ask.outstanding, result)
-                tell(row)
-                measured[scene.name].append(row)
+                    raise BenchError(f"the load generator reported nothing for: {scenario.name}")
+                row = row_of(scenario.name, scenario.op, measurement.outstanding, result)
+                on_row(row)
+                measured[scenario.name].append(row)
     medians = {name: median_round(rows) for name, rows in measured.items()}
     puts = medians[PUT.name].ops_per_s
     return {name: replace(row, ops_per_s_ratio=_ratio(row.ops_per_s, puts)) for name, row in medians.items()}
 
 
-def plan_of(scene: Scene, plan: LoadPlan) -> LoadPlan:
+def plan_of(scenario: Scenario, plan: LoadPlan) -> LoadPlan:
     """Return the plan of a scenario; the keys are loaded already."""
     return replace(
         plan,
-        op=scene.op,
+        op=scenario.op,
         preload=False,
-        strategy=scene.strategy,
-        key_count=scene.hot_keys or plan.key_count,
-        skew=SKEW if scene.hot_keys else 0.0,
+        strategy=scenario.strategy,
+        key_count=scenario.hot_keys or plan.key_count,
+        skew=SKEW if scenario.hot_keys else 0.0,
     )
 
 
@@ -95,26 +107,26 @@ def _ratio(part: float, whole: float) -> float | None:
 def cost_table(rows: dict[str, Row]) -> tuple[list[str], list[list[str]]]:
     """Return head and cells: each kind of transaction compared with puts."""
     head = ["what", "committed/s", "p50 ms", "p99 ms", "node µs/op", "client µs/op", "÷ put", "wanted"]
-    return head, [_costs(scene, rows[scene.name]) for scene in COSTS]
+    return head, [_costs(scenario, rows[scenario.name]) for scenario in COSTS]
 
 
-def _costs(scene: Scene, row: Row) -> list[str]:
+def _costs(scenario: Scenario, row: Row) -> list[str]:
     figures = [f"{row.ops_per_s:,.0f}", f"{row.p50_ms:.2f}", f"{row.p99_ms:.2f}"]
     figures += [f"{row.node_cpu_us_per_op:.1f}", f"{row.client_cpu_us_per_op:.1f}"]
     ratio = "–" if row.ops_per_s_ratio is None else f"{row.ops_per_s_ratio:.2f}"
-    return [scene.name, *figures, ratio, _verdict(scene, row)]
+    return [scenario.name, *figures, ratio, _verdict(scenario, row)]
 
 
-def _verdict(scene: Scene, row: Row) -> str:
-    if scene.wanted is None or row.ops_per_s_ratio is None:
+def _verdict(scenario: Scenario, row: Row) -> str:
+    if scenario.wanted is None or row.ops_per_s_ratio is None:
         return "–"
-    return f"{scene.wanted:g}: {'yes' if row.ops_per_s_ratio >= scene.wanted else 'no'}"
+    return f"{scenario.wanted:g}: {'yes' if row.ops_per_s_ratio >= scenario.wanted else 'no'}"
 
 
 def contention_table(rows: dict[str, Row]) -> tuple[list[str], list[list[str]]]:
     """Return head and cells: one key rewritten with each strategy, with increasing contention."""
     head = ["rewrite a key", "committed/s", "p50 ms", "p99 ms", "conflicts per commit"]
-    return head, [_contention(rows[scene.name]) for scene in CONTENTION]
+    return head, [_contention(rows[scenario.name]) for scenario in CONTENTION]
 
 
 def _contention(row: Row) -> list[str]:
@@ -153,15 +165,15 @@ def command(rounds: int, folder: Path | None, output: str, **parameters: Any) ->
     Hot keys are drawn by a zipfian distribution with exponent 0.99. Transactions are serializable, optimistic unless
     stated otherwise, and repeated after a conflict until they are committed.
     """
-    ask = Measurement(op=PUT.op, partitions=PARTITIONS_DEFAULT, **parameters)
+    measurement = Measurement(op=PUT.op, partitions=PARTITIONS_DEFAULT, **parameters)
     try:
-        rows = measure_scenarios((*COSTS, *CONTENTION), ask, rounds, folder, print_progress)
+        rows = measure_scenarios((*COSTS, *CONTENTION), measurement, rounds, folder, print_progress)
     except BenchError as error:
         click.echo(f"bench txn: {error}", err=True)
         raise SystemExit(error.exit_code) from error
-    facts = {**machine_facts(store_folder(folder)), "partitions": str(ask.partitions)}
+    facts = {**machine_facts(store_folder(folder)), "partitions": str(measurement.partitions)}
     if output == "json":
-        measured = [{**asdict(scene), **asdict(rows[scene.name])} for scene in (*COSTS, *CONTENTION)]
+        measured = [{**asdict(scenario), **asdict(rows[scenario.name])} for scenario in (*COSTS, *CONTENTION)]
         click.echo(json.dumps({"rows": measured, "machine": facts}, ensure_ascii=False))
         return
     print_table(*cost_table(rows))

@@ -29,7 +29,7 @@ class Network:
     """
 
     def __init__(self, topology: Topology) -> None:
-        nodes = [NodeId(place.id) for place in topology.places]
+        nodes = [NodeId(place.id) for place in topology.nodes]
         with ExitStack() as made:
             try:
                 self._create(nodes, made)

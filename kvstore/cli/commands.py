@@ -73,7 +73,7 @@ def make_registry() -> Registry:
 def names_for_tab(given: Mapping[str, Any]) -> Names:
     """Return the names that bash, zsh and fish complete, given the options typed so far. Must be quick."""
 
-    def ask(read: Callable[[Connection, Settings], Iterable[T]]) -> Iterable[T]:
+    def query(read: Callable[[Connection, Settings], Iterable[T]]) -> Iterable[T]:
         """Return what the cluster or the embedded database answers within a moment, or nothing."""
         try:
             settings = replace(Settings.from_environment().with_given(given), timeout=TAB_TIMEOUT_S)
@@ -94,10 +94,10 @@ def names_for_tab(given: Mapping[str, Any]) -> Names:
         return connection.view(settings).scan(begun, limit=COMPLETED_KEYS_MAX, keys_only=True)
 
     return Names(
-        keyspaces=lambda: ask(lambda connection, _: (info.name for info in connection.client.list_keyspaces())),
+        keyspaces=lambda: query(lambda connection, _: (info.name for info in connection.client.list_keyspaces())),
         nodes=lambda: _nodes(given),
         clusters=_clusters,
-        keys=lambda begun: ask(lambda connection, settings: keys_of(connection, settings, begun)),
+        keys=lambda begun: query(lambda connection, settings: keys_of(connection, settings, begun)),
         commands=lambda: command_names(make_registry(), Availability.CLI),
     )
 

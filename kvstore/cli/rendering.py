@@ -110,7 +110,7 @@ class Renderer:
         columns = [at for at, column in enumerate(table.columns) if column.for_people]
         rows, count = iter(table.rows), 0
         while part := list(islice(rows, TABLE_ROWS_MAX)):
-            cells = [[self._person_cell(table.columns[at], row[at]) for at in columns] for row in part]
+            cells = [[self._table_cell(table.columns[at], row[at]) for at in columns] for row in part]
             shown = [table.columns[at] for at in columns]
             draw = tables.draw_records if self.expanded else tables.draw_rows
             self.terminal.write_all(draw(shown, cells, self.terminal, count))
@@ -119,7 +119,7 @@ class Renderer:
             return f"({table.empty})"
         return f"({formats.format_count(count, table.one, table.many)})"
 
-    def _person_cell(self, column: Column, cell: Any) -> str:
+    def _table_cell(self, column: Column, cell: Any) -> str:
         return self.null if cell is None else formats.for_people(column, cell, self.key_format)
 
     # ── for programs ──────────────────────────────────────────────────────────────────────────────────────────────────

@@ -34,21 +34,21 @@ def draw_rows(
     cells = [max(cell_len(row[at]) for row in rows) for at in range(len(columns))]
     widths = [max(cell_len(title), width) for title, width in zip(titles, cells, strict=True)]
     if terminal.stdout_is_terminal:
-        room = terminal.width - len(GAP) * (len(columns) - 1)
+        available = terminal.width - len(GAP) * (len(columns) - 1)
         cuttable = [at for at, column in enumerate(columns) if column.shape in _TRUNCATABLE]
         foldable = [at for at, column in enumerate(columns) if column.shape not in _TRUNCATABLE]
-        widths = fit_widths(widths, cuttable, room)
+        widths = fit_widths(widths, cuttable, available)
         title_words = [_longest_word(title) for title in titles]
-        widths = fit_widths(widths, foldable, room, list(map(max, title_words, cells)))
+        widths = fit_widths(widths, foldable, available, list(map(max, title_words, cells)))
         optional = [at for at, column in enumerate(columns) if column.is_optional]
-        if sum(widths) > room and optional:
+        if sum(widths) > available and optional:
             kept = [at for at in range(len(columns)) if at != optional[-1]]
             fewer = [[row[at] for at in kept] for row in rows]
             yield from draw_rows([columns[at] for at in kept], fewer, terminal, before)
             return
         cell_words = [max(_longest_word(row[at]) for row in rows) for at in range(len(columns))]
-        widths = fit_widths(widths, foldable, room, list(map(max, title_words, cell_words)))
-        if sum(widths) > room and len(columns) > 1:
+        widths = fit_widths(widths, foldable, available, list(map(max, title_words, cell_words)))
+        if sum(widths) > available and len(columns) > 1:
             yield from draw_records(columns, rows, terminal, before)
             return
     yield from _lines(terminal, columns, titles, ["faint"] * len(titles), widths)
@@ -69,17 +69,17 @@ def draw_records(
 
 
 def fit_widths(
-    natural: Sequence[int], at_columns: Sequence[int], room: int, floors: Sequence[int] | None = None
+    natural: Sequence[int], at_columns: Sequence[int], available: int, floors: Sequence[int] | None = None
 ) -> list[int]:
-    """Return column widths whose sum is `room`, if shrinking these columns suffices. The widest shrinks first, to its
-    floor at most.
+    """Return column widths whose sum is `available`, if shrinking these columns suffices. The widest shrinks first, to
+    its floor at most.
 
     >>> fit_widths([4, 500, 6], [0, 1], 40)
     [4, 30, 6]
     """
     widths = list(natural)
     for at in sorted(at_columns, key=lambda at: -natural[at]):
-        excess = sum(widths) - room
+        excess = sum(widths) - available
         if excess > 0:
             floor = MIN_COLUMN_WIDTH if floors is None else floors[at]
             widths[at] = max(min(widths[at], floor), widths[at] - excess)

@@ -69,8 +69,8 @@ class RepairResult:
         )
 
     def __str__(self) -> str:
-        said = self.failed or ("equal" if self.equal else f"{self.differing} keys differ")
-        return f"{self.keyspace} p{self.partition:02d} {self.asker} {self.peer}: {said}"
+        outcome = self.failed or ("equal" if self.equal else f"{self.differing} keys differ")
+        return f"{self.keyspace} p{self.partition:02d} {self.asker} {self.peer}: {outcome}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -144,7 +144,9 @@ class Explanation:
         return cls(info=info, promises=tuple(guarantees_of(settings_of(info))), measured=measured)
 
     def __str__(self) -> str:
-        lines = [f"{'+' if promise.holds else '!'} {promise.about}: {promise.text}" for promise in self.promises]
+        lines = [
+            f"{'+' if guarantee.holds else '!'} {guarantee.about}: {guarantee.text}" for guarantee in self.promises
+        ]
         return "\n".join([str(self.info), *lines])
 
 

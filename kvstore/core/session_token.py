@@ -136,11 +136,11 @@ class SessionState:
             if kind != _SESSION or _CHECKSUM.pack(zlib.crc32(body)) != checksum:
                 raise ValueError("another kind of token, or a damaged one")
             unpacked = zlib.decompressobj().decompress(body[_HEAD.size :], TOKEN_BYTES_MAX)
-            crowded, positions, keys = _BODY.decode(unpacked)
+            keys_evicted, positions, keys = _BODY.decode(unpacked)
         except (ValueError, TypeError, StructError, zlib.error, msgspec.DecodeError):
             raise InvalidRequest(f"{_shortened(token)} is not a session token: take one from `session.token`") from None
         state = cls(timeline)
-        state.keys_evicted = crowded
+        state.keys_evicted = keys_evicted
         state.positions = {group: dict(position) for group, position in positions}
         state.keys = {(group, key_hash): KeySeen(dict(seen), copies) for group, key_hash, copies, seen in keys}
         return state

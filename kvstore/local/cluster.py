@@ -502,7 +502,7 @@ def _assign_addresses(
         numbers = free_ports(len(numbers))
     ports_left = iter(numbers)
     nodes = []
-    for entry in topology.places:
+    for entry in topology.nodes:
         host, enter = homes.get(entry.id, Home())
         client, http, peer = (f"{host}:{next(ports_left)}" for _ in bases)
         nodes.append(NodeRecord(entry.id, entry.zone, client, http, peer, enter=list(enter)))

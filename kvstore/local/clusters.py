@@ -64,7 +64,7 @@ def up(
     if kept is not None:
         return _restart(kept, topology if file is not None else None)
     if port is not None:
-        topology = replace(topology, ports=BasePorts.from_first(port, len(topology.places)))
+        topology = replace(topology, ports=BasePorts.from_first(port, len(topology.nodes)))
         _check_free(topology)
     folder = Path(dir) if dir is not None else cluster_files.state_folder() / topology.name if keep else None
     return LocalCluster.create(
@@ -94,7 +94,7 @@ def _has_port_conflict(topology: Topology) -> bool:
     from kvstore.client.url import parse_url  # loads protobuf, which `local ls` does not need
 
     taken = {address for cluster in list_clusters() for address in parse_url(cluster.url).endpoints}
-    return any(f"{HOST}:{topology.ports.client + i}" in taken for i in range(1, len(topology.places) + 1))
+    return any(f"{HOST}:{topology.ports.client + i}" in taken for i in range(1, len(topology.nodes) + 1))
 
 
 def _check_free(topology: Topology) -> None:
@@ -188,7 +188,7 @@ def _restart(folder: Path, topology: Topology | None) -> LocalCluster:
     if record.alive:
         raise InvalidRequest(f"the local cluster {record.name} in {folder} is running already")
     if topology is not None:
-        ids = [place.id for place in topology.places]
+        ids = [node.id for node in topology.nodes]
         if ids != cluster.nodes:
             raise InvalidRequest(
                 f"the data in {folder} belongs to a cluster with the nodes {', '.join(cluster.nodes)}, the file has "

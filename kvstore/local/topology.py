@@ -57,7 +57,7 @@ class BasePorts(Section):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place(Section):
+class NodeEntry(Section):
     """One node of the file."""
 
     TABLE: ClassVar[str] = "nodes"
@@ -69,7 +69,7 @@ class Place(Section):
 class Topology:
     """The nodes, ports and settings of a local cluster. Raises ConfigError if they are invalid."""
 
-    places: tuple[Place, ...]
+    nodes: tuple[NodeEntry, ...]
     name: str = "demo"
     ports: BasePorts = field(default_factory=BasePorts)
     settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
@@ -78,7 +78,7 @@ class Topology:
     def __post_init__(self) -> None:
         """Check the fields. Raises ConfigError."""
         check_value("name", self.name, Name)
-        ids = [place.id for place in self.places]
+        ids = [node.id for node in self.nodes]
         if not 1 <= len(ids) <= MEMBERS_MAX:
             raise ConfigError(f"nodes: expected 1 to {MEMBERS_MAX} nodes, got {len(ids)}")
         if len(set(ids)) < len(ids):
@@ -93,7 +93,7 @@ class Topology:
     def port_numbers(self) -> list[int]:
         """The client, HTTP and peer port of every node in turn, if all base ports are set."""
         bases = (self.ports.client, self.ports.http, self.ports.peer)
-        return [base + i for i in range(1, len(self.places) + 1) for base in bases]
+        return [base + i for i in range(1, len(self.nodes) + 1) for base in bases]
 
     @classmethod
     def plain(
@@ -102,8 +102,8 @@ class Topology:
         """Return a topology with nodes n1 … nN, spread over three zones in turn. Raises ConfigError."""
         if not isinstance(nodes, int) or not 1 <= nodes <= MEMBERS_MAX:
             raise ConfigError(f"nodes: expected 1 to {MEMBERS_MAX} nodes, got {format_value(nodes)}")
-        places = tuple(Place(id=f"n{i}", zone=f"z{(i - 1) % ZONES + 1}") for i in range(1, nodes + 1))
-        return cls(name=name, places=places, settings=settings or {})
+        entries = tuple(NodeEntry(id=f"n{i}", zone=f"z{(i - 1) % ZONES + 1}") for i in range(1, nodes + 1))
+        return cls(name=name, nodes=entries, settings=settings or {})
 
 
 def parse_topology(text: str, file: str) -> Topology:
@@ -128,12 +128,12 @@ def _topology_from(tables: Mapping[str, Any]) -> Topology:
         raise ConfigError(
             f'nodes: expected a list such as [{{id = "n1", zone = "z1"}}], {describe_value(tables, "nodes")}'
         )
-    places = (build(Place, as_table(line, f"nodes[{i}]"), f"nodes[{i}]") for i, line in enumerate(lines))
+    nodes = (build(NodeEntry, as_table(line, f"nodes[{i}]"), f"nodes[{i}]") for i, line in enumerate(lines))
     name = tables.get("name", "demo")
     check_value("name", name, Name)
     return Topology(
         name=name,
-        places=tuple(places),
+        nodes=tuple(nodes),
         ports=build(BasePorts, table_at(tables, "ports"), "ports"),
         settings={section: tables[section] for section in SETTINGS if section in tables},
     )

@@ -119,7 +119,7 @@ POINTS: tuple[str, ...] = (
 )
 
 
-class Trap(Protocol):
+class FailpointSpec(Protocol):
     """What happens to a process at a failpoint, when it gets there for the `visits`-th time."""
 
     @property
@@ -129,7 +129,7 @@ class Trap(Protocol):
     def visits(self) -> int: ...
 
 
-T = TypeVar("T", bound=Trap)
+T = TypeVar("T", bound=FailpointSpec)
 
 
 class PendingFailpoints(Generic[T]):
@@ -141,29 +141,29 @@ class PendingFailpoints(Generic[T]):
     def __bool__(self) -> bool:
         return bool(self._set)
 
-    def put(self, *traps: T) -> None:
+    def put(self, *failpoints: T) -> None:
         """Set failpoints. Raises InvalidRequest if one has an unknown name; then none is set."""
-        for trap in traps:
-            if trap.point not in POINTS:
-                raise InvalidRequest(f"unknown failpoint {trap.point!r}: expected one of {', '.join(POINTS)}")
-        self._set += [(trap, trap.visits) for trap in traps]
+        for failpoint in failpoints:
+            if failpoint.point not in POINTS:
+                raise InvalidRequest(f"unknown failpoint {failpoint.point!r}: expected one of {', '.join(POINTS)}")
+        self._set += [(failpoint, failpoint.visits) for failpoint in failpoints]
 
     def clear(self) -> None:
         self._set.clear()
 
     def keep(self, is_wanted: Callable[[T], bool]) -> None:
         """Remove all failpoints that are not wanted."""
-        self._set = [(trap, visits) for trap, visits in self._set if is_wanted(trap)]
+        self._set = [(failpoint, visits) for failpoint, visits in self._set if is_wanted(failpoint)]
 
     def visit(self, point: str) -> T | None:
         """Count that the process is at a failpoint. Return what was set there, if it triggers."""
         triggered: T | None = None
         left: list[tuple[T, int]] = []
-        for trap, visits in self._set:
-            visits -= trap.point == point
+        for failpoint, visits in self._set:
+            visits -= failpoint.point == point
             if visits > 0 or triggered is not None:
-                left.append((trap, visits))
+                left.append((failpoint, visits))
             else:
-                triggered = trap
+                triggered = failpoint
         self._set = left
         return triggered

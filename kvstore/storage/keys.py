@@ -15,9 +15,9 @@ are adjacent.
     x data client sequence       an open transaction (see `node/leader/transactions.py`)
     o data client sequence       outcomes of one client's writes, a row per log entry
     d data                       present while the data id is being deleted
-    c shelf stamp operation      a value that was dropped then (see `node/conflict_ledger.py`)
-    i shelf operation            the stamp of that row
-    t shelf                      the number of these values, and their bytes
+    c ledger stamp operation     a value that was dropped then (see `node/conflict_ledger.py`)
+    i ledger operation           the stamp of that row
+    t ledger                     the number of these values, and their bytes
     f                            the recovery floor of a node that once lost its disk (see `node/metadata/group.py`)
     j                            the last journal record that this file contains (see `journal.py`)
     p, ps                        the position of the disk, and which starts of the node wrote it (see `disk_history.py`)
@@ -124,8 +124,8 @@ def transaction_key(data: int, client: int, sequence: int) -> bytes:
     return _U32_U64_U64.pack(TRANSACTION, data, client, sequence)
 
 
-def conflict_key(shelf: int, stamp: int, operation: tuple[int, int] = (0, 0)) -> bytes:
-    return _U8_U64_U64_U64.pack(CONFLICT, shelf, stamp, *operation)
+def conflict_key(ledger: int, stamp: int, operation: tuple[int, int] = (0, 0)) -> bytes:
+    return _U8_U64_U64_U64.pack(CONFLICT, ledger, stamp, *operation)
 
 
 def parse_conflict_key(row_key: bytes) -> tuple[int, tuple[int, int]]:
@@ -134,12 +134,12 @@ def parse_conflict_key(row_key: bytes) -> tuple[int, tuple[int, int]]:
     return stamp, (client, sequence)
 
 
-def conflict_index_key(shelf: int, operation: tuple[int, int]) -> bytes:
-    return _U8_U64_U64.pack(CONFLICT_INDEX, shelf, *operation)
+def conflict_index_key(ledger: int, operation: tuple[int, int]) -> bytes:
+    return _U8_U64_U64.pack(CONFLICT_INDEX, ledger, *operation)
 
 
-def conflict_totals_key(shelf: int) -> bytes:
-    return CONFLICT_TOTALS + bytes((shelf,))
+def conflict_totals_key(ledger: int) -> bytes:
+    return CONFLICT_TOTALS + bytes((ledger,))
 
 
 def table_range(table: bytes, data: int) -> tuple[bytes, bytes]:

@@ -107,8 +107,8 @@ class SimSession:
 
 
 class SimHost:
-    """The machine for admin requests; see `kvstore.server.grpc_api.node_handle.Host`. While the ring is watched, the
-    machine notifies it as a client connection.
+    """The machine for admin requests; see `kvstore.server.grpc_api.node_handle.NodeHandle`. While the ring is watched,
+    the machine notifies it as a client connection.
     """
 
     def __init__(self, cluster: SimCluster, machine: Machine, loop: VirtualLoop) -> None:

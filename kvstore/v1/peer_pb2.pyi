@@ -34,7 +34,7 @@ class Greeting(_message.Message):
     def __init__(self, protocol: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ..., boot: _Optional[int] = ..., newest_level: _Optional[int] = ...) -> None: ...
 
 class Addressed(_message.Message):
-    __slots__ = ("group", "vote_request", "vote_reply", "append_request", "append_reply", "heartbeat", "heartbeat_reply", "timeout_now", "snapshot_chunk", "snapshot_reply", "term_query", "term_reply", "recovery_query", "recovery_reply", "pulse", "forward", "forward_reply", "store", "stored", "fetch", "fetched", "fetch_page", "page_fetched", "compare_trees", "trees_compared", "fetch_hashes", "hashes_fetched", "list_leaves", "leaves_listed", "pull", "pulled", "repair", "repaired", "not_stored", "propose", "voted", "collect", "collected", "gc_floor_request", "gc_floor_reply", "commits", "applied", "truncated", "fetch_state", "state_fetched", "fetch_tree", "tree_fetched")
+    __slots__ = ("group", "vote_request", "vote_reply", "append_request", "append_reply", "heartbeat", "heartbeat_reply", "timeout_now", "snapshot_chunk", "snapshot_reply", "term_query", "term_reply", "recovery_query", "recovery_reply", "node_heartbeat", "forward", "forward_reply", "store", "stored", "fetch", "fetched", "fetch_page", "page_fetched", "compare_trees", "trees_compared", "fetch_hashes", "hashes_fetched", "list_leaves", "leaves_listed", "pull", "pulled", "repair", "repaired", "not_stored", "propose", "voted", "collect", "collected", "gc_floor_request", "gc_floor_reply", "commits", "applied", "truncated", "fetch_state", "state_fetched", "fetch_tree", "tree_fetched")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     VOTE_REQUEST_FIELD_NUMBER: _ClassVar[int]
     VOTE_REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -49,7 +49,7 @@ class Addressed(_message.Message):
     TERM_REPLY_FIELD_NUMBER: _ClassVar[int]
     RECOVERY_QUERY_FIELD_NUMBER: _ClassVar[int]
     RECOVERY_REPLY_FIELD_NUMBER: _ClassVar[int]
-    PULSE_FIELD_NUMBER: _ClassVar[int]
+    NODE_HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
     FORWARD_FIELD_NUMBER: _ClassVar[int]
     FORWARD_REPLY_FIELD_NUMBER: _ClassVar[int]
     STORE_FIELD_NUMBER: _ClassVar[int]
@@ -96,7 +96,7 @@ class Addressed(_message.Message):
     term_reply: TermReply
     recovery_query: RecoveryQuery
     recovery_reply: RecoveryReply
-    pulse: Pulse
+    node_heartbeat: NodeHeartbeat
     forward: Forward
     forward_reply: ForwardReply
     store: Store
@@ -129,7 +129,7 @@ class Addressed(_message.Message):
     state_fetched: StateFetched
     fetch_tree: FetchTree
     tree_fetched: TreeFetched
-    def __init__(self, group: _Optional[int] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_reply: _Optional[_Union[VoteReply, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_reply: _Optional[_Union[AppendReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_reply: _Optional[_Union[SnapshotReply, _Mapping]] = ..., term_query: _Optional[_Union[TermQuery, _Mapping]] = ..., term_reply: _Optional[_Union[TermReply, _Mapping]] = ..., recovery_query: _Optional[_Union[RecoveryQuery, _Mapping]] = ..., recovery_reply: _Optional[_Union[RecoveryReply, _Mapping]] = ..., pulse: _Optional[_Union[Pulse, _Mapping]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., forward_reply: _Optional[_Union[ForwardReply, _Mapping]] = ..., store: _Optional[_Union[Store, _Mapping]] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ..., fetch: _Optional[_Union[Fetch, _Mapping]] = ..., fetched: _Optional[_Union[Fetched, _Mapping]] = ..., fetch_page: _Optional[_Union[FetchPage, _Mapping]] = ..., page_fetched: _Optional[_Union[PageFetched, _Mapping]] = ..., compare_trees: _Optional[_Union[CompareTrees, _Mapping]] = ..., trees_compared: _Optional[_Union[TreesCompared, _Mapping]] = ..., fetch_hashes: _Optional[_Union[FetchHashes, _Mapping]] = ..., hashes_fetched: _Optional[_Union[HashesFetched, _Mapping]] = ..., list_leaves: _Optional[_Union[ListLeaves, _Mapping]] = ..., leaves_listed: _Optional[_Union[LeavesListed, _Mapping]] = ..., pull: _Optional[_Union[Pull, _Mapping]] = ..., pulled: _Optional[_Union[Pulled, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., repaired: _Optional[_Union[Repaired, _Mapping]] = ..., not_stored: _Optional[_Union[NotStored, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., voted: _Optional[_Union[Voted, _Mapping]] = ..., collect: _Optional[_Union[Collect, _Mapping]] = ..., collected: _Optional[_Union[Collected, _Mapping]] = ..., gc_floor_request: _Optional[_Union[GcFloorRequest, _Mapping]] = ..., gc_floor_reply: _Optional[_Union[GcFloorReply, _Mapping]] = ..., commits: _Optional[_Union[Commits, _Mapping]] = ..., applied: _Optional[_Union[Applied, _Mapping]] = ..., truncated: _Optional[_Union[Truncated, _Mapping]] = ..., fetch_state: _Optional[_Union[FetchState, _Mapping]] = ..., state_fetched: _Optional[_Union[StateFetched, _Mapping]] = ..., fetch_tree: _Optional[_Union[FetchTree, _Mapping]] = ..., tree_fetched: _Optional[_Union[TreeFetched, _Mapping]] = ...) -> None: ...
+    def __init__(self, group: _Optional[int] = ..., vote_request: _Optional[_Union[VoteRequest, _Mapping]] = ..., vote_reply: _Optional[_Union[VoteReply, _Mapping]] = ..., append_request: _Optional[_Union[AppendRequest, _Mapping]] = ..., append_reply: _Optional[_Union[AppendReply, _Mapping]] = ..., heartbeat: _Optional[_Union[Heartbeat, _Mapping]] = ..., heartbeat_reply: _Optional[_Union[HeartbeatReply, _Mapping]] = ..., timeout_now: _Optional[_Union[TimeoutNow, _Mapping]] = ..., snapshot_chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ..., snapshot_reply: _Optional[_Union[SnapshotReply, _Mapping]] = ..., term_query: _Optional[_Union[TermQuery, _Mapping]] = ..., term_reply: _Optional[_Union[TermReply, _Mapping]] = ..., recovery_query: _Optional[_Union[RecoveryQuery, _Mapping]] = ..., recovery_reply: _Optional[_Union[RecoveryReply, _Mapping]] = ..., node_heartbeat: _Optional[_Union[NodeHeartbeat, _Mapping]] = ..., forward: _Optional[_Union[Forward, _Mapping]] = ..., forward_reply: _Optional[_Union[ForwardReply, _Mapping]] = ..., store: _Optional[_Union[Store, _Mapping]] = ..., stored: _Optional[_Union[Stored, _Mapping]] = ..., fetch: _Optional[_Union[Fetch, _Mapping]] = ..., fetched: _Optional[_Union[Fetched, _Mapping]] = ..., fetch_page: _Optional[_Union[FetchPage, _Mapping]] = ..., page_fetched: _Optional[_Union[PageFetched, _Mapping]] = ..., compare_trees: _Optional[_Union[CompareTrees, _Mapping]] = ..., trees_compared: _Optional[_Union[TreesCompared, _Mapping]] = ..., fetch_hashes: _Optional[_Union[FetchHashes, _Mapping]] = ..., hashes_fetched: _Optional[_Union[HashesFetched, _Mapping]] = ..., list_leaves: _Optional[_Union[ListLeaves, _Mapping]] = ..., leaves_listed: _Optional[_Union[LeavesListed, _Mapping]] = ..., pull: _Optional[_Union[Pull, _Mapping]] = ..., pulled: _Optional[_Union[Pulled, _Mapping]] = ..., repair: _Optional[_Union[Repair, _Mapping]] = ..., repaired: _Optional[_Union[Repaired, _Mapping]] = ..., not_stored: _Optional[_Union[NotStored, _Mapping]] = ..., propose: _Optional[_Union[Propose, _Mapping]] = ..., voted: _Optional[_Union[Voted, _Mapping]] = ..., collect: _Optional[_Union[Collect, _Mapping]] = ..., collected: _Optional[_Union[Collected, _Mapping]] = ..., gc_floor_request: _Optional[_Union[GcFloorRequest, _Mapping]] = ..., gc_floor_reply: _Optional[_Union[GcFloorReply, _Mapping]] = ..., commits: _Optional[_Union[Commits, _Mapping]] = ..., applied: _Optional[_Union[Applied, _Mapping]] = ..., truncated: _Optional[_Union[Truncated, _Mapping]] = ..., fetch_state: _Optional[_Union[FetchState, _Mapping]] = ..., state_fetched: _Optional[_Union[StateFetched, _Mapping]] = ..., fetch_tree: _Optional[_Union[FetchTree, _Mapping]] = ..., tree_fetched: _Optional[_Union[TreeFetched, _Mapping]] = ...) -> None: ...
 
 class LogEnd(_message.Message):
     __slots__ = ("term", "index")
@@ -321,7 +321,7 @@ class RecoveryReply(_message.Message):
     commit: int
     def __init__(self, term: _Optional[int] = ..., nonce: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
-class Pulse(_message.Message):
+class NodeHeartbeat(_message.Message):
     __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level")
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
@@ -370,14 +370,14 @@ class Forward(_message.Message):
     def __init__(self, id: _Optional[int] = ..., deadline_ms: _Optional[int] = ..., call: _Optional[_Union[_kv_pb2.Call, _Mapping]] = ..., admin: _Optional[bytes] = ...) -> None: ...
 
 class ForwardReply(_message.Message):
-    __slots__ = ("id", "reply", "told")
+    __slots__ = ("id", "reply", "admin_result")
     ID_FIELD_NUMBER: _ClassVar[int]
     REPLY_FIELD_NUMBER: _ClassVar[int]
-    TOLD_FIELD_NUMBER: _ClassVar[int]
+    ADMIN_RESULT_FIELD_NUMBER: _ClassVar[int]
     id: int
     reply: _kv_pb2.Reply
-    told: bytes
-    def __init__(self, id: _Optional[int] = ..., reply: _Optional[_Union[_kv_pb2.Reply, _Mapping]] = ..., told: _Optional[bytes] = ...) -> None: ...
+    admin_result: bytes
+    def __init__(self, id: _Optional[int] = ..., reply: _Optional[_Union[_kv_pb2.Reply, _Mapping]] = ..., admin_result: _Optional[bytes] = ...) -> None: ...
 
 class Store(_message.Message):
     __slots__ = ("id", "keys", "versions", "owner", "tag", "replaced")
@@ -392,18 +392,18 @@ class Store(_message.Message):
     versions: _containers.RepeatedScalarFieldContainer[bytes]
     owner: str
     tag: int
-    replaced: Replaced
-    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., owner: _Optional[str] = ..., tag: _Optional[int] = ..., replaced: _Optional[_Union[Replaced, _Mapping]] = ...) -> None: ...
+    replaced: Superseded
+    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., owner: _Optional[str] = ..., tag: _Optional[int] = ..., replaced: _Optional[_Union[Superseded, _Mapping]] = ...) -> None: ...
 
-class Replaced(_message.Message):
-    __slots__ = ("digests", "runs", "crowded")
+class Superseded(_message.Message):
+    __slots__ = ("digests", "runs", "has_siblings")
     DIGESTS_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
-    CROWDED_FIELD_NUMBER: _ClassVar[int]
+    HAS_SIBLINGS_FIELD_NUMBER: _ClassVar[int]
     digests: _containers.RepeatedScalarFieldContainer[int]
     runs: _containers.RepeatedScalarFieldContainer[int]
-    crowded: bool
-    def __init__(self, digests: _Optional[_Iterable[int]] = ..., runs: _Optional[_Iterable[int]] = ..., crowded: _Optional[bool] = ...) -> None: ...
+    has_siblings: bool
+    def __init__(self, digests: _Optional[_Iterable[int]] = ..., runs: _Optional[_Iterable[int]] = ..., has_siblings: _Optional[bool] = ...) -> None: ...
 
 class Stored(_message.Message):
     __slots__ = ("id",)
@@ -420,16 +420,16 @@ class NotStored(_message.Message):
     def __init__(self, id: _Optional[int] = ..., why: _Optional[str] = ...) -> None: ...
 
 class Fetch(_message.Message):
-    __slots__ = ("id", "keys", "digests", "mending")
+    __slots__ = ("id", "keys", "digests", "is_repair")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     DIGESTS_FIELD_NUMBER: _ClassVar[int]
-    MENDING_FIELD_NUMBER: _ClassVar[int]
+    IS_REPAIR_FIELD_NUMBER: _ClassVar[int]
     id: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     digests: bool
-    mending: bool
-    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., digests: _Optional[bool] = ..., mending: _Optional[bool] = ...) -> None: ...
+    is_repair: bool
+    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., digests: _Optional[bool] = ..., is_repair: _Optional[bool] = ...) -> None: ...
 
 class Fetched(_message.Message):
     __slots__ = ("id", "answers", "recovering", "tag")
@@ -444,20 +444,20 @@ class Fetched(_message.Message):
     def __init__(self, id: _Optional[int] = ..., answers: _Optional[_Iterable[bytes]] = ..., recovering: _Optional[bool] = ..., tag: _Optional[int] = ...) -> None: ...
 
 class FetchPage(_message.Message):
-    __slots__ = ("id", "start", "end", "limit", "bytes_max", "mending")
+    __slots__ = ("id", "start", "end", "limit", "bytes_max", "is_repair")
     ID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
-    MENDING_FIELD_NUMBER: _ClassVar[int]
+    IS_REPAIR_FIELD_NUMBER: _ClassVar[int]
     id: int
     start: bytes
     end: bytes
     limit: int
     bytes_max: int
-    mending: bool
-    def __init__(self, id: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., mending: _Optional[bool] = ...) -> None: ...
+    is_repair: bool
+    def __init__(self, id: _Optional[int] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., is_repair: _Optional[bool] = ...) -> None: ...
 
 class PageFetched(_message.Message):
     __slots__ = ("id", "keys", "versions", "upto", "recovering", "tag")
@@ -650,20 +650,20 @@ class Commits(_message.Message):
     def __init__(self, id: _Optional[int] = ..., commits: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class Applied(_message.Message):
-    __slots__ = ("id", "vector", "asks", "catching_up", "actor", "stable")
+    __slots__ = ("id", "vector", "wants_reply", "catching_up", "actor", "stable")
     ID_FIELD_NUMBER: _ClassVar[int]
     VECTOR_FIELD_NUMBER: _ClassVar[int]
-    ASKS_FIELD_NUMBER: _ClassVar[int]
+    WANTS_REPLY_FIELD_NUMBER: _ClassVar[int]
     CATCHING_UP_FIELD_NUMBER: _ClassVar[int]
     ACTOR_FIELD_NUMBER: _ClassVar[int]
     STABLE_FIELD_NUMBER: _ClassVar[int]
     id: int
     vector: bytes
-    asks: bool
+    wants_reply: bool
     catching_up: bool
     actor: int
     stable: bytes
-    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., asks: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., vector: _Optional[bytes] = ..., wants_reply: _Optional[bool] = ..., catching_up: _Optional[bool] = ..., actor: _Optional[int] = ..., stable: _Optional[bytes] = ...) -> None: ...
 
 class Truncated(_message.Message):
     __slots__ = ("vector",)

@@ -59,17 +59,17 @@ def _store_of(it: pb.Store) -> Store:
     return Store(it.id, _records_of(it.keys, it.versions), NodeId(it.owner), it.tag, replaced)
 
 
-def _put_replaced(to: pb.Replaced, replaced: Superseded) -> None:
-    to.crowded = replaced.crowded
+def _put_replaced(to: pb.Superseded, replaced: Superseded) -> None:
+    to.has_siblings = replaced.has_siblings
     to.digests.extend(replaced.digests)
     to.runs.extend([number for run in replaced.runs for number in run])
 
 
-def _replaced_of(it: pb.Replaced) -> Superseded:
+def _replaced_of(it: pb.Superseded) -> Superseded:
     numbers = list(it.runs)
     if len(numbers) % 4:
         raise MalformedFrame(f"{len(numbers)} numbers do not encode runs of operations")
-    return Superseded(list(it.digests), list(zip(*[iter(numbers)] * 4, strict=True)), it.crowded)
+    return Superseded(list(it.digests), list(zip(*[iter(numbers)] * 4, strict=True)), it.has_siblings)
 
 
 def _put_stored(addressed: pb.Addressed, message: Stored) -> None:
@@ -90,12 +90,12 @@ def _not_stored_of(it: pb.NotStored) -> NotStored:
 
 def _put_fetch(addressed: pb.Addressed, message: Fetch) -> None:
     to = addressed.fetch
-    to.id, to.digests, to.mending = message.id, message.digests, message.mending
+    to.id, to.digests, to.is_repair = message.id, message.digests, message.is_repair
     to.keys.extend(message.keys)
 
 
 def _fetch_of(it: pb.Fetch) -> Fetch:
-    return Fetch(it.id, list(it.keys), it.digests, it.mending)
+    return Fetch(it.id, list(it.keys), it.digests, it.is_repair)
 
 
 def _put_fetched(addressed: pb.Addressed, message: Fetched) -> None:
@@ -111,11 +111,11 @@ def _fetched_of(it: pb.Fetched) -> Fetched:
 def _put_fetch_page(addressed: pb.Addressed, message: FetchPage) -> None:
     to = addressed.fetch_page
     to.id, to.start, to.end = message.id, message.start, message.end
-    to.limit, to.bytes_max, to.mending = message.limit, message.bytes_max, message.mending
+    to.limit, to.bytes_max, to.is_repair = message.limit, message.bytes_max, message.is_repair
 
 
 def _fetch_page_of(it: pb.FetchPage) -> FetchPage:
-    return FetchPage(it.id, it.start, it.end, it.limit, it.bytes_max, it.mending)
+    return FetchPage(it.id, it.start, it.end, it.limit, it.bytes_max, it.is_repair)
 
 
 def _put_page_fetched(addressed: pb.Addressed, message: PageFetched) -> None:

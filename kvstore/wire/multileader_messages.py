@@ -44,12 +44,12 @@ def _commits_of(it: pb.Commits) -> Commits:
 def _put_applied(addressed: pb.Addressed, message: Applied) -> None:
     to = addressed.applied
     to.id, to.vector = message.id, message.vector
-    to.asks, to.catching_up, to.actor = message.asks, message.catching_up, message.actor
+    to.wants_reply, to.catching_up, to.actor = message.wants_reply, message.catching_up, message.actor
     to.stable = message.stable
 
 
 def _applied_of(it: pb.Applied) -> Applied:
-    return Applied(it.id, it.vector, it.asks, it.catching_up, it.actor, it.stable)
+    return Applied(it.id, it.vector, it.wants_reply, it.catching_up, it.actor, it.stable)
 
 
 def _put_truncated(addressed: pb.Addressed, message: Truncated) -> None:

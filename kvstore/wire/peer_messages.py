@@ -271,8 +271,8 @@ def _end_of(it: pb.LogEnd) -> LogPosition:
 # ── between nodes, outside any group ──────────────────────────────────────────────────────────────────────────────────
 
 
-def _put_pulse(addressed: pb.Addressed, message: NodeHeartbeat) -> None:
-    to = addressed.pulse
+def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None:
+    to = addressed.node_heartbeat
     to.incarnation, to.boot, to.wall = message.incarnation, message.boot, message.wall
     to.formed, to.recorded, to.position = message.formed, message.recorded, message.position
     to.starts.extend(chain.from_iterable(message.starts))
@@ -281,7 +281,7 @@ def _put_pulse(addressed: pb.Addressed, message: NodeHeartbeat) -> None:
         to.seen.incarnation, to.seen.boot, to.seen.position = msgspec.structs.astuple(message.seen)
 
 
-def _pulse_of(it: pb.Pulse) -> NodeHeartbeat:
+def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
     starts = list(zip(it.starts[::2], it.starts[1::2], strict=False))
     seen = _disk_seen_of(it.seen) if it.HasField("seen") else None
     return NodeHeartbeat(
@@ -336,14 +336,14 @@ def _put_forward_reply(addressed: pb.Addressed, message: ForwardReply) -> None:
     to = addressed.forward_reply
     to.id = message.id
     if isinstance(message.answer, AdminResult):
-        to.told = message.answer.json
+        to.admin_result = message.answer.json
     else:
         put_reply(to.reply, message.id, message.answer)
 
 
 def _forward_reply_of(it: pb.ForwardReply) -> ForwardReply:
-    if it.WhichOneof("answer") == "told":
-        return ForwardReply(it.id, AdminResult(it.told))
+    if it.WhichOneof("answer") == "admin_result":
+        return ForwardReply(it.id, AdminResult(it.admin_result))
     return ForwardReply(it.id, decode_answer(it.reply))
 
 
@@ -361,7 +361,7 @@ _ENCODERS: dict[type, Callable[[pb.Addressed, Any], None]] = {
     raft.TermReply: _put_term_reply,
     raft.RecoveryQuery: _put_recovery_query,
     raft.RecoveryReply: _put_recovery_reply,
-    NodeHeartbeat: _put_pulse,
+    NodeHeartbeat: _put_node_heartbeat,
     Forward: _put_forward,
     ForwardReply: _put_forward_reply,
     **leaderless_messages.ENCODERS,
@@ -382,7 +382,7 @@ _DECODERS: dict[str, Callable[[Any], PeerMessage | None]] = {
     "term_reply": _term_reply_of,
     "recovery_query": _recovery_query_of,
     "recovery_reply": _recovery_reply_of,
-    "pulse": _pulse_of,
+    "node_heartbeat": _node_heartbeat_of,
     "forward": _forward_of,
     "forward_reply": _forward_reply_of,
     **leaderless_messages.DECODERS,

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.core.errors import ConfigError
-from kvstore.local.topology import BasePorts, Place, Topology, parse_topology, read_topology
+from kvstore.local.topology import BasePorts, NodeEntry, Topology, parse_topology, read_topology
 
 ROOT = Path(__file__).parents[2]
 
@@ -21,21 +21,21 @@ heartbeat_ms = 50
 def test_a_whole_file() -> None:
     topology = parse_topology(FILE, "trial.toml")
     assert topology.name == "trial"
-    assert topology.places == (Place(id="a", zone="east"), Place(id="b", zone="default"))
+    assert topology.nodes == (NodeEntry(id="a", zone="east"), NodeEntry(id="b", zone="default"))
     assert topology.ports == BasePorts(client=8400, http=0, peer=7600)
     assert topology.settings == {"raft": {"heartbeat_ms": 50}}
 
 
 def test_the_files_beside_the_scripts() -> None:
     three, five = (read_topology(ROOT / "cluster" / name) for name in ("three.toml", "five.toml"))
-    assert [place.zone for place in three.places] == ["z1", "z2", "z3"]
-    assert len(five.places) == 5
-    assert {place.zone for place in five.places} == {"z1", "z2", "z3"}
+    assert [node.zone for node in three.nodes] == ["z1", "z2", "z3"]
+    assert len(five.nodes) == 5
+    assert {node.zone for node in five.nodes} == {"z1", "z2", "z3"}
     assert three.ports == five.ports == BasePorts()
 
 
 def test_a_plain_cluster_is_spread_over_zones() -> None:
-    assert [(p.id, p.zone) for p in Topology.plain(4).places] == [
+    assert [(p.id, p.zone) for p in Topology.plain(4).nodes] == [
         ("n1", "z1"),
         ("n2", "z2"),
         ("n3", "z3"),

@@ -82,7 +82,7 @@ def test_more_keys_than_what_is_said_of_them_is_malformed(addressed: pb.Addresse
 
 def test_half_a_run_of_operations_is_malformed() -> None:
     with pytest.raises(MalformedFrame, match="6 numbers do not encode runs"):
-        decode_message(pb.Addressed(store=pb.Store(replaced=pb.Replaced(runs=[1, 2, 3, 4, 5, 6]))))
+        decode_message(pb.Addressed(store=pb.Store(replaced=pb.Superseded(runs=[1, 2, 3, 4, 5, 6]))))
 
 
 MALFORMED_FORWARDS = [

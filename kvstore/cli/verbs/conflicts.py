@@ -108,11 +108,11 @@ def restore(context: Context, parsed: Parsed) -> Result:
     lost = context.db.conflicts.show(str(parsed.word("id")))
     written = context.db.conflicts.restore(lost)
     if lost.value is None:
-        says = f"OK  {context.key_text(lost.key)} is deleted"
-        return Done(message=says, facts={"key": context.json_key(lost.key), "operation": str(written.operation)})
+        message = f"OK  {context.key_text(lost.key)} is deleted"
+        return Done(message=message, facts={"key": context.json_key(lost.key), "operation": str(written.operation)})
     result = write_result(context, lost.key, written)
-    says = f"OK  {context.key_text(lost.key)} is {context.value_text(lost.value)}"
-    return Done(message=says, facts=result.facts, raw=result.raw, response_info=result.response_info)
+    message = f"OK  {context.key_text(lost.key)} is {context.value_text(lost.value)}"
+    return Done(message=message, facts=result.facts, raw=result.raw, response_info=result.response_info)
 
 
 def count(context: Context, parsed: Parsed) -> Result:

@@ -50,11 +50,11 @@ def make_verb(kind: Type) -> Callable[[Context, Parsed], Result]:
 
 def _handle(context: Context, kind: Type, key: bytes, path: list[str]) -> Any:
     """Return `db.set(key)`, or `db.map(key)["a"]["b"].set("c")` for a path."""
-    places: Any = context.db
-    place: Any = key
+    container: Any = context.db
+    field: Any = key
     for name in path:
-        places, place = places.map(place), name
-    return getattr(places, kind.name.lower())(place)
+        container, field = container.map(field), name
+    return getattr(container, kind.name.lower())(field)
 
 
 def value_report(context: Context, key: bytes, value: Any) -> Result:

@@ -23,9 +23,9 @@ def explain(context: Context, parsed: Parsed) -> Result:
     found = context.client.explain(name)
     columns = min(TEXT_COLUMNS, context.terminal.width)
     blocks: list[Line | Table] = [Line(str(found.info), "strong"), Line()]
-    for promise in found.promises:
-        mark, style = ("✓", "") if promise.holds else ("!", "warn")
-        blocks += [Line(line, style) for line in _paragraph(f"{mark} {promise.about}", promise.text, columns)]
+    for guarantee in found.promises:
+        mark, style = ("✓", "") if guarantee.holds else ("!", "warn")
+        blocks += [Line(line, style) for line in _paragraph(f"{mark} {guarantee.about}", guarantee.text, columns)]
     if found.info.mode == "leaderless":
         blocks += [Line(), *(Line(line) for line in _staleness_lines(found.measured, columns))]
     document: dict[str, Any] = {

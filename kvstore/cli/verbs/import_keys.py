@@ -109,18 +109,18 @@ class ImportWriter:
         good = []
         for pair in batch:
             try:
-                objection = self._objection(pair)
+                refusal = self._refusal_of(pair)
             except ConfigError:
                 raise
             except KvError as error:
                 raise _import_stopped(error, batch[0].line) from error
-            if objection is None:
+            if refusal is None:
                 good.append(pair)
             else:
-                self._summary.report_refused(pair.line, *objection)
+                self._summary.report_refused(pair.line, *refusal)
         return good
 
-    def _objection(self, pair: Pair) -> tuple[str, str] | None:
+    def _refusal_of(self, pair: Pair) -> tuple[str, str] | None:
         """Return why the pair cannot be stored, and the cause for grouping; None if it can. A node would refuse the
         whole request because of it.
         """
@@ -263,8 +263,8 @@ def _report_failed(batch: list[Pair], raised: KvError, summary: ImportSummary) -
     for pair in batch:
         error = failed.get(pair.key)
         if error is not None:
-            doubt = " (it may have been written)" if error.maybe_applied else ""
-            summary.report_refused(pair.line, describe_error(error) + doubt, error.code)
+            caveat = " (it may have been written)" if error.maybe_applied else ""
+            summary.report_refused(pair.line, describe_error(error) + caveat, error.code)
             summary.exit_code = error.exit_code
     down = next((error for error in failed.values() if error.maybe_applied or isinstance(error, Unavailable)), None)
     if down is not None:
@@ -343,14 +343,14 @@ def _write_all(file: BinaryIO, options: ReadOptions, name: str, summary: ImportS
 
 def _result(summary: ImportSummary, spent: float) -> Result:
     rate = round(summary.written / spent) if spent else 0
-    says = f"imported {format_count(summary.written, 'key')} in {millis(spent * 1000)} ({rate:,} keys/s)"
+    message = f"imported {format_count(summary.written, 'key')} in {millis(spent * 1000)} ({rate:,} keys/s)"
     facts = {"imported": summary.written, "refused": summary.refused, "seconds": round(spent, 3), "keys_per_s": rate}
     if summary.unchanged:
         facts["unchanged"] = summary.unchanged
     if summary.expired:
         facts["expired"] = summary.expired
     exit_code = summary.exit_code or (REFUSED if summary.refused else 0)
-    return Done(message=says + _others(summary), facts=facts, exit_code=exit_code)
+    return Done(message=message + _others(summary), facts=facts, exit_code=exit_code)
 
 
 def _checked_result(summary: ImportSummary, is_dry_run: bool) -> Result:
@@ -360,9 +360,9 @@ def _checked_result(summary: ImportSummary, is_dry_run: bool) -> Result:
             key, value = summary.context.key_text(pair.key), summary.context.value_text(pair.value)
             summary.context.note(f"line {pair.line}: {key} = {value}")
     count = format_count(summary.written, "key")
-    says = f"would import {count}{_others(summary)}" if is_dry_run else f"imported nothing{_others(summary)}"
+    message = f"would import {count}{_others(summary)}" if is_dry_run else f"imported nothing{_others(summary)}"
     facts = {"imported": 0, "refused": summary.refused, "valid": summary.written}
-    return Done(message=f"{says}; nothing was written", facts=facts, exit_code=REFUSED if summary.refused else 0)
+    return Done(message=f"{message}; nothing was written", facts=facts, exit_code=REFUSED if summary.refused else 0)
 
 
 def _others(summary: ImportSummary) -> str:

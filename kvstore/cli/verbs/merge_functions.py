@@ -44,8 +44,8 @@ def check(context: Context, parsed: Parsed) -> Result:
     width = max(map(len, shown), default=0)
     lines = [Line(f"    {name.ljust(width)}  {text}") for name, text in shown.items()]
     document |= {"law": trial.broken.law, "counterexample": shown}
-    says = Line(f"a node would reject {found.function}: {trial.broken.law}", "bad")
-    return Report(blocks=[says, *lines], document=document, exit_code=BROKEN)
+    message = Line(f"a node would reject {found.function}: {trial.broken.law}", "bad")
+    return Report(blocks=[message, *lines], document=document, exit_code=BROKEN)
 
 
 def _configured(parsed: Parsed) -> tuple[str, ...]:

@@ -49,8 +49,10 @@ def check_config(context: Context, parsed: Parsed) -> Result:
     file = str(parsed.word("file"))
     config = read_config(file)
     whole = f"cluster {config.cluster.id} of {format_count(len(config.cluster.nodes), 'node')}"
-    says = f"{file} is valid: node {config.node.id} in {whole}"
-    return Done(message=says, facts={"file": file, "node": config.node.id, "cluster": config.cluster.id, "valid": True})
+    message = f"{file} is valid: node {config.node.id} in {whole}"
+    return Done(
+        message=message, facts={"file": file, "node": config.node.id, "cluster": config.cluster.id, "valid": True}
+    )
 
 
 def show_config(context: Context, parsed: Parsed) -> Result:
@@ -67,11 +69,11 @@ def show_config(context: Context, parsed: Parsed) -> Result:
 def _example() -> Any:
     from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig
 
-    doors = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "127.0.0.1:7601"}
+    addresses = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "127.0.0.1:7601"}
     return NodeConfig(
         node=SelfConfig(id="n1", data="./n1"),
-        cluster=ClusterConfig(id="example", nodes=(MemberConfig(id="n1", **doors),)),
-        listen=ListenConfig(**doors),
+        cluster=ClusterConfig(id="example", nodes=(MemberConfig(id="n1", **addresses),)),
+        listen=ListenConfig(**addresses),
     )
 
 

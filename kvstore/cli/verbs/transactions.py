@@ -128,8 +128,8 @@ def _space(context: Context) -> "TransactionSpace[bytes]":
 
 def _queued(context: Context) -> Result:
     """Return the result of a write."""
-    is_told = context.is_for_people and not _shell(context).is_single_transaction
-    return Done(message="queued") if is_told else Result()
+    shows_message = context.is_for_people and not _shell(context).is_single_transaction
+    return Done(message="queued") if shows_message else Result()
 
 
 _CHECKS = "read the key with get instead: the commit fails if the key has changed since"

@@ -141,7 +141,7 @@ def encode(delta: Delta) -> bytes:
 def decode(data: bytes) -> Delta:
     """Decode the result of `encode`. Raises Corruption."""
     try:
-        actors, went, came = _DECODER.decode(data)
-        return Delta(unpack_fields(went, actors, 0), unpack_fields(came, actors, 0))
+        actors, removed, added = _DECODER.decode(data)
+        return Delta(unpack_fields(removed, actors, 0), unpack_fields(added, actors, 0))
     except (msgspec.DecodeError, msgspec.ValidationError, ValueError, TypeError, IndexError, RecursionError) as error:
         raise Corruption(f"not an encoded CRDT delta: {error}") from error

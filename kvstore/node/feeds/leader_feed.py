@@ -52,8 +52,8 @@ CountedChanges = tuple[int, ChangeBatch]
 class LogFeed:
     """The feed of one partition. Only a leader serves it, because it is the first to know what is committed."""
 
-    def __init__(self, host: LeaderPartition, me: NodeId, where: Place) -> None:
-        self.host, self._me, self._partition_place = host, me, where
+    def __init__(self, partition: LeaderPartition, me: NodeId, where: Place) -> None:
+        self.partition, self._me, self._partition_place = partition, me, where
         self._cache: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
 
@@ -61,7 +61,7 @@ class LogFeed:
 
     def check(self, now: Millis) -> None:
         """Check that this node can serve the feed. Raises NotLeader or NoLeader."""
-        raft, state = self.host.raft, self.host.state
+        raft, state = self.partition.raft, self.partition.state
         self._has_lease = raft.has_lease(now)
         if not raft.is_leader and raft.leader is not None:
             raise NotLeader(f"{raft.leader} is the leader", leader=raft.leader)
@@ -70,8 +70,8 @@ class LogFeed:
 
     @property
     def _state(self) -> PartitionState:
-        assert self.host.state is not None, "`check` found a state"
-        return self.host.state
+        assert self.partition.state is not None, "`check` found a state"
+        return self.partition.state
 
     @property
     def end(self) -> int:
@@ -92,9 +92,9 @@ class LogFeed:
         """Return the receipt for answers of this feed."""
         return Receipt(
             mode="leader",
-            group=self.host.group,
+            group=self.partition.group,
             partition=self._partition_place.number,
-            term=self.host.raft.term,
+            term=self.partition.raft.term,
             node=self._me,
             index=self.end,
             stamp=self.stamp,
@@ -112,7 +112,7 @@ class LogFeed:
         last = self._state.last_change  # later entries have nothing of this partition
         if index >= last:
             return
-        for logged in writes_after(self.host.carrier, self.host.group, index, last):
+        for logged in writes_after(self.partition.carrier, self.partition.group, index, last):
             at, changes = self._changes_in(logged)
             for count, together in changes:
                 if at > index + 1 or count > delivered:
@@ -122,12 +122,12 @@ class LogFeed:
         """Return the position of an entry, and its changes."""
         if isinstance(logged, LoggedWrites):
             return logged.position, list(self._read(logged))
-        carrier, partition = self.host.carrier, self.host.group
-        position = logged.index + carrier.offset_of(partition)
+        carrier, group = self.partition.carrier, self.partition.group
+        position = logged.index + carrier.offset_of(group)
         known = self._cache.get(logged.index) if logged.payload else []
         if known is None:
             first_stamp, shares = shares_of(logged.payload, carrier.group)
-            own = LoggedWrites(position, first_stamp, [share for share in shares if share.partition == partition])
+            own = LoggedWrites(position, first_stamp, [share for share in shares if share.partition == group])
             known = self._cache.put(logged.index, list(self._read(own)), len(logged.payload))
         return position, known
 

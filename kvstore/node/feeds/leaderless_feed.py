@@ -28,18 +28,18 @@ many records of the next log entry were sent.
 class ReplicaFeed:
     """The feed of one replica."""
 
-    def __init__(self, host: LeaderlessPartition, me: NodeId, where: Place) -> None:
-        self.host, self._me, self._partition_place = host, me, where
+    def __init__(self, partition: LeaderlessPartition, me: NodeId, where: Place) -> None:
+        self.partition, self._me, self._partition_place = partition, me, where
         self._cache: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
 
     def check(self, now: Millis) -> None:
         """Check that this node can serve the feed. Raises MergeFunctionMissing."""
-        self.host.check_can_serve()
+        self.partition.check_can_serve()
 
     @property
     def end(self) -> int:
         """A number that changes whenever an entry is on disk."""
-        return self.host.replica.persisted
+        return self.partition.replica.persisted
 
     @property
     def end_position(self) -> Context:
@@ -47,23 +47,29 @@ class ReplicaFeed:
         return self._position(self.end)
 
     def _position(self, index: int, delivered: int = 0) -> Context:
-        return {LOG: index, ACTOR_KEY: self.host.replica.actor} | ({SENT_KEY: delivered} if delivered else {})
+        return {LOG: index, ACTOR_KEY: self.partition.replica.actor} | ({SENT_KEY: delivered} if delivered else {})
 
     @property
     def stamp(self) -> int:
         """The stamp of the last write."""
-        return self.host.state.stamp
+        return self.partition.state.stamp
 
     def receipt(self) -> Receipt:
         """Return the receipt for answers of this feed."""
         return Receipt(
-            "leaderless", self.host.group, self._partition_place.number, 0, self._me, index=self.end, stamp=self.stamp
+            "leaderless",
+            self.partition.group,
+            self._partition_place.number,
+            0,
+            self._me,
+            index=self.end,
+            stamp=self.stamp,
         )
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the records that came after a position. Raises FeedCompacted or Corruption."""
-        index, end, tail = position.get(LOG, 0), self.end, self.host.tail
-        if position.get(ACTOR_KEY) != self.host.replica.actor or index < tail.begins:
+        index, end, tail = position.get(LOG, 0), self.end, self.partition.tail
+        if position.get(ACTOR_KEY) != self.partition.replica.actor or index < tail.begins:
             raise FeedCompacted(f"{self._me} does not have all changes since this cursor any more")
         delivered = position.get(SENT_KEY, 0)
         for entry in tail.after(index):
@@ -78,7 +84,7 @@ class ReplicaFeed:
             ChangeBatch(
                 encode_context(self._position(entry.index - 1, nth)),
                 self.stamp,
-                [(key, encode_row((key, self.host.record_for_feed(record))))],
+                [(key, encode_row((key, self.partition.record_for_feed(record))))],
             )
             for nth, (key, record) in enumerate(records, 1)
         ]

@@ -36,47 +36,56 @@ ENTRIES_AT_ONCE = 64
 class VectorFeed:
     """The feed of one leader."""
 
-    def __init__(self, host: MultileaderPartition, me: NodeId, where: Place) -> None:
-        self.host, self._me, self._partition_place = host, me, where
+    def __init__(self, partition: MultileaderPartition, me: NodeId, where: Place) -> None:
+        self.partition, self._me, self._partition_place = partition, me, where
         self._cache: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
 
     def check(self, now: Millis) -> None:
         """Check that this node can serve the feed. Raises NotReady or MergeFunctionMissing."""
-        self.host.check_can_serve()
-        self.host.replica.check_serving()
+        self.partition.check_can_serve()
+        self.partition.replica.check_serving()
 
     @property
     def end(self) -> int:
         """A number that changes whenever an entry is on disk."""
-        return self.host.replica.persisted
+        return self.partition.replica.persisted
 
     @property
     def end_position(self) -> Context:
         """The position after all entries on disk."""
-        return self._position(self.end, self.host.replica.log.at(Index(self.end)).vector)
+        return self._position(self.end, self.partition.replica.log.at(Index(self.end)).vector)
 
     def _position(self, index: int, vector: Context) -> Context:
-        return {**vector, LOG: index, ACTOR_KEY: self.host.replica.actor}
+        return {**vector, LOG: index, ACTOR_KEY: self.partition.replica.actor}
 
     @property
     def stamp(self) -> int:
         """The stamp of the last write."""
-        return self.host.state.stamp
+        return self.partition.state.stamp
 
     def receipt(self) -> Receipt:
         """Return the receipt for answers of this feed."""
         return Receipt(
-            "multileader", self.host.group, self._partition_place.number, 0, self._me, index=self.end, stamp=self.stamp
+            "multileader",
+            self.partition.group,
+            self._partition_place.number,
+            0,
+            self._me,
+            index=self.end,
+            stamp=self.stamp,
         )
 
     # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted or Corruption."""
-        log, end = self.host.replica.log, Index(self.end)
+        log, end = self.partition.replica.log, Index(self.end)
         index: Index | None = Index(position.get(LOG, 0))
         delivered = position.get(SENT_KEY, 0)
-        if position.get(ACTOR_KEY) != self.host.replica.actor or not log.start_index <= position.get(LOG, 0) <= end:
+        if (
+            position.get(ACTOR_KEY) != self.partition.replica.actor
+            or not log.start_index <= position.get(LOG, 0) <= end
+        ):
             index, delivered = log.find_position(position, log.at(end).vector, end), 0
         if index is None:
             raise FeedCompacted("the log does not reach back to this cursor any more")
@@ -96,7 +105,7 @@ class VectorFeed:
             ChangeBatch(
                 encode_context({**begins, SENT_KEY: nth} if nth < len(rows) else ends),
                 stamp,
-                [(key, encode_row((key, self.host.record_for_feed(record))))],
+                [(key, encode_row((key, self.partition.record_for_feed(record))))],
             )
             for nth, (key, record, stamp) in enumerate(rows, 1)
         ]
@@ -104,8 +113,8 @@ class VectorFeed:
 
     def _record(self, change: Change) -> bytes:
         """Return the present record of the key; or the written value, if a later change has its replacement."""
-        state, sibling = self.host.state, change.sibling
-        is_plain = sibling.value is not None and self.host.replica.settings.policy is SIBLINGS
+        state, sibling = self.partition.state, change.sibling
+        is_plain = sibling.value is not None and self.partition.replica.settings.policy is SIBLINGS
         if is_plain and all(each.dot != sibling.dot for each in state.known(change.key).siblings):
             return encode_record(build_versions([sibling]))
         return state.record(change.key)

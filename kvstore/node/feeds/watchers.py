@@ -48,7 +48,7 @@ class Feed(Protocol):
     """The changes of a partition, in the order of this replica's log."""
 
     @property
-    def host(self) -> AnyPartition:
+    def partition(self) -> AnyPartition:
         """The replica whose log is read."""
         ...
 
@@ -77,18 +77,18 @@ class Feed(Protocol):
         ...
 
 
-def feed_of(host: AnyPartition, me: NodeId, place: Place) -> Feed:
+def feed_of(partition: AnyPartition, me: NodeId, place: Place) -> Feed:
     """Return the feed of a replica, by its mode."""
-    if isinstance(host, LeaderPartition):
-        return LogFeed(host, me, place)
-    if isinstance(host, MultileaderPartition):
-        return VectorFeed(host, me, place)
-    return ReplicaFeed(host, me, place)
+    if isinstance(partition, LeaderPartition):
+        return LogFeed(partition, me, place)
+    if isinstance(partition, MultileaderPartition):
+        return VectorFeed(partition, me, place)
+    return ReplicaFeed(partition, me, place)
 
 
-def _log_of(host: AnyPartition) -> GroupId:
+def _log_of(partition: AnyPartition) -> GroupId:
     """Return the number of the group whose log has the partition's changes."""
-    return host.carrier.group if isinstance(host, LeaderPartition) else host.group
+    return partition.carrier.group if isinstance(partition, LeaderPartition) else partition.group
 
 
 class WaitingPoll(NamedTuple):
@@ -161,17 +161,19 @@ class Feeds:
         """Number of waiting requests."""
         return len(self._waiting)
 
-    def on_request(self, out: StepOutput, handle: int, request: FeedRequest, host: AnyPartition, place: Place) -> None:
+    def on_request(
+        self, out: StepOutput, handle: int, request: FeedRequest, partition: AnyPartition, place: Place
+    ) -> None:
         """Answer a request at once, or when there are changes. Raises KvError."""
         now = out.now.monotonic
         watched = self._watched.get(request.group)
-        if watched is not None and watched.feed.host is not host:
+        if watched is not None and watched.feed.partition is not partition:
             self._fail(out, watched, NotReady("this node has opened the partition again"))
-        if watched is None or watched.feed.host is not host:
-            feed = feed_of(host, self._me, place)
+        if watched is None or watched.feed.partition is not partition:
+            feed = feed_of(partition, self._me, place)
             feed.check(now)
             watched = self._watched[request.group] = WatchedPartition(feed, now, place.partition.replicas)
-            self._watched_by_log.setdefault(_log_of(host), set()).add(request.group)
+            self._watched_by_log.setdefault(_log_of(partition), set()).add(request.group)
         watched.requested_at = now
         self._send_changes(out, watched)
         watched.feed.check(now)
@@ -203,12 +205,12 @@ class Feeds:
             for handle in list(self._due.get(second, ())):
                 self._end_wait(out, handle)
         for group, watched in list(self._watched.items()):
-            if groups(group) is not watched.feed.host:
+            if groups(group) is not watched.feed.partition:
                 self._fail(out, watched, NotReady("the partition is not on this node any more"))
             self._notify_if_cut_off(out, watched)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
                 del self._watched[group]
-                self._watched_by_log[_log_of(watched.feed.host)].discard(group)
+                self._watched_by_log[_log_of(watched.feed.partition)].discard(group)
 
     def _notify_if_cut_off(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Without a majority: answer all requests with the time for which this node may have missed changes."""

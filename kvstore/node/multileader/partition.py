@@ -319,8 +319,8 @@ class MultileaderPartition(CausalPartition):
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         needed = self._required_disks(request)
-        asked = WriteRequested(handle, batch.client, commands, needed, deadline, batch.atomic)
-        self._collected_writes.append((asked, len(request.commands)))
+        event = WriteRequested(handle, batch.client, commands, needed, deadline, batch.atomic)
+        self._collected_writes.append((event, len(request.commands)))
 
     @property
     def has_proposed(self) -> bool:

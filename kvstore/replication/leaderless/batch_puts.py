@@ -120,7 +120,7 @@ def try_store_unmerged(replica: "LeaderlessReplica", message: Store) -> bool:
     for run in replaced.runs:
         table.remember_all(*run)
     replica.step_log.log(message.records)
-    if replaced.crowded:
+    if replaced.has_siblings:
         count_siblings(replica, message.records)
     return True
 

@@ -80,8 +80,8 @@ class WhyNotGcRequested(NamedTuple):
     deadline: Millis
 
 
-Ask = WriteRequested | WritesRequested | ReadRequested | PageRequested | RepairRequested | WhyNotGcRequested
-Event = Ask | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed
+Request = WriteRequested | WritesRequested | ReadRequested | PageRequested | RepairRequested | WhyNotGcRequested
+Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed
 
 # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -28,7 +28,7 @@ class Superseded(msgspec.Struct, frozen=True, gc=False):
     """Digest of the sender's previous record of each key (`placement.hashing.record_digest`)."""
     runs: list[Run]
     """The operations of the new writes, in the order of the records."""
-    crowded: bool = False
+    has_siblings: bool = False
     """Whether a record has several siblings."""
 
 
@@ -63,14 +63,14 @@ class NotStored(msgspec.Struct, frozen=True, gc=False):
 class Fetch(msgspec.Struct, frozen=True, gc=False):
     """Request for the records of these keys, or only for their digests.
 
-    `mending`: the requester's own rows are damaged. A replica whose rows are damaged as well responds that it has
+    `is_repair`: the requester's own rows are damaged. A replica whose rows are damaged as well responds that it has
     nothing: otherwise both would wait for each other forever.
     """
 
     id: int
     keys: list[bytes]
     digests: bool = False
-    mending: bool = False
+    is_repair: bool = False
 
 
 class Fetched(msgspec.Struct, frozen=True, gc=False):
@@ -89,7 +89,7 @@ class Fetched(msgspec.Struct, frozen=True, gc=False):
 class FetchPage(msgspec.Struct, frozen=True, gc=False):
     """Request for the records from `start` to before `end` (empty: no end).
 
-    The response has at most `limit` records and ends when `bytes_max` bytes are reached. `mending`: as in `Fetch`.
+    The response has at most `limit` records and ends when `bytes_max` bytes are reached. `is_repair`: as in `Fetch`.
     """
 
     id: int
@@ -97,7 +97,7 @@ class FetchPage(msgspec.Struct, frozen=True, gc=False):
     end: bytes
     limit: int
     bytes_max: int
-    mending: bool = False
+    is_repair: bool = False
 
 
 class PageFetched(msgspec.Struct, frozen=True, gc=False):

@@ -207,7 +207,7 @@ class Reads:
     @staticmethod
     def _fetch(read: Read, peer: NodeId, digests: bool, out: Effects) -> None:
         read.requested[peer] = digests
-        out.send.append((peer, Fetch(read.number, read.keys, digests, mending=read.handle == REPAIR_HANDLE)))
+        out.send.append((peer, Fetch(read.number, read.keys, digests, is_repair=read.handle == REPAIR_HANDLE)))
 
     @staticmethod
     def limit_to_message_size(answers: list[bytes]) -> list[bytes]:

@@ -318,15 +318,15 @@ class LeaderlessReplica:
         self.tombstone_collector.on_old_records(self, sender, self.gc_epochs.collected, out)
 
     def _on_fetch(self, now: Instant, sender: NodeId, message: Fetch, out: Effects) -> None:
-        ask = self.table.digest if message.digests else self.table.record
+        read_row = self.table.digest if message.digests else self.table.record
         answers = []
         for key in message.keys:
             try:
-                answers.append(ask(key))
+                answers.append(read_row(key))
             except Corruption:
                 self.on_damage(key)
                 answers.append(b"")
-        if self.row_repair.has_damaged(message.keys) and not message.mending:
+        if self.row_repair.has_damaged(message.keys) and not message.is_repair:
             return  # the requester will ask another replica
         answers = self.reads.limit_to_message_size(answers)
         # Sent after fsync: what a read has returned must not be lost by all replicas that answered it.
@@ -338,7 +338,7 @@ class LeaderlessReplica:
             records, upto = table.page(message.start, message.end, message.limit, message.bytes_max)
         except Corruption as error:
             key = error.facts.get("key")
-            if not isinstance(key, bytes) or not message.mending:
+            if not isinstance(key, bytes) or not message.is_repair:
                 return  # the requester will ask another replica
             self.on_damage(key)
             records, upto = [], key + b"\0"

@@ -58,8 +58,8 @@ class PageRequested(NamedTuple):
     bytes_max: int
 
 
-Ask = WritesRequested | ReadRequested | PageRequested
-Event = Ask | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed
+Request = WritesRequested | ReadRequested | PageRequested
+Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed
 
 # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

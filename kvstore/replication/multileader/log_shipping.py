@@ -174,11 +174,11 @@ class Link:
 
     def request_vector(self, replica: "MultileaderReplica", out: Effects) -> None:
         """Send it this leader's vector and request its own."""
-        out.send_after_fsync.append((self.peer, self._vector_message(replica, asks=True)))
+        out.send_after_fsync.append((self.peer, self._vector_message(replica, wants_reply=True)))
 
-    def _vector_message(self, replica: "MultileaderReplica", *, asks: bool = False) -> Applied:
+    def _vector_message(self, replica: "MultileaderReplica", *, wants_reply: bool = False) -> Applied:
         """Return the vector message; for an offline leader, it includes what all leaders have applied."""
-        applied = replica.applied(asks=asks)
+        applied = replica.applied(wants_reply=wants_reply)
         if self.is_source:
             return applied
         return msgspec.structs.replace(
@@ -209,7 +209,7 @@ class Link:
             self.has_sent_vector = self.ever_sent_vector = True
             self._answered_id, self._stuck, self._forwarded_actors = self._sent_id, {}, set()
             self._restart(replica, out)
-        if message.asks:
+        if message.wants_reply:
             out.send_after_fsync.append((self.peer, self._vector_message(replica)))
         self.send(replica, out)
 

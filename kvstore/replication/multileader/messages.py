@@ -18,15 +18,15 @@ class Commits(msgspec.Struct, frozen=True, gc=False):
 class Applied(msgspec.Struct, frozen=True, gc=False):
     """What the sender has applied, all of it on its disk.
 
-    Sent for each `Commits`, whose `id` it repeats, and repeatedly while some leader lacks something. `asks`: respond
-    with the same message. `catching_up`: the sender's state is not causally consistent yet, see `state_transfer.py`.
-    `actor`: the actor as which the sender writes. `stable`, for an offline leader: once it has applied `vector`, it can
-    receive no more writes whose leaders had not applied `stable`.
+    Sent for each `Commits`, whose `id` it repeats, and repeatedly while some leader lacks something. `wants_reply`:
+    respond with the same message. `catching_up`: the sender's state is not causally consistent yet, see
+    `state_transfer.py`. `actor`: the actor as which the sender writes. `stable`, for an offline leader: once it has
+    applied `vector`, it can receive no more writes whose leaders had not applied `stable`.
     """
 
     id: int
     vector: bytes
-    asks: bool = False
+    wants_reply: bool = False
     catching_up: bool = False
     actor: int = 0
     stable: bytes = b""

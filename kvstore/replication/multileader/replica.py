@@ -154,9 +154,9 @@ class MultileaderReplica:
         if len(names) < needed:
             raise QuorumUnreachable(needed=needed, got=len(names), replicas=" ".join(names))
 
-    def applied(self, number: int = 0, *, asks: bool = False) -> Applied:
+    def applied(self, number: int = 0, *, wants_reply: bool = False) -> Applied:
         """Return a message with this leader's vector. It must be sent after fsync, never at once."""
-        return Applied(number, encode_context(self.vector), asks, self.is_recovering, self.actor)
+        return Applied(number, encode_context(self.vector), wants_reply, self.is_recovering, self.actor)
 
     def must_serve_first(self) -> bool:
         """Return whether all leaders are up, all are catching up, and this one must be the first to serve again."""

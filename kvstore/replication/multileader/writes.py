@@ -156,7 +156,7 @@ class Writes:
         else:  # some were written before, perhaps by another leader
             extent = {**replica.vector, **extent}
         if replica.settings.merger is not None:
-            _merge_piles(replica, replica.settings.merger, {command.key for command in request.rows}, now.wall)
+            _merge_siblings(replica, replica.settings.merger, {command.key for command in request.rows}, now.wall)
         self._unpersisted.append(Write(request, answers, siblings, replica.log_index, extent))
         if replica.log_index <= replica.persisted:  # nothing but retries
             self.on_persisted(replica, out)
@@ -306,7 +306,7 @@ def _apply(replica: "MultileaderReplica", decision: Decision) -> None:
         replica.step_log.write(replica, decision.change, decision.after)
 
 
-def _merge_piles(replica: "MultileaderReplica", merger: Merger, keys: Iterable[bytes], wall: Millis) -> None:
+def _merge_siblings(replica: "MultileaderReplica", merger: Merger, keys: Iterable[bytes], wall: Millis) -> None:
     """Replace piles of siblings by their merged value, except for the latest write of this leader."""
     for key in sorted(keys):
         known = replica.table.known(key)

@@ -41,7 +41,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     snapshot_retry_ms: Millis = Millis(2_000)
     """Time without a reply after which a chunk is read and sent again."""
-    snapshot_patience_ms: Millis = Millis(60_000)
+    snapshot_timeout_ms: Millis = Millis(60_000)
     """Time without a reply after which a transfer is given up; it restarts when the follower replies again."""
 
     quiesce_after_ms: Millis = Millis(3_000)

@@ -114,7 +114,7 @@ def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effe
         transfer = progress.transfer
         if transfer is None:
             continue
-        if now - transfer.replied_at >= settings.snapshot_patience_ms:
+        if now - transfer.replied_at >= settings.snapshot_timeout_ms:
             close(progress, ProgressEvent.GIVEN_UP, out)
             progress.probed_at = now  # its next reply to a heartbeat starts again
         elif now - transfer.moved_at >= settings.snapshot_retry_ms:

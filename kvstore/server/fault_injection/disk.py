@@ -54,25 +54,25 @@ class Failpoints:
     def __bool__(self) -> bool:
         return bool(self._pending)
 
-    def set_failpoints(self, traps: Iterable[pb.Trap]) -> None:
+    def set_failpoints(self, failpoints: Iterable[pb.Trap]) -> None:
         """Replace the set of failpoints. Known ones keep their count, or stay triggered. Raises InvalidRequest."""
-        wanted = {trap.number: trap for trap in traps}
+        wanted = {failpoint.number: failpoint for failpoint in failpoints}
         with self._lock:
-            self._pending.put(*(trap for number, trap in wanted.items() if number not in self._known_numbers))
+            self._pending.put(*(failpoint for number, failpoint in wanted.items() if number not in self._known_numbers))
             self._known_numbers |= wanted.keys()
-            self._pending.keep(lambda trap: trap.number in wanted)
+            self._pending.keep(lambda failpoint: failpoint.number in wanted)
 
     def visit(self, point: str) -> None:
         """Called when the process reaches a point. Sleeps or kills the process if a failpoint is due."""
         if not self._pending:
             return
         with self._lock:
-            trap = self._pending.visit(point)
-        if trap is None:
+            failpoint = self._pending.visit(point)
+        if failpoint is None:
             return
-        if trap.stall_ms:
-            log.warning("testing: sleeps %s for %d ms", point, trap.stall_ms)
-            time.sleep(trap.stall_ms / 1_000)
+        if failpoint.stall_ms:
+            log.warning("testing: sleeps %s for %d ms", point, failpoint.stall_ms)
+            time.sleep(failpoint.stall_ms / 1_000)
         else:
             log.warning("testing: dies %s", point)
             self._kill_process()

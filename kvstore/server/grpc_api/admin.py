@@ -36,7 +36,7 @@ from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.conflicts import count_conflicts, list_conflicts
 from kvstore.server.grpc_api.maintenance import hold_level, repair, scrub, why_not_gc
-from kvstore.server.grpc_api.node_handle import Host
+from kvstore.server.grpc_api.node_handle import NodeHandle
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import ring_pb2
 from kvstore.wire.rings import encode_keyspace, encode_ring
@@ -52,7 +52,7 @@ STATUS_MS_MAX = 1_500
 class AdminApi:
     """Implements the calls of proto/kvstore/v1/admin.proto. Every method raises KvError."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: NodeHandle) -> None:
         self._host = host
 
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:

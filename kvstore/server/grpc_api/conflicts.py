@@ -18,7 +18,7 @@ from kvstore.node.conflict_ledger import LedgerEntry, Page
 from kvstore.node.requests import AdminResult, ConflictsRequest
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.ring import Ring
-from kvstore.server.grpc_api.node_handle import Host, now
+from kvstore.server.grpc_api.node_handle import NodeHandle, now
 from kvstore.v1 import admin_pb2 as pb
 
 PAGE_MS_MAX = 2_000
@@ -34,7 +34,7 @@ class NodeEntry(NamedTuple):
 
 
 async def list_conflicts(
-    host: Host, ring: Ring, request: pb.ListConflictsRequest, deadline_ms: int
+    handle: NodeHandle, ring: Ring, request: pb.ListConflictsRequest, deadline_ms: int
 ) -> pb.ListConflictsReply:
     """List lost values, newest first. Raises UnknownKeyspace, or InvalidRequest for a malformed operation id."""
     keyspace = ring.keyspace(request.keyspace)
@@ -43,7 +43,7 @@ async def list_conflicts(
     pages = await asyncio.gather(
         *(
             _fetch_page(
-                host,
+                handle,
                 ConflictsRequest(name, _groups(keyspace), request.prefix, request.before, request.limit, operation),
                 deadline_ms,
             )
@@ -79,7 +79,7 @@ def merge_pages(pages: Mapping[NodeId, Page], limit: int) -> tuple[list[NodeEntr
 
 
 async def count_conflicts(
-    host: Host, ring: Ring, request: pb.CountConflictsRequest, deadline_ms: int
+    handle: NodeHandle, ring: Ring, request: pb.CountConflictsRequest, deadline_ms: int
 ) -> pb.CountConflictsReply:
     """Count lost values by reason, each once. Raises UnknownKeyspace."""
     groups = _groups(ring.keyspace(request.keyspace))
@@ -90,7 +90,7 @@ async def count_conflicts(
         before = 0
         while True:
             page_request = ConflictsRequest(name, groups, request.prefix, before, brief=True)
-            page = await _fetch_page(host, page_request, int((ends_at - now()) * 1000))
+            page = await _fetch_page(handle, page_request, int((ends_at - now()) * 1000))
             if page is None:
                 return False
             for entry in page.noted:
@@ -106,9 +106,9 @@ async def count_conflicts(
     return pb.CountConflictsReply(reasons=Counter(map(str, reasons.values())), silent=silent)
 
 
-async def _fetch_page(host: Host, request: ConflictsRequest, left_ms: int) -> Page | None:
+async def _fetch_page(handle: NodeHandle, request: ConflictsRequest, left_ms: int) -> Page | None:
     """Return a page of a node's ledger, or None if the node did not answer."""
-    answer = await host.request(request, max(1, min(PAGE_MS_MAX, left_ms)))
+    answer = await handle.request(request, max(1, min(PAGE_MS_MAX, left_ms)))
     return _PAGES.decode(answer.json) if isinstance(answer, AdminResult) else None
 
 

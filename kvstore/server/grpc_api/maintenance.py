@@ -25,7 +25,7 @@ from kvstore.node.requests import (
 from kvstore.placement.hashing import partition_of
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.ring import Ring
-from kvstore.server.grpc_api.node_handle import Host, now
+from kvstore.server.grpc_api.node_handle import NodeHandle, now
 from kvstore.v1 import admin_pb2 as pb
 
 PARTITIONS_AT_ONCE = 4
@@ -45,7 +45,7 @@ class RepairJob(NamedTuple):
     partition: Partition
 
 
-async def repair(host: Host, ring: Ring, request: pb.RepairRequest, deadline_ms: int) -> pb.RepairReply:
+async def repair(handle: NodeHandle, ring: Ring, request: pb.RepairRequest, deadline_ms: int) -> pb.RepairReply:
     """Compare each pair of replicas. Pairs that cannot be compared are in the reply, with the reason.
 
     Raises UnknownKeyspace, WrongMode, or InvalidRequest for a partition that does not exist.
@@ -55,7 +55,7 @@ async def repair(host: Host, ring: Ring, request: pb.RepairRequest, deadline_ms:
 
     async def of(work: RepairJob) -> list[pb.ComparedPair]:
         async with semaphore:
-            return await _compare(host, work, request.check, ends_at)
+            return await _compare(handle, work, request.check, ends_at)
 
     found = await asyncio.gather(*map(of, _repair_jobs(ring, request)))
     return pb.RepairReply(pairs=chain.from_iterable(found))
@@ -81,7 +81,7 @@ def _repair_jobs(ring: Ring, request: pb.RepairRequest) -> Iterator[RepairJob]:
                 yield RepairJob(keyspace, number, partition)
 
 
-async def _compare(host: Host, work: RepairJob, check: bool, ends_at: float) -> list[pb.ComparedPair]:
+async def _compare(handle: NodeHandle, work: RepairJob, check: bool, ends_at: float) -> list[pb.ComparedPair]:
     """Compare each pair of replicas once. The replica with the smaller name starts the comparison. One replica after
     the other is asked, so that no peer is busy with another comparison.
     """
@@ -94,7 +94,7 @@ async def _compare(host: Host, work: RepairJob, check: bool, ends_at: float) -> 
             results = [ComparedPeer(peer, "not started: the deadline was too short") for peer in peers]
         else:
             repair_request = RepairRequest(work.partition.group, node, peers, check)
-            results = _decode_comparisons(node, peers, await host.request(repair_request, left_ms))
+            results = _decode_comparisons(node, peers, await handle.request(repair_request, left_ms))
         pairs += [
             pb.ComparedPair(
                 keyspace=work.keyspace.name,
@@ -123,7 +123,7 @@ def _decode_comparisons(node: str, peers: Sequence[str], answer: Answer) -> list
     return [ComparedPeer(peer, why) for peer in peers]
 
 
-async def why_not_gc(host: Host, ring: Ring, request: pb.WhyNotGcRequest, deadline_ms: int) -> pb.WhyNotGcReply:
+async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest, deadline_ms: int) -> pb.WhyNotGcReply:
     """Ask the node that collects the key's tombstone why it is still there. Raises UnknownKeyspace, WrongMode, or the
     error of that node.
 
@@ -138,7 +138,7 @@ async def why_not_gc(host: Host, ring: Ring, request: pb.WhyNotGcRequest, deadli
     partition = keyspace.partitions[partition_of(request.key, len(keyspace.partitions))]
     collectors = partition.replicas if keyspace.settings.mode == "multileader" else partition.replicas[:1]
     for collector in collectors:
-        answer = await host.request(WhyNotGcRequest(partition.group, collector, request.key), deadline_ms)
+        answer = await handle.request(WhyNotGcRequest(partition.group, collector, request.key), deadline_ms)
         if not (isinstance(answer, Failure) and answer.code == NoLeader.code):
             break
     if isinstance(answer, Failure) and answer.code == NoLeader.code:
@@ -152,13 +152,13 @@ async def why_not_gc(host: Host, ring: Ring, request: pb.WhyNotGcRequest, deadli
     return pb.WhyNotGcReply(state=found.state, objections=objections)
 
 
-async def scrub(host: Host, ring: Ring, request: pb.ScrubRequest, deadline_ms: int) -> pb.ScrubReply:
+async def scrub(handle: NodeHandle, ring: Ring, request: pb.ScrubRequest, deadline_ms: int) -> pb.ScrubReply:
     """Let nodes verify their disks. Nodes that are down or not done in time are in the reply, with the reason."""
     if request.node and NodeId(request.node) not in ring.nodes:
         raise InvalidRequest(f"there is no node {request.node!r}")
     names = [request.node] if request.node else sorted(ring.nodes)
     left_ms = max(1, deadline_ms - REPLY_RESERVE_MS)
-    answers = await asyncio.gather(*(host.request(ScrubRequest(name), left_ms) for name in names))
+    answers = await asyncio.gather(*(handle.request(ScrubRequest(name), left_ms) for name in names))
     return pb.ScrubReply(nodes=map(_scrubbed, names, answers))
 
 
@@ -176,10 +176,12 @@ def _scrubbed(name: str, answer: Answer) -> pb.ScrubbedNode:
     return pb.ScrubbedNode(node=name, failed=why)
 
 
-async def hold_level(host: Host, ring: Ring, request: pb.HoldLevelRequest, deadline_ms: int) -> pb.HoldLevelReply:
+async def hold_level(
+    handle: NodeHandle, ring: Ring, request: pb.HoldLevelRequest, deadline_ms: int
+) -> pb.HoldLevelReply:
     """Let all nodes hold the format level back, or release it. The reply names those that did not answer in time."""
     names = sorted(ring.nodes)
     left_ms = min(HOLD_MS_MAX, max(1, deadline_ms - REPLY_RESERVE_MS))
-    answers = await asyncio.gather(*(host.request(HoldLevelRequest(name, request.held), left_ms) for name in names))
+    answers = await asyncio.gather(*(handle.request(HoldLevelRequest(name, request.held), left_ms) for name in names))
     silent = [name for name, answer in zip(names, answers, strict=True) if not isinstance(answer, AdminResult)]
     return pb.HoldLevelReply(silent=silent)

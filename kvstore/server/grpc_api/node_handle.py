@@ -9,7 +9,7 @@ from kvstore.node.node import Node
 from kvstore.node.requests import Answer, Request
 
 
-class Host(Protocol):
+class NodeHandle(Protocol):
     """Implemented by `kvstore.server.runtime.NodeRuntime`."""
 
     @property

@@ -101,10 +101,10 @@ class Lab:
                     late = self.dice.randrange(4_000) if self.dice.random() < self.lateness else 0
                     self.wire.append((self.now + DELAY_MS + late, self.sent, name, peer, message))
 
-    def demand(self, name: NodeId = N1, *, check: bool = False) -> list[Outcome]:
+    def request_exchanges(self, name: NodeId = N1, *, check: bool = False) -> list[Outcome]:
         """Demand, and run until every peer's outcome is there."""
         ticket, before = self.sent + 1, len(self.outcomes)
-        self.carry_out(name, self.exchangers[name].demand(self.instant, ticket, check=check))
+        self.carry_out(name, self.exchangers[name].request_exchanges(self.instant, ticket, check=check))
         while sum(o.ticket == ticket for _, o in self.outcomes[before:]) < len(self.names) - 1:
             self.one()
         return [outcome for _, outcome in self.outcomes[before:] if outcome.ticket == ticket]

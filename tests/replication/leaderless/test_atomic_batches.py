@@ -34,7 +34,7 @@ def statuses(lab: Lab, handle: int) -> list[int]:
     return [status for status, *_ in lab.wrote(handle).results]
 
 
-def crowded(key: bytes) -> Lab:
+def has_siblings(key: bytes) -> Lab:
     """There is no room for one more value of this key."""
     lab = Lab(siblings_max=2)
     for value in (b"1", b"2"):
@@ -44,7 +44,7 @@ def crowded(key: bytes) -> Lab:
 
 
 def test_if_one_write_is_refused_the_others_are_not_executed() -> None:
-    lab = crowded(b"b")
+    lab = has_siblings(b"b")
     for _ in range(2):
         assert statuses(lab, ask(lab, N1, puts(*KEYS))) == [NOT_EXECUTED, TOO_MANY, NOT_EXECUTED]
     assert {(lost.key, lost.reason) for _, lost in lab.ledgers[N1]} == {(b"b", Reason.TOO_MANY_SIBLINGS)}

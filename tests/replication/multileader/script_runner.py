@@ -130,8 +130,8 @@ class Stage:
                 return ", ".join(
                     f"{self.vector({each.origin: each.last})} needs {self.vector(each.needs)}" for each in found
                 )
-            case Applied(vector=vector, asks=asks, catching_up=catching_up):
-                return f"{self.vector(decode_context(vector))}{' and you?' * asks}{' catching up' * catching_up}"
+            case Applied(vector=vector, wants_reply=wants_reply, catching_up=catching_up):
+                return f"{self.vector(decode_context(vector))}{' and you?' * wants_reply}{' catching up' * catching_up}"
             case Truncated(vector=vector):
                 return self.vector(decode_context(vector))
             case FetchState(start=start):

@@ -335,7 +335,7 @@ def test_leaders_that_know_the_same_have_nothing_to_say(lab: Lab) -> None:
 
 
 def test_strangers_are_not_heard(lab: Lab) -> None:
-    lab.hear(N1, Received(NodeId("n9"), Applied(1, encode_context({5: 5}), asks=True)))
+    lab.hear(N1, Received(NodeId("n9"), Applied(1, encode_context({5: 5}), wants_reply=True)))
     assert not lab.wire
 
 

@@ -47,7 +47,7 @@ class Storm:
             inflight_appends_max=rng.choice((1, 3, 64)),
             uncommitted_bytes_max=rng.choice((200, 1 << 20)),
             snapshot_retry_ms=Millis(300),
-            snapshot_patience_ms=Millis(2_000),
+            snapshot_timeout_ms=Millis(2_000),
             quiesce_after_ms=Millis(rng.choice((200, 400, 100_000))),
             prefer_after_ms=Millis(rng.choice((300, 1_000))),
             slow_disk_ms=Millis(rng.choice((200, 2_000))),

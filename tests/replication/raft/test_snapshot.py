@@ -127,7 +127,7 @@ class Chunks(Watch):
 
 
 def test_a_transfer_is_given_up_and_begun_anew_when_the_follower_speaks() -> None:
-    lab = behind(snapshot_patience_ms=1_000)
+    lab = behind(snapshot_timeout_ms=1_000)
     lab.cut(["n1", "n2"], ["n3"])
     lab.run(1_200)
     assert lab["n1"].followers()[1].pace == "probe" and not lab.nodes[N1].images

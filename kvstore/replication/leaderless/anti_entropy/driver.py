@@ -103,7 +103,7 @@ class AntiEntropyDriver:
         """`throttle` may be shared by all replicas of a node."""
         self._counted, self._rng, self._settings, self._throttle = counted, rng, settings, throttle
         self._scheduler: ExchangeScheduler | None = None
-        self._demands: dict[int, PendingRepair] = {}
+        self._repairs: dict[int, PendingRepair] = {}
         """By the handle of the client request."""
 
     @property
@@ -115,7 +115,7 @@ class AntiEntropyDriver:
         """Return when to call `tick`."""
         if self._scheduler is None or not self._counted.is_complete:
             return Millis(now + BUILD_INTERVAL_MS)
-        ends = [each.deadline for each in self._demands.values()]
+        ends = [each.deadline for each in self._repairs.values()]
         if self._scheduler.wake_at is not None:
             ends.append(self._scheduler.wake_at)
         return min(ends, default=None)
@@ -125,34 +125,36 @@ class AntiEntropyDriver:
         if not self._counted.is_complete:
             self._counted.count(RECORDS_PER_STEP)
         self._apply_effects(replica, self._ensure_scheduler(replica, now).on_time_passed(now), out)
-        for handle in [handle for handle, each in self._demands.items() if each.deadline <= now.monotonic]:
+        for handle in [handle for handle, each in self._repairs.items() if each.deadline <= now.monotonic]:
             self._answer(handle, now.monotonic, out)
 
     def handles(self) -> list[int]:
         """Return the handles of the client requests that wait for comparisons."""
-        return list(self._demands)
+        return list(self._repairs)
 
     def on_repair_requested(
         self, replica: "LeaderlessReplica", now: Instant, request: RepairRequested, out: Effects
     ) -> None:
         """Compare with the requested peers as soon as possible."""
         peers = [peer for peer in request.peers if peer in replica.peers]
-        self._demands[request.handle] = PendingRepair(peers, request.deadline)
+        self._repairs[request.handle] = PendingRepair(peers, request.deadline)
         if not peers:
             self._answer(request.handle, now.monotonic, out)
             return
         scheduler = self._ensure_scheduler(replica, now)
-        self._apply_effects(replica, scheduler.demand(now, request.handle, peers=peers, check=request.check), out)
+        self._apply_effects(
+            replica, scheduler.request_exchanges(now, request.handle, peers=peers, check=request.check), out
+        )
 
     def _answer(self, handle: int, now: Millis, out: Effects) -> None:
         """Answer a client request when all comparisons are done or its deadline has passed; unfinished ones count as
         failed.
         """
-        demand = self._demands.pop(handle)
-        late = [Outcome(peer, now, handle, failed="it was not finished before the deadline") for peer in demand.waiting]
+        repair = self._repairs.pop(handle)
+        late = [Outcome(peer, now, handle, failed="it was not finished before the deadline") for peer in repair.waiting]
         if late and self._scheduler is not None:
-            self._scheduler.drop_demands(handle)
-        out.replies.append((handle, Compared(demand.outcomes + late)))
+            self._scheduler.cancel_requests(handle)
+        out.replies.append((handle, Compared(repair.outcomes + late)))
 
     def _ensure_scheduler(self, replica: "LeaderlessReplica", now: Instant) -> ExchangeScheduler:
         if self._scheduler is None:
@@ -186,9 +188,9 @@ class AntiEntropyDriver:
         for outcome in done.finished:
             if outcome.complete:
                 replica.hints.clear_overflow(outcome.peer)
-            demand = self._demands.get(outcome.ticket)
-            if demand is not None and outcome.peer in demand.waiting:
-                demand.waiting.remove(outcome.peer)
-                demand.outcomes.append(outcome)
-                if not demand.waiting:
+            repair = self._repairs.get(outcome.ticket)
+            if repair is not None and outcome.peer in repair.waiting:
+                repair.waiting.remove(outcome.peer)
+                repair.outcomes.append(outcome)
+                if not repair.waiting:
                     self._answer(outcome.ticket, outcome.began, out)

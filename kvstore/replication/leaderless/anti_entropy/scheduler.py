@@ -1,9 +1,9 @@
 """Anti-entropy scheduler: decides when to compare with which replica, and handles request ids, timeouts and retries.
 
 In each pair of replicas, the one with the smaller name begins the exchanges, on a schedule. A replica that has lost its
-disk begins one with every other replica, and so does one that is requested to (`demand`). A replica takes part in one
-exchange at a time, on either side, and responds to others that it is busy unless their trees are equal: two concurrent
-exchanges would find and repair the same differences twice.
+disk begins one with every other replica, and so does one that is requested to (`request_exchanges`). A replica takes
+part in one exchange at a time, on either side, and responds to others that it is busy unless their trees are equal: two
+concurrent exchanges would find and repair the same differences twice.
 
 One request is in progress at a time. It has its own id, and only the response with that id counts, so late and
 duplicate messages do no harm. An unanswered request is repeated, and after `tries_max` attempts the exchange is
@@ -100,10 +100,10 @@ class RequestedExchange(NamedTuple):
 class _ActiveExchange:
     """The exchange that this replica began: its coroutine, and the request or pause that ends at the time `at`."""
 
-    __slots__ = ("comparison", "demand", "outcome", "request", "steps", "tries", "wake_at")
+    __slots__ = ("comparison", "outcome", "request", "requested", "steps", "tries", "wake_at")
 
-    def __init__(self, comparison: Comparison, demand: RequestedExchange | None) -> None:
-        self.comparison, self.outcome, self.demand = comparison, comparison.outcome, demand
+    def __init__(self, comparison: Comparison, requested: RequestedExchange | None) -> None:
+        self.comparison, self.outcome, self.requested = comparison, comparison.outcome, requested
         self.steps: Steps[None] = comparison.run()
         self.request: Question | None = None
         self.tries = 0
@@ -145,7 +145,7 @@ class ExchangeScheduler:
         self._down: set[NodeId] = set()
         self._due = {peer: Millis(now.monotonic + rng.randrange(settings.interval_ms)) for peer in peers}
         self._exchange_counts = dict.fromkeys(peers, 0)
-        self._demands: list[RequestedExchange] = []
+        self._requested: list[RequestedExchange] = []
         self._active: _ActiveExchange | None = None
         self._served: _ServedExchange | None = None
         self._repaired: dict[NodeId, Repaired] = {}
@@ -195,10 +195,10 @@ class ExchangeScheduler:
             self._finish(now, f"{peer} is down", out)
         if self._served is not None and self._served.peer == peer:
             self._served = None
-        self._fail_unreachable_demands(now, out)
+        self._fail_unreachable_requests(now, out)
         return self._advance(now, out)
 
-    def demand(
+    def request_exchanges(
         self, now: Instant, ticket: int, *, peers: Sequence[NodeId] | None = None, check: bool = False
     ) -> Exchanged:
         """Compare thoroughly with these peers (None: with all) now. `check`: repair nothing.
@@ -207,13 +207,13 @@ class ExchangeScheduler:
         """
         out = Exchanged()
         wanted = [peer for peer in self._peers if peers is None or peer in peers]
-        self._demands += [RequestedExchange(peer, ticket, check, now.monotonic) for peer in wanted]
-        self._fail_unreachable_demands(now, out)
+        self._requested += [RequestedExchange(peer, ticket, check, now.monotonic) for peer in wanted]
+        self._fail_unreachable_requests(now, out)
         return self._advance(now, out)
 
-    def drop_demands(self, ticket: int) -> None:
-        """Drop the demands with this ticket. An exchange in progress continues."""
-        self._demands = [demand for demand in self._demands if demand.ticket != ticket]
+    def cancel_requests(self, ticket: int) -> None:
+        """Drop the requested exchanges with this ticket. An exchange in progress continues."""
+        self._requested = [requested for requested in self._requested if requested.ticket != ticket]
 
     def recover(self, now: Instant) -> Exchanged:
         """Compare with all peers as soon as possible and clear `synced`, after `ours.recovering` has become true."""
@@ -232,7 +232,7 @@ class ExchangeScheduler:
             return self._active.wake_at
         if not self._ours.is_complete:
             return None
-        times = [demand.at for demand in self._demands]
+        times = [requested.at for requested in self._requested]
         times += [due for peer, due in self._due.items() if self._can_begin_with(peer)]
         if not times:
             return None
@@ -300,21 +300,21 @@ class ExchangeScheduler:
             if now.monotonic < self._served.until:
                 return False
             self._served = None
-        demand = next((each for each in self._demands if each.at <= now.monotonic), None)
-        if demand is not None:
-            self._demands.remove(demand)
-            peer = demand.peer
+        requested = next((each for each in self._requested if each.at <= now.monotonic), None)
+        if requested is not None:
+            self._requested.remove(requested)
+            peer = requested.peer
         else:
             due = [(at, peer) for peer, at in self._due.items() if at <= now.monotonic and self._can_begin_with(peer)]
             if not due:
                 return False
             peer = min(due)[1]
         self._exchange_counts[peer] += 1
-        thorough = demand is not None or self._exchange_counts[peer] % self._settings.thorough_every == 0
+        thorough = requested is not None or self._exchange_counts[peer] % self._settings.thorough_every == 0
         outcome = Outcome(peer, now.monotonic)
-        if demand is not None:
-            outcome.ticket, outcome.check = demand.ticket, demand.check
-        self._active = _ActiveExchange(Comparison(self._ours, self._settings, outcome, thorough=thorough), demand)
+        if requested is not None:
+            outcome.ticket, outcome.check = requested.ticket, requested.check
+        self._active = _ActiveExchange(Comparison(self._ours, self._settings, outcome, thorough=thorough), requested)
         return True
 
     def _send_request(self, now: Instant, exchange: _ActiveExchange, request: Question, out: Exchanged) -> None:
@@ -369,8 +369,8 @@ class ExchangeScheduler:
         outcome.failed, outcome.ms = failed, now.monotonic - outcome.began
         if outcome.busy:
             retry_at = Millis(now.monotonic + self._jitter(settings.busy_ms))
-            if exchange.demand is not None:
-                self._demands.append(exchange.demand._replace(at=retry_at))
+            if exchange.requested is not None:
+                self._requested.append(exchange.requested._replace(at=retry_at))
             else:
                 self._due[outcome.peer] = retry_at
             return
@@ -382,11 +382,11 @@ class ExchangeScheduler:
             wait = settings.retry_ms if failed else settings.interval_ms
             self._due[outcome.peer] = Millis(now.monotonic + self._jitter(wait))
 
-    def _fail_unreachable_demands(self, now: Instant, out: Exchanged) -> None:
-        for demand in [each for each in self._demands if each.peer in self._down]:
-            self._demands.remove(demand)
-            failed = f"{demand.peer} is down"
-            out.finished.append(Outcome(demand.peer, now.monotonic, demand.ticket, demand.check, failed))
+    def _fail_unreachable_requests(self, now: Instant, out: Exchanged) -> None:
+        for requested in [each for each in self._requested if each.peer in self._down]:
+            self._requested.remove(requested)
+            failed = f"{requested.peer} is down"
+            out.finished.append(Outcome(requested.peer, now.monotonic, requested.ticket, requested.check, failed))
 
     def _jitter(self, ms: Millis) -> int:
         """Vary a delay by up to a quarter, so that the replicas of a node do not act at the same time."""

@@ -52,8 +52,8 @@ class Hints:
         """Return the number of keys with hints for a replica, including those that were sent and are not
         acknowledged.
         """
-        returning = self._unacknowledged.get(peer)
-        return len(self._missed_keys.get(peer, ())) + (len(returning.keys) if returning is not None else 0)
+        in_flight = self._unacknowledged.get(peer)
+        return len(self._missed_keys.get(peer, ())) + (len(in_flight.keys) if in_flight is not None else 0)
 
     @property
     def is_empty(self) -> bool:
@@ -85,12 +85,12 @@ class Hints:
         for peer in list(self._missed_keys):
             if peer in replica.down:
                 continue
-            returning = self._unacknowledged.get(peer)
-            if returning is not None:
-                if now.monotonic - returning.sent_at < replica.settings.store_timeout_ms:
+            in_flight = self._unacknowledged.get(peer)
+            if in_flight is not None:
+                if now.monotonic - in_flight.sent_at < replica.settings.store_timeout_ms:
                     continue
                 # not acknowledged in time: send them again
-                self._missed_keys[peer] = {**dict.fromkeys(returning.keys), **self._missed_keys[peer]}
+                self._missed_keys[peer] = {**dict.fromkeys(in_flight.keys), **self._missed_keys[peer]}
                 del self._unacknowledged[peer]
             self._send_batch(replica, now, peer, out)
 
@@ -124,11 +124,11 @@ class Hints:
 
     def on_stored(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: Stored, out: Effects) -> None:
         """Handle that a replica has its hints on disk."""
-        returning = self._unacknowledged.get(peer)
-        if returning is None or returning.number != reply.id:
+        in_flight = self._unacknowledged.get(peer)
+        if in_flight is None or in_flight.number != reply.id:
             return
         del self._unacknowledged[peer]
-        self.returned += len(returning.keys)
+        self.returned += len(in_flight.keys)
         if not self._missed_keys.get(peer):
             self._missed_keys.pop(peer, None)
         elif peer not in replica.down:

@@ -280,12 +280,12 @@ class HintStore:
 
     def _on_stored(self, owner: NodeId, reply: Stored) -> None:
         """Delete hints that their owner has on disk."""
-        returning = self._unacknowledged.get(owner)
-        if returning is None or returning.number != reply.id:
+        in_flight = self._unacknowledged.get(owner)
+        if in_flight is None or in_flight.number != reply.id:
             return
         del self._unacknowledged[owner]
-        self._budget.returned += len(returning.hints)
-        for key, hint in returning.hints.items():
+        self._budget.returned += len(in_flight.hints)
+        for key, hint in in_flight.hints.items():
             if self._hints.get(owner, {}).get(key) is hint:  # unless the hint was updated in the meantime
                 self._remove(owner, key)
 
@@ -295,9 +295,9 @@ class HintStore:
         for owner in self._hints:
             if owner not in self._up:
                 continue
-            returning = self._unacknowledged.get(owner)
-            if returning is not None:
-                again_at = Millis(returning.sent_at + self.settings.store_timeout_ms)
+            in_flight = self._unacknowledged.get(owner)
+            if in_flight is not None:
+                again_at = Millis(in_flight.sent_at + self.settings.store_timeout_ms)
                 if now.monotonic < again_at:
                     due.append(again_at)
                     continue

@@ -19,7 +19,7 @@ from tests.replication.leaderless.exchange_cluster import N1, N2, START, Lab, fi
 
 def test_equal_replicas_exchange_one_hash() -> None:
     lab = filled(500)
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert lab.sent == 2
     assert (outcome.failed, outcome.differing, outcome.leaves) == ("", 0, 0)
     assert outcome.bytes < 100
@@ -33,11 +33,11 @@ def test_both_sides_are_mended() -> None:
     lab.fill([N1], {b"both": versions_of(2, 3)})
     lab.fill([N2], {b"both": versions_of(3, 3)})
     known = union(lab)
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert lab.maps[N1].records == lab.maps[N2].records == known
     assert (outcome.differing, outcome.pulled, outcome.pushed, outcome.false_repairs) == (5, 4, 4, 0)
     assert outcome.complete and outcome.phantom == 0
-    (again,) = lab.demand()
+    (again,) = lab.request_exchanges()
     assert again.differing == 0
 
 
@@ -46,7 +46,7 @@ def test_who_is_behind_is_not_asked_for_what_it_lacks() -> None:
     lab = filled(10)
     newer = Versions({1: 1, 2: 1}, versions_of(2, 1).siblings)
     lab.fill([N1], {key(0): newer})
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert (outcome.pulled, outcome.pushed, outcome.false_repairs) == (0, 1, 0)
     assert lab.maps[N2].record(key(0)) == encode(newer)
 
@@ -55,7 +55,7 @@ def test_checking_only_counts() -> None:
     lab = filled(100)
     lab.fill([N2], {key(i): versions_of(2, i + 1) for i in range(90, 130)})
     before = dict(lab.maps[N1].records), dict(lab.maps[N2].records)
-    (outcome,) = lab.demand(check=True)
+    (outcome,) = lab.request_exchanges(check=True)
     assert (outcome.differing, outcome.pulled, outcome.pushed) == (40, 0, 0)
     assert before == (lab.maps[N1].records, lab.maps[N2].records)
     assert not outcome.complete
@@ -65,7 +65,7 @@ def test_checking_only_counts() -> None:
 def test_an_empty_replica_is_filled(wiped: NodeId) -> None:
     lab = filled(3_000, page_keys=100, pull_keys=70, batch_bytes=1_000)
     lab.maps[wiped].tree, lab.maps[wiped].records = Tree(10), {}
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert lab.is_converged
     assert outcome.pulled + outcome.pushed == outcome.differing == 3_000
     assert outcome.false_repairs == 0
@@ -74,7 +74,7 @@ def test_an_empty_replica_is_filled(wiped: NodeId) -> None:
 def test_few_differences_among_many_keys_cost_little() -> None:
     lab = filled(20_000, bits=16)
     lab.fill([N2], {key(i): versions_of(2, i + 1) for i in range(0, 20_000, 400)})
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert lab.is_converged
     assert outcome.differing == outcome.pulled == 50
     assert outcome.bytes < 40_000
@@ -106,7 +106,7 @@ def test_any_two_maps_become_their_union(
             lab.maps[name].merge([(name_of_key, encode(mine))])
     known = union(lab)
     for _ in range(30):
-        (outcome,) = lab.demand()
+        (outcome,) = lab.request_exchanges()
         if not outcome.failed:
             break
     assert lab.maps[N1].records == lab.maps[N2].records == known
@@ -117,7 +117,7 @@ def test_any_two_maps_become_their_union(
 def test_what_arrives_within_a_moment_is_not_repaired() -> None:
     lab = filled(100)
     lab.fill([N1], {b"under way": versions_of(2, 1, stamp_ms=START)})
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     while lab.now < 100:
         lab.one()
         lab.now += 1
@@ -133,7 +133,7 @@ def test_a_young_record_is_left_to_its_coordinator() -> None:
     lab.fill([N2], {b"young, too": versions_of(3, 1, stamp_ms=START + 500), key(5): versions_of(3, 2)})
     lab.fill([N2], {b"young, too": versions_of(3, 3, stamp_ms=START + 500)})
     lab.fill([N1], {b"young, too": versions_of(2, 9, stamp_ms=0)})
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert (outcome.differing, outcome.pulled, outcome.pushed, outcome.skipped) == (4, 1, 2, 2)
     assert not outcome.complete
     assert b"young" not in lab.maps[N2].records
@@ -168,14 +168,14 @@ def test_under_steady_writing_nothing_is_repaired_for_nothing() -> None:
 def test_trees_of_different_depth_do_not_fit() -> None:
     lab = filled(10)
     lab.maps[N2].tree = Tree(12)
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert outcome.failed == "n2 sent an invalid response: its tree has 12 bits instead of 10"
 
 
 def test_a_tree_that_was_told_wrong_is_noticed() -> None:
     lab = filled(10)
     lab.maps[N2].tree.change(17, 0, 5)
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert (outcome.leaves, outcome.differing, outcome.phantom) == (1, 0, 1)
 
 
@@ -210,7 +210,7 @@ def test_messages_are_as_long_as_the_settings_say(monkeypatch: pytest.MonkeyPatc
     lab = filled(0, page_keys=50, pull_keys=20, batch_bytes=500, hashes_max=256)
     lab.fill([N1], {b"a%d" % i: versions_of(2, i + 1) for i in range(100)})
     lab.fill([N2], {b"b%d" % i: versions_of(3, i + 1) for i in range(100)})
-    lab.demand()
+    lab.request_exchanges()
     assert lab.is_converged
     repairs = [sum(len(record) for _, record in each.records) for each in lab.said if isinstance(each, Repair)]
     assert len(repairs) > 3 and max(repairs) <= 500
@@ -226,7 +226,7 @@ def test_messages_are_as_long_as_the_settings_say(monkeypatch: pytest.MonkeyPatc
 def test_few_leaves_are_named() -> None:
     lab = filled(100)
     lab.fill([N2], {b"new": versions_of(3, 1)})
-    lab.demand()
+    lab.request_exchanges()
     assert [each.leaves for each in lab.said if isinstance(each, ListLeaves)] == [
         [lab.maps[N1].tree.leaf_of(key_hash(b"new"))]
     ]
@@ -242,7 +242,7 @@ def test_what_arrives_while_it_is_being_repaired_is_a_false_repair(
     """An old record comes by another way between the question and the answer."""
     lab = filled(100)
     lab.fill([where], {b"news": versions_of(3, 1)})
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     while not lab.outcomes:
         if lab.wire and isinstance(lab.wire[-1][-1], kind) and b"news" not in lab.maps[late].records:
             if kind is Pull:  # answered, and then it arrives
@@ -258,7 +258,7 @@ def test_who_recovers_waits_for_nothing() -> None:
     lab.maps[N1].recovering = True
     write = hot(lab)
     lab.fill([N2], {b"young": versions_of(3, 1, stamp_ms=START)})
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     while not lab.outcomes:
         write()
         lab.one()

@@ -70,23 +70,23 @@ def test_who_lost_its_disk_knows_when_it_has_everything() -> None:
 def test_matching_another_that_recovers_proves_nothing() -> None:
     lab = filled(0)
     lab.maps[N1].recovering = lab.maps[N2].recovering = True
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert outcome.peer_recovering
     assert not lab.exchangers[N1].has_synced(Millis(0))
 
 
 def test_a_check_is_no_sync_but_an_equal_pair_is() -> None:
     lab = filled(10)
-    lab.demand(check=True)
+    lab.request_exchanges(check=True)
     assert not lab.exchangers[N1].has_synced(Millis(0))
-    lab.demand()
+    lab.request_exchanges()
     assert lab.exchangers[N1].has_synced(Millis(0))
     assert not lab.exchangers[N1].has_synced(Millis(lab.now + 1))
 
 
 def test_a_question_is_repeated_and_then_given_up() -> None:
     lab = filled(10, loss=1.0)
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert outcome.failed == "n2 does not answer"
     assert lab.sent == lab.settings.tries_max
     assert lab.now == lab.settings.tries_max * lab.settings.timeout_ms
@@ -101,7 +101,7 @@ def test_a_peer_that_is_down_is_not_asked() -> None:
     exchanger = lab.exchangers[N1]
     lab.carry_out(N1, exchanger.on_peer_down(lab.instant, N2))
     assert exchanger.wake_at is None
-    (outcome,) = lab.demand()
+    (outcome,) = lab.request_exchanges()
     assert outcome.failed == "n2 is down"
     lab.carry_out(N1, exchanger.on_peer_up(lab.instant, N2))
     lab.run(lab.settings.after_up_ms * 2)
@@ -110,7 +110,7 @@ def test_a_peer_that_is_down_is_not_asked() -> None:
 
 def test_going_down_ends_what_is_under_way() -> None:
     lab = filled(10)
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 5))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 5))
     lab.carry_out(N1, lab.exchangers[N1].on_peer_down(lab.instant, N2))
     assert [(o.ticket, o.failed) for _, o in lab.outcomes] == [(5, "n2 is down")]
 
@@ -120,7 +120,7 @@ def test_one_exchange_at_a_time() -> None:
     for position, name in enumerate(lab.names):
         lab.fill([name], {b"own": versions_of(5 + position, 1)})
     for name in (N1, N2, N3):
-        lab.carry_out(name, lab.exchangers[name].demand(lab.instant, 1))
+        lab.carry_out(name, lab.exchangers[name].request_exchanges(lab.instant, 1))
     lab.run(30_000)
     assert lab.is_converged
     assert [o.failed for _, o in lab.outcomes if o.ticket] == [""] * 6
@@ -152,7 +152,7 @@ def test_an_answer_that_makes_no_sense_harms_nobody(
     lab = filled(10)
     lab.fill([N1], {b"a": versions_of(2, 1), key(1): versions_of(2, 2)})
     lab.fill([N2], {key(1): versions_of(3, 2)})
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     answers = 0
     while not lab.outcomes:
         if lab.wire and lab.wire[0][2] == N2:
@@ -164,7 +164,7 @@ def test_an_answer_that_makes_no_sense_harms_nobody(
         lab.one()
     assert answers >= nth
     assert failed in lab.outcomes[0][1].failed and bool(failed) == bool(lab.outcomes[0][1].failed)
-    lab.demand()
+    lab.request_exchanges()
     assert lab.is_converged
     assert not lab.wire
 
@@ -172,7 +172,7 @@ def test_an_answer_that_makes_no_sense_harms_nobody(
 def test_a_listing_that_does_not_go_on_is_not_waited_for() -> None:
     lab = filled(10, page_keys=3)
     lab.fill([N1], {b"a": versions_of(2, 1)})
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     while not lab.outcomes:
         if lab.wire and isinstance(lab.wire[0][4], LeavesListed):
             at, number, sender, to, message = lab.wire.pop()
@@ -183,7 +183,7 @@ def test_a_listing_that_does_not_go_on_is_not_waited_for() -> None:
 
 def test_only_who_was_asked_can_answer() -> None:
     lab = filled(10, count=3)
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     _, _, _, to, question = lab.wire.pop()
     assert to == N2
     lab.carry_out(N1, lab.exchangers[N1].on_message(lab.instant, N3, TreesCompared(question.id, 10, equal=True)))
@@ -194,14 +194,14 @@ def test_only_who_was_asked_can_answer() -> None:
 
 def test_a_demand_that_waits_ends_when_its_peer_goes_down() -> None:
     lab = filled(10, count=3)
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     lab.carry_out(N1, lab.exchangers[N1].on_peer_down(lab.instant, N3))
     assert [(outcome.peer, outcome.failed) for _, outcome in lab.outcomes] == [(N3, "n3 is down")]
 
 
 def test_losing_the_disk_forgets_who_was_matched() -> None:
     lab = filled(10)
-    lab.demand()
+    lab.request_exchanges()
     assert lab.exchangers[N1].has_synced(Millis(0))
     lab.exchangers[N1].recover(lab.instant)
     assert not lab.exchangers[N1].has_synced(Millis(0))
@@ -211,7 +211,7 @@ def test_looking_at_keys_is_throttled_too() -> None:
     """A thousand keys are looked at for one that differs: as many as a hundred that are sent."""
     lab = filled(1_000, keys_per_s=100, page_keys=100)
     lab.fill([N2], {key(5): versions_of(2, 1)})
-    lab.demand()
+    lab.request_exchanges()
     assert 1_000 < lab.now < 2_500
 
 
@@ -219,7 +219,7 @@ def test_what_others_do_delays_a_question() -> None:
     """The throttle is that of all replicas of a node."""
     lab = filled(10)
     lab.exchangers[N1]._throttle.charge(Millis(0), 0, lab.settings.bytes_per_s * 7)
-    lab.demand()
+    lab.request_exchanges()
     assert 7_000 <= lab.now < 7_100
 
 
@@ -241,7 +241,7 @@ def test_the_throttle_stretches_an_exchange() -> None:
     for keys_per_s in (100_000, 1_000):
         lab = filled(0, keys_per_s=keys_per_s, page_keys=100)
         lab.fill([N2], {key(i): versions_of(1, i + 1) for i in range(1_000)})
-        lab.demand()
+        lab.request_exchanges()
         assert lab.is_converged
         times.append(lab.now)
     assert times[0] < 1_000 < 1_400 < times[1] < 3_000
@@ -250,7 +250,7 @@ def test_the_throttle_stretches_an_exchange() -> None:
 def test_bytes_are_throttled_too() -> None:
     lab = filled(0, bytes_per_s=10_000, settle_ms=0, batch_bytes=1_000)
     lab.fill([N2], {key(i): versions_of(1, i + 1, b"x" * 1_000) for i in range(50)})
-    lab.demand()
+    lab.request_exchanges()
     assert 5_000 < lab.now < 10_000
 
 
@@ -265,7 +265,7 @@ def test_an_exchanger_alone_has_nothing_to_do() -> None:
     settings_, now = ExchangeSettings(), Instant(Millis(0), Millis(0))
     alone = ExchangeScheduler(N1, [], Map(), settings_, Throttle(settings_), Random(0), now)
     assert alone.wake_at is None
-    assert alone.demand(now, 1).finished == []
+    assert alone.request_exchanges(now, 1).finished == []
     assert alone.has_synced(Millis(0))
 
 
@@ -277,7 +277,7 @@ def test_sizes_grow_with_what_is_in_a_message(message: CompareTrees | FetchHashe
 def test_it_tells_what_it_did() -> None:
     lab = filled(10)
     lab.fill([N2], {b"new": versions_of(2, 1)})
-    lab.demand()
+    lab.request_exchanges()
     assert str(lab.exchangers[N1]) == "1 exchanges, 0 equal, 1 pulled, 0 pushed, 0 false"
 
 
@@ -286,7 +286,7 @@ def test_a_tree_that_does_not_count_everything_yet_is_not_compared() -> None:
     lab.fill([N2], {b"new": versions_of(2, 1)})
     lab.maps[N1].is_complete = False
     assert lab.exchangers[N1].wake_at is None
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     assert lab.sent == 0
     lab.maps[N1].is_complete, lab.maps[N2].is_complete = True, False
     lab.run(5_000)
@@ -301,7 +301,7 @@ def test_a_tree_that_does_not_count_everything_yet_is_not_compared() -> None:
 def test_a_tree_that_is_made_anew_ends_what_is_under_way(broken: NodeId) -> None:
     lab = filled(10)
     lab.fill([N2], {b"new": versions_of(2, 1)})
-    lab.carry_out(N1, lab.exchangers[N1].demand(lab.instant, 1))
+    lab.carry_out(N1, lab.exchangers[N1].request_exchanges(lab.instant, 1))
     for _ in range(4):
         lab.one()
     assert lab.exchangers[N1].wake_at is not None
