@@ -176,7 +176,7 @@ def test_a_call_may_be_of_several_requests() -> None:
         load, tally = EtcdLoad(endpoint, connections=1), Tally()
         (last,) = requests(load, 1)
         load.drive(iter([(*last[:3], lambda _: last)] * 3), 1, tally)
-        assert load._lanes[0].http2.call(last[0], last[1]) == 13, "six streams were used before"
+        assert load._channels[0].http2.call(last[0], last[1]) == 13, "six streams were used before"
         load.close()
     assert (load.acknowledged, tally.errors) == (3, 0)
 
@@ -205,8 +205,8 @@ def test_silence_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(etcd_load, "SILENCE_S_MAX", 0.1)
     with serving(Script(answered=5, then=b"", connections=1)) as endpoint:
         load = EtcdLoad(endpoint, connections=1)
-        load._lanes[0].socket.setblocking(False)
-        load._lanes[0].flush = lambda: True  # type: ignore[method-assign]
+        load._channels[0].socket.setblocking(False)
+        load._channels[0].flush = lambda: True  # type: ignore[method-assign]
         with pytest.raises(LoadFailed, match="not answered"):
             load.drive(requests(load, 1), 1, Tally())
         load.close()
