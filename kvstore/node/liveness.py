@@ -71,18 +71,18 @@ class PeerChange(Enum):
 class Identity:
     """Identity of this node, and the members at the founding as recorded on its disk (empty: not founded yet)."""
 
-    __slots__ = ("boot", "incarnation", "me", "members", "place")
+    __slots__ = ("boot", "founded", "incarnation", "me", "members", "place")
 
     def __init__(
         self, me: NodeId, incarnation: Incarnation, boot: int, members: dict[str, int], place: str = ""
     ) -> None:
-        self.me, self.incarnation, self.boot, self.members = me, incarnation, boot, dict(members)
+        self.me, self.incarnation, self.boot = me, incarnation, boot
+        self.set_members(dict(members))
         self.place = place
         """Where the disk is; a copy of the disk is at another place."""
 
-    @property
-    def founded(self) -> bool:
-        return bool(self.members)
+    def set_members(self, members: dict[str, int]) -> None:
+        self.members, self.founded = members, bool(members)
 
     @property
     def wiped(self) -> bool:
@@ -107,7 +107,7 @@ class Liveness:
         self._started_at: Millis | None = None
         self.next_heartbeat_at = Millis(0)
         if not peers and not identity.founded:
-            identity.members = {identity.me: identity.incarnation}
+            identity.set_members({identity.me: identity.incarnation})
 
     def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False) -> NodeHeartbeat:
         recorded = Incarnation(self.identity.members.get(peer, 0))
@@ -187,15 +187,14 @@ class Liveness:
     def _updated_members(self) -> ClusterFormation | None:
         """Record peers that were founded with another incarnation than the recorded one."""
         members = self.identity.members
-        new: dict[str, int] = {
-            peer: heartbeat.incarnation
-            for peer, heartbeat in self._heartbeats.items()
-            if heartbeat.formed and members.get(peer) != heartbeat.incarnation
-        }
+        new: dict[str, int] = {}
+        for peer, heartbeat in self._heartbeats.items():
+            if heartbeat.formed and members.get(peer) != heartbeat.incarnation:
+                new[peer] = heartbeat.incarnation
         return self._record({**members, **new}) if new else None
 
     def _record(self, members: dict[str, int]) -> ClusterFormation:
-        self.identity.members = members
+        self.identity.set_members(members)
         return ClusterFormation(members)
 
     def is_up(self, peer: NodeId) -> bool:
@@ -261,6 +260,11 @@ class Liveness:
 def _check_disk(peer: Peer, heartbeat: NodeHeartbeat) -> None:
     """Compare a peer's disk with its last known state, which is kept as a proof for the peer if the disk is behind."""
     seen = peer.disks.get(heartbeat.incarnation)
+    if seen is not None and seen.position == heartbeat.position and heartbeat.starts:
+        boot, first = heartbeat.starts[-1]
+        if boot == seen.boot and first <= seen.position:
+            peer.is_behind = False
+            return  # nothing was written since the last heartbeat
     peer.is_behind = (
         bool(heartbeat.starts)
         and seen is not None

@@ -283,7 +283,7 @@ class Node:
     def _on_frame(self, out: StepOutput, frame: FrameArrived) -> None:
         sender = frame.sender
         for _, message in frame.messages:
-            if isinstance(message, NodeHeartbeat) and sender in self.liveness.peers:
+            if type(message) is NodeHeartbeat and sender in self.liveness.peers:
                 self._on_heartbeat(out, frame, message)
         if self.liveness.is_stale(sender, frame.incarnation):
             return
@@ -349,7 +349,10 @@ class Node:
     def _on_time(self, out: StepOutput) -> bool:
         """Run everything that is due. Return whether heartbeats were."""
         now = out.now.monotonic
-        while self._alarms and self._alarms[0][0] <= now:
+        # A heartbeat also renews the alarms before the next one. Most are election timeouts that were postponed since,
+        # and would each cause a step without work.
+        until = now if now < self.liveness.next_heartbeat_at else now + self.config.raft.heartbeat_ms - 1
+        while self._alarms and self._alarms[0][0] <= until:
             when, group = heappop(self._alarms)
             if self._alarm_of.get(group) != when:
                 continue  # replaced by an earlier alarm, which has fired
@@ -427,7 +430,7 @@ class Node:
         ):
             if when is not None and when < wake_at:
                 wake_at = when
-        return max(now, wake_at)
+        return wake_at if wake_at > now else now
 
     # ── clients ──────────────────────────────────────────────────────────────────────────────────────────────────
 

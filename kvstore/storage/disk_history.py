@@ -40,7 +40,10 @@ def writer_of(starts: Sequence[Start], position: int) -> int | None:
     >>> [writer_of(((7, 1), (9, 101)), position) for position in (0, 1, 100, 101, 500)]
     [None, 7, 7, 9, 9]
     """
-    return next((boot for boot, first in reversed(starts) if first <= position), None)
+    for boot, first in reversed(starts):
+        if first <= position:
+            return boot
+    return None
 
 
 def refutes(starts: Sequence[Start], end: int, boot: int, position: int) -> bool:

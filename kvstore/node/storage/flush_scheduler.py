@@ -43,13 +43,13 @@ class Pace:
     def __init__(self, interval_ms: int) -> None:
         self._delay_ms_max = interval_ms
         self._busy_since = self._slice_since = Millis(0)
-        self._is_busy = self._has_slice = False
+        self.is_busy = self._has_slice = False
         self.pause_until = Millis(0)
 
     def begin_slice(self, now: Millis) -> None:
         """Begin a slice, or continue it."""
-        if not self._is_busy:
-            self._busy_since, self._is_busy = now, True
+        if not self.is_busy:
+            self._busy_since, self.is_busy = now, True
         if not self._has_slice:
             self._slice_since, self._has_slice = now, True
 
@@ -63,7 +63,7 @@ class Pace:
 
     def on_idle(self) -> None:
         """Handle that no flush is due."""
-        self._is_busy = False
+        self.is_busy = False
 
 
 class FlushScheduler:
@@ -104,7 +104,7 @@ class FlushScheduler:
         """Return when there is something to do next."""
         if self._slice_groups:
             return now
-        first = next(iter(self._waiting.values()), None)
+        first = next(iter(self._waiting.values())) if self._waiting else None
         if self._due and not self._being_written and self._pauses.pause_until > now:
             return self._pauses.pause_until if first is None else min(first, self._pauses.pause_until)
         return first
@@ -143,6 +143,8 @@ class FlushScheduler:
         if self._being_written:
             return
         if not self._slice_groups:
+            if not self._due and not self._pauses.is_busy:
+                return  # the usual case
             self._pauses.end_slice(out.now.monotonic)
             if not self._due:
                 self._pauses.on_idle()

@@ -59,6 +59,9 @@ from kvstore.replication.raft.recovery import Recovery
 from kvstore.replication.raft.settings import RaftSettings, next_tick
 from kvstore.replication.raft.snapshot import IncomingSnapshot
 
+_LEADER_TRAFFIC = frozenset((AppendRequest, AppendReply, Heartbeat, HeartbeatReply))
+"""Nearly all messages are of these types."""
+
 
 class Role(Enum):
     """The role of a replica."""
@@ -243,17 +246,17 @@ class RaftReplica:
         """Handle one event at an instant of the monotonic clock, and return its effects."""
         out = Effects()
         match event:
-            case Received(sender=sender, message=message):
-                if sender in self.peers:
-                    self._on_message(now, sender, message, out)
-            case Persisted(end=end):
-                self._on_persisted(now, end, out)
+            case Received():
+                if event.sender in self.peers:
+                    self._on_message(now, event.sender, event.message, out)
+            case TimePassed():
+                self._on_time_passed(now, out)
+            case Persisted():
+                self._on_persisted(now, event.end, out)
             case Propose():
                 append.on_propose(self, now, event, out)
             case ReadRequested():
                 read_index.on_read_requested(self, now, event, out)
-            case TimePassed():
-                self._on_time_passed(now, out)
             case Compact(upto=upto):
                 self._on_compact(upto)
             case ChunkRead():
@@ -273,6 +276,9 @@ class RaftReplica:
 
     def _on_message(self, now: Millis, sender: NodeId, message: Message, out: Effects) -> None:
         """Handle messages with their own rules about terms first; for all others the term is checked here."""
+        if type(message) in _LEADER_TRAFFIC and message.term == self.hard_state.term:
+            self._on_message_of_this_term(now, sender, message, out)
+            return
         match message:
             case VoteRequest():
                 election.on_vote_request(self, now, sender, message, out)
