@@ -99,11 +99,11 @@ def measure(scenario: str, budget: int, *, reads: int, seed: int) -> Figure:
     started_at = at
     for _ in range(reads):
         at += round(rng.expovariate(1 / READ_INTERVAL)) + 1
-        cluster.scheduler.post(at, "reader", "reads", readers.get, rng.choice(well))
+        cluster.scheduler.post(at, readers.get, rng.choice(well))
     if scenario == "stops":
         for second in range(started_at, at, SECOND):
-            cluster.scheduler.post(second, slow, "stops", cluster.machines[slow].pause)
-            cluster.scheduler.post(second + PAUSE, slow, "goes on", cluster.machines[slow].resume)
+            cluster.scheduler.post(second, cluster.machines[slow].pause)
+            cluster.scheduler.post(second + PAUSE, cluster.machines[slow].resume)
     cluster.run_for(
         at - started_at + REQUEST_TIMEOUT_MS * MILLI, lambda: len(readers.latencies) + len(readers.failed) >= reads
     )

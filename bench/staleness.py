@@ -116,7 +116,7 @@ class SimulatedStore:
         for number in range(reads):
             for place, after in enumerate(self._found):
                 at += round(self._rng.expovariate(1 / WRITE_INTERVAL)) + 1
-                cluster.scheduler.post(at, "writer", "writes", self._put, b"%d/%d" % (place, number), after)
+                cluster.scheduler.post(at, self._put, b"%d/%d" % (place, number), after)
         cluster.run_for(
             at - cluster.now + REQUEST_TIMEOUT_MS * MILLI,
             lambda: bool(self._failure) or all(len(found) >= reads for found in self._found.values()),
@@ -133,7 +133,7 @@ class SimulatedStore:
 
         def done(answer: Answer | None) -> None:
             if isinstance(answer, Written):
-                cluster.scheduler.after(round(after_ms * MILLI), "reader", "reads", self._get, key, after_ms)
+                cluster.scheduler.after(round(after_ms * MILLI), self._get, key, after_ms)
             else:
                 self._failure = self._failure or f"a write ended with {answer}"
 

@@ -126,7 +126,7 @@ class FaultReplayer:
     def begin(self) -> None:
         self.recorder.begin()
         for action in self._actions:
-            self._cluster.scheduler.after(action.at, "nemesis", "strikes", self._apply, action.what)
+            self._cluster.scheduler.after(action.at, self._apply, action.what)
 
     def stop(self) -> None:
         self._is_stopped = True

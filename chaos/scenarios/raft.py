@@ -322,7 +322,7 @@ class ScenarioRunner:
                 go_on(event)
 
         number = self._events.subscribe_once(trigger.fits, on_cue) if trigger.fits is not None else 0
-        self._cluster.scheduler.after(trigger.timeout, "plot", "next act", on_cue, None)
+        self._cluster.scheduler.after(trigger.timeout, on_cue, None)
 
 
 class _Performance:

@@ -273,7 +273,7 @@ class AnomalyRunner(Traffic):
         def strike(event: StepEvent) -> None:
             self.cluster.inject(words.Crash((event.node,), torn=False, in_step=True))
             later = self._rng.choice((1, 50, 500)) * MILLI
-            self.cluster.scheduler.after(later, "stage", "relents", self.cluster.inject, words.Restart((event.node,)))
+            self.cluster.scheduler.after(later, self.cluster.inject, words.Restart((event.node,)))
 
         self._events.subscribe_once(fits, strike)
 

@@ -135,12 +135,13 @@ class Invariants:
     def stepped(self, machine: Machine, effects: Effects) -> None:
         assert machine.node is not None, "a machine without a node does not step"
         self.steps += 1
-        self._check_applied(machine, machine.node.groups.stepped)
+        if stepped := machine.node.groups.stepped:
+            self._check_applied(machine, stepped)
         if effects.ring_changed:
             for host in self._hosts(machine):
                 if host.raft.is_leader:
                     self._check_leader(machine, host)
-        if self.events.has_subscribers:
+        if self.events.subscriptions:
             for event in (*self._step_events, *events_in(effects, machine.name)):
                 self.events.publish(event)
         self._step_events.clear()

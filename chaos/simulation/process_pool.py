@@ -10,6 +10,7 @@ from typing import TypeVar
 
 Item = TypeVar("Item")
 Found = TypeVar("Found")
+GC_THRESHOLD = 50_000
 
 
 def map_in_processes(
@@ -25,9 +26,13 @@ def map_in_processes(
 
 
 def freeze_memory() -> None:
-    """Exclude all existing objects from garbage collection: imported modules stay, and need not be scanned again."""
+    """Exclude all existing objects from garbage collection: imported modules stay, and need not be scanned again.
+
+    Collections also become rarer: a run makes many objects, and few cycles.
+    """
     gc.collect()
     gc.freeze()
+    gc.set_threshold(GC_THRESHOLD)
 
 
 def _init_worker() -> None:

@@ -60,32 +60,28 @@ class EventBus:
     """Passes events to subscribers. Without subscribers no events need to be collected."""
 
     def __init__(self) -> None:
-        self._subscriptions: dict[int, tuple[Callable[[StepEvent], bool], Callable[[StepEvent], None]]] = {}
+        self.subscriptions: dict[int, tuple[Callable[[StepEvent], bool], Callable[[StepEvent], None]]] = {}
         self._last_number = 0
         self.is_publishing = False
         """Whether a subscriber is handling an event right now, in the middle of a node's step."""
 
-    @property
-    def has_subscribers(self) -> bool:
-        return bool(self._subscriptions)
-
     def subscribe_once(self, fits: Callable[[StepEvent], bool], then: Callable[[StepEvent], None]) -> int:
         """Call `then(news)` for the first event that fits. Return a number for cancelling this."""
         self._last_number += 1
-        self._subscriptions[self._last_number] = (fits, then)
+        self.subscriptions[self._last_number] = (fits, then)
         return self._last_number
 
     def cancel(self, number: int) -> None:
         """Cancel a subscription."""
-        self._subscriptions.pop(number, None)
+        self.subscriptions.pop(number, None)
 
     def cancel_all(self) -> None:
-        self._subscriptions.clear()
+        self.subscriptions.clear()
 
     def publish(self, event: StepEvent) -> None:
         """Pass an event to the subscribers that it fits."""
-        for number, (fits, then) in list(self._subscriptions.items()):
-            if number in self._subscriptions and fits(event):
+        for number, (fits, then) in list(self.subscriptions.items()):
+            if number in self.subscriptions and fits(event):
                 self.cancel(number)
                 self.is_publishing = True
                 then(event)

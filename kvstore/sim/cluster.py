@@ -134,6 +134,9 @@ class SimCluster:
         return self.scheduler.run_until(self.now + duration, until)
 
     def _deliver(self, to: NodeId, what: FrameArrived | LinkLost) -> None:
+        if not self.offline_leaders:
+            self.machines[to].receive(what)
+            return
         sender = what.sender if isinstance(what, FrameArrived) else what.peer
         if to in self.offline_leaders:
             self.offline_leaders[to].deliver_from_node(what)

@@ -4,7 +4,8 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from random import Random
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from kvstore.core.errors import StorageFull
 from kvstore.node.environment import AFTER_COMMIT, AFTER_JOURNAL_SYNC, BEFORE_COMMIT, BEFORE_JOURNAL_SYNC
@@ -22,7 +23,7 @@ NO_ROOM_RETRY = 250 * MILLI
 """Interval at which a write that does not fit is retried."""
 
 
-class _Write(NamedTuple):
+class _Write(Struct, order=True):
     order: int
     batch: Batch
     ticket: int
@@ -40,13 +41,12 @@ class Disk:
     def __init__(
         self,
         scheduler: Scheduler,
-        name: str,
         rng: Random,
         fsync_us: tuple[Micros, Micros],
         on_synced: Callable[[int, float], None],
         on_rows: Callable[[int], None],
     ) -> None:
-        self._scheduler, self._name, self._rng = scheduler, name, rng
+        self._scheduler, self._rng = scheduler, rng
         self._on_synced, self._on_rows = on_synced, on_rows
         self.engine = MemoryEngine()
         self.fsync_us = fsync_us
@@ -82,7 +82,7 @@ class Disk:
     def _start(self) -> None:
         """Start the next write of each file, if possible."""
         rows_first = self._rows[0].order if self._rows else self._order + 1
-        if DATA not in self._busy and rows_first < self._next_for_data():
+        if self._rows and DATA not in self._busy and rows_first < self._next_for_data():
             self._sync(DATA, [self._rows.popleft()], self._rows_synced)
         if JOURNAL in self._busy or not self._batches:
             return
@@ -94,7 +94,10 @@ class Disk:
 
     def _next_for_data(self) -> int:
         """Return the order of the next batch that does not go to the journal alone."""
-        return next((write.order for write in self._batches if write.way is not Destination.JOURNAL), self._order + 1)
+        for write in self._batches:
+            if write.way is not Destination.JOURNAL:
+                return write.order
+        return self._order + 1
 
     def _take_run(self, before: int) -> list[_Write]:
         """Take the batches at the head of the queue that go to the same file."""
@@ -108,7 +111,7 @@ class Disk:
 
     def _sync(self, file: int, writes: list[_Write], then: Callable[[int, float], None]) -> None:
         self._busy.add(file)
-        parts = deque(_parts([write.batch for write in writes]))
+        parts = deque(_parts(writes))
         self._commit_parts(self._generation, file, parts, writes[-1].ticket, then)
 
     def _commit_parts(
@@ -123,15 +126,13 @@ class Disk:
                 self.engine.commit_unsynced(parts[0], file)
             except StorageFull:
                 self._lacking.add(file)
-                self._scheduler.after(
-                    NO_ROOM_RETRY, self._name, "no room", self._commit_parts, life, file, parts, ticket, then
-                )
+                self._scheduler.after(NO_ROOM_RETRY, self._commit_parts, life, file, parts, ticket, then)
                 return
             parts.popleft()
         took = between(self._rng, *self.fsync_us)
         if self.at_point is not None:
             took += self.at_point(BEFORE_JOURNAL_SYNC if file == JOURNAL else BEFORE_COMMIT)
-        self._scheduler.after(took, self._name, "synced", self._synced, self._generation, file, ticket, took, then)
+        self._scheduler.after(took, self._synced, self._generation, file, ticket, took, then)
 
     def _synced(self, life: int, file: int, ticket: int, took: Micros, then: Callable[[int, float], None]) -> None:
         if life != self._generation:
@@ -145,9 +146,7 @@ class Disk:
         if self.at_point is not None:
             stalled = self.at_point(AFTER_JOURNAL_SYNC if file == JOURNAL else AFTER_COMMIT)
             if stalled:
-                self._scheduler.after(
-                    stalled, self._name, "told", self._notify, life, file, ticket, took + stalled, then
-                )
+                self._scheduler.after(stalled, self._notify, life, file, ticket, took + stalled, then)
                 return
         self._notify(life, file, ticket, took, then)
 
@@ -211,9 +210,10 @@ def _ignore_failure(reason: str) -> None:
     """Default of `on_failed`, for a disk without a machine."""
 
 
-def _parts(batches: list[Batch]) -> list[Batch]:
+def _parts(writes: list[_Write]) -> list[Batch]:
     """Return the parts that are written in one operation each, in their order."""
-    if any(route_of(batch) is not Destination.BOTH for batch in batches):
+    batches = [write.batch for write in writes]
+    if any(write.way is not Destination.BOTH for write in writes):
         return batches  # each batch is written whole, since it is one transaction or one record
     halves = [split(batch) for batch in batches]
     return [hot for hot, _ in halves if hot] + [cold for _, cold in halves if cold]

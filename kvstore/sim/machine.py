@@ -37,7 +37,7 @@ from kvstore.sim.disk import Disk
 from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.sim.network import Network
 from kvstore.sim.recorded_environment import Failpoint, RecordedEnvironment, find_failpoint
-from kvstore.sim.scheduler import MILLI, SECOND, Clock, Micros, RandomStreams, Scheduler, between
+from kvstore.sim.scheduler import MILLI, SECOND, Clock, Micros, RandomStreams, Scheduler
 from kvstore.storage.engine import Batch
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -122,7 +122,7 @@ class Machine:
         self.name = NodeId(config.node.id)
         self.config, self.clock, self.observer = config, clock, watcher
         rng = streams.stream(f"disk {self.name}")
-        self.disk = Disk(scheduler, self.name, rng, fsync_us, self._on_synced, self._on_rows)
+        self.disk = Disk(scheduler, rng, fsync_us, self._on_synced, self._on_rows)
         self.disk.on_failed = lambda reason: self.fail(f"the disk failed: {reason}")
         self.node: Node | None = None
         self.paused = False
@@ -150,10 +150,12 @@ class Machine:
         self._scheduler, self._streams, self._network = scheduler, streams, network
         self._rate = clock.rate
         self._rng = streams.stream(f"machine {self.name}")
-        self._step_us = step_us
+        self._step_us_min, self._step_us_choices = step_us[0], step_us[1] - step_us[0] + 1
         self._inbox: list[Event] = []
         self._open_requests: dict[int, tuple[Request, Callable[[Answer | None], None], Micros]] = {}
         self._is_due = False
+        self._requested_wake_up: Millis | None = None
+        """The time by the monotonic clock from which `_wake_at` was computed; None after a change of that clock."""
         self._wake_at: Micros | None = None
         self._alarm_at: Micros | None = None
         self._remaining_effects: RecordedEnvironment | None = None
@@ -316,6 +318,7 @@ class Machine:
             return 0
         suspended_us, self._suspended_at = self.now - self._suspended_at, None
         self.clock.suspended(suspended_us)
+        self._requested_wake_up = None
         if self._wake_at is not None:
             self._wake_at, self._alarm_at = self._wake_at + suspended_us, None
             self._set_alarm()
@@ -360,24 +363,24 @@ class Machine:
 
     def _enqueue(self, event: Event) -> None:
         self._inbox.append(event)
-        self._schedule_step()
+        if not self._is_due:
+            self._schedule_step()
 
     def _schedule_step(self) -> None:
         if not self._is_due and not self.paused:
             self._is_due = True
-            delay = between(self._rng, *self._step_us)
-            self._scheduler.after(delay, self.name, "step", self._on_step_due, self.starts)
+            delay = self._step_us_min + int(self._rng.random() * self._step_us_choices)
+            self._scheduler.after(delay, self._step, self.starts)
 
     # --- steps --------------------------------------------------------------------------------------------------------
 
-    def _on_step_due(self, life: int) -> None:
-        if self.node is None or life != self.starts:
+    def _step(self, life: int) -> None:
+        node = self.node
+        if node is None or life != self.starts:
             return
         self._is_due = False
-        if not self.paused:
-            self._step(self.node)
-
-    def _step(self, node: Node) -> None:
+        if self.paused:
+            return
         events, self._inbox = self._inbox, []
         self.steps += 1
         self.stepped_at = now = self._scheduler.now
@@ -388,12 +391,12 @@ class Machine:
         self.observer.stepped(self, effects)
         if self.node is not node:
             return  # the observer stopped the process
-        if self._scheduler.trace.is_enabled:
+        if self._scheduler.trace.on_line is not None:
             self._log_step(events, effects)
         if self._stop_in_step is not None:
             self._step_partially(effects, self._stop_in_step)
             return
-        if self._failpoints:
+        if self.disk.at_point is not None and self._failpoints:
             self._step_with_failpoints(effects)
             return
         execute_effects(effects, self)
@@ -418,17 +421,17 @@ class Machine:
         match found:
             case _, CrashAt() as failpoint:
                 self._crash_at(failpoint, self.starts)
-            case _, StallAt(point=point, ms=ms):
+            case _, StallAt(ms=ms):
                 self._remaining_effects = recorded
                 self.pause()
                 self._stalled_in = self.starts
-                self._scheduler.after(ms * MILLI, self.name, f"wakes {point}", self._wake_up, self.starts)
+                self._scheduler.after(ms * MILLI, self._wake_up, self.starts)
 
     def _on_disk_failpoint(self, point: str) -> Micros:
         """Handle a failpoint of the disk: the writing thread stops there, the others continue."""
         match self._failpoints.visit(point):
             case CrashAt() as failpoint:
-                self._scheduler.after(0, self.name, f"dies {point}", self._crash_at, failpoint, self.starts)
+                self._scheduler.after(0, self._crash_at, failpoint, self.starts)
             case StallAt(ms=ms):
                 return ms * MILLI
         return 0
@@ -482,13 +485,16 @@ class Machine:
         for peer in self.config.peers:
             self._network.reset(self.name, NodeId(peer.id))
         self.incarnation = self._new_incarnation()
-        self._scheduler.after(BEGIN_ANEW, self.name, "begins anew", self._start_again, self.starts)
+        self._scheduler.after(BEGIN_ANEW, self._start_again, self.starts)
 
     def _start_again(self, life: int) -> None:
         if self.node is None and life == self.starts:
             self.start()
 
     def set_wake_up(self, when: Millis | None) -> None:
+        if when is not None and when == self._requested_wake_up and self._alarm_at is not None:
+            return  # most steps do not change it
+        self._requested_wake_up = when
         self._wake_at = None if when is None else self.clock.when(when, self._scheduler.now)
         self._set_alarm()
 
@@ -496,6 +502,7 @@ class Machine:
         """Change the rate of the monotonic clock and move the pending alarm accordingly."""
         wanted = self.clock.monotonic(self._wake_at) if self._wake_at is not None else None
         self.clock.set_rate(rate, self.now)
+        self._requested_wake_up = None
         self.set_wake_up(wanted)
 
     def reset_clocks(self) -> None:
@@ -510,7 +517,7 @@ class Machine:
         if wake_at is None or (self._alarm_at is not None and self._alarm_at <= wake_at):
             return
         self._alarm_at = wake_at
-        self._scheduler.post(wake_at, self.name, "alarm", self._on_alarm, self.starts, wake_at)
+        self._scheduler.post(wake_at, self._on_alarm, self.starts, wake_at)
 
     def _on_alarm(self, life: int, at: Micros) -> None:
         if life != self.starts or at != self._alarm_at or self.node is None:

@@ -49,7 +49,7 @@ class Network:
         self.delay_of: Callable[[FrameArrived], Micros] | None = None
         """Returns the delay of a frame in place of the configured one, for models of delays."""
         self.counts: Counter[str] = Counter()
-        self._cuts: Counter[Link] = Counter()
+        self._cut_links: set[Link] = set()
         self._partitions: list[Partition] = []
         self._held: dict[Link, list[FrameArrived]] = {}
         self._latest: dict[Link, Micros] = {}
@@ -58,14 +58,14 @@ class Network:
 
     def cut(self, partition: Partition) -> None:
         self._partitions.append(partition)
-        self._cuts.update(partition.links)
+        self._cut_links.update(partition.links)
 
     def heal(self, partition: Partition) -> None:
         """Undo one partition. Held frames are sent on, unless another partition still cuts their link."""
         if partition not in self._partitions:
             return
         self._partitions.remove(partition)
-        self._cuts.subtract(partition.links)
+        self._cut_links = {link for each in self._partitions for link in each.links}
         for link in partition.links:
             if not self.is_cut(*link):
                 for frame in self._held.pop(link, ()):
@@ -76,7 +76,7 @@ class Network:
             self.heal(partition)
 
     def is_cut(self, sender: NodeId, receiver: NodeId) -> bool:
-        return self._cuts.get((sender, receiver), 0) > 0
+        return (sender, receiver) in self._cut_links
 
     def _holds(self, link: Link) -> bool:
         return all(partition.holds for partition in self._partitions if link in partition.links)
@@ -92,7 +92,7 @@ class Network:
             self._by_link.clear()
 
     def conditions_of(self, link: Link) -> NetworkFaults:
-        return self._by_link.get(link, self.faults) if self._by_link else self.faults
+        return self._by_link.get(link, self.faults)
 
     # --- frames -------------------------------------------------------------------------------------------------------
 
@@ -102,26 +102,26 @@ class Network:
         """Send a frame, which may be lost, delayed, repeated or corrupted."""
         self.counts["sent"] += 1
         frame = FrameArrived(sender, incarnation, messages, boot)
-        if self.is_cut(sender, to):
-            self._hold_or_drop((sender, to), frame)
+        link = (sender, to)
+        if link in self._cut_links:
+            self._hold_or_drop(link, frame)
             return
-        faults, rng = self.conditions_of((sender, to)), self._rng
-        if happens(rng, faults.loss_per_mille):
+        faults, rng = self._by_link.get(link, self.faults), self._rng
+        if faults.loss_per_mille and happens(rng, faults.loss_per_mille):
             self.counts["lost"] += 1
             return
-        if happens(rng, faults.reset_per_mille):
+        if faults.reset_per_mille and happens(rng, faults.reset_per_mille):
             self.reset(sender, to)
             return
-        if happens(rng, faults.corrupt_per_mille):
-            self._send_corrupted((sender, to), frame)
+        if faults.corrupt_per_mille and happens(rng, faults.corrupt_per_mille):
+            self._send_corrupted(link, frame)
             return
         if self.codec:
             frame = FrameArrived(sender, incarnation, _decoded(encode_frame(messages)), boot)
-        self._post((sender, to), frame)
-        if happens(rng, faults.repeat_per_mille):
+        self._post(link, frame)
+        if faults.repeat_per_mille and happens(rng, faults.repeat_per_mille):
             self.counts["repeated"] += 1
-            later = rng.randint(0, faults.repeat_us_max)
-            self._scheduler.after(later, to, f"repeated from {sender}", self._arrive, (sender, to), frame)
+            self._scheduler.after(rng.randint(0, faults.repeat_us_max), self._arrive, link, frame)
 
     def _hold_or_drop(self, link: Link, frame: FrameArrived) -> None:
         self.counts["cut"] += 1
@@ -147,17 +147,15 @@ class Network:
     def reset(self, sender: NodeId, receiver: NodeId) -> None:
         """Break the connection from the sender to the receiver; the receiver is notified."""
         self.counts["reset"] += 1
-        self._scheduler.after(
-            self.delay((sender, receiver)), receiver, f"link lost to {sender}", self._break, sender, receiver
-        )
+        self._scheduler.after(self.delay((sender, receiver)), self._break, sender, receiver)
 
     def _break(self, sender: NodeId, receiver: NodeId) -> None:
         if not self.is_cut(sender, receiver):
             self._deliver(receiver, LinkLost(sender))
 
     def _post(self, link: Link, frame: FrameArrived) -> None:
-        at = self._scheduler.now + (self.delay(link) if self.delay_of is None else self.delay_of(frame))
-        faults = self.conditions_of(link)
+        faults = self._by_link.get(link, self.faults)
+        at = self._scheduler.now + (_draw_delay(self._rng, faults) if self.delay_of is None else self.delay_of(frame))
         if faults.bytes_per_s:
             queued = self._queued(link, frame, faults.bytes_per_s)
             if queued is None:
@@ -165,9 +163,9 @@ class Network:
                 return
             at += queued
         if faults.in_order:
-            at = max(at, self._latest.get(link, 0))
-            self._latest[link] = at
-        self._scheduler.post(at, link[1], f"frame from {link[0]}", self._arrive, link, frame)
+            latest = self._latest.get(link, 0)
+            self._latest[link] = at = at if at > latest else latest
+        self._scheduler.post(at, self._arrive, link, frame)
 
     def _queued(self, link: Link, frame: FrameArrived, bytes_per_s: int) -> Micros | None:
         size_bytes = len(encode_frame(list(frame.messages)))
@@ -175,16 +173,19 @@ class Network:
 
     def delay(self, link: Link) -> Micros:
         """Draw a delay under the link's present conditions."""
-        faults = self.conditions_of(link)
-        if happens(self._rng, faults.slow_per_mille):
-            return between(self._rng, faults.delay_us_max, max(faults.delay_us_max, faults.slow_us_max))
-        return between(self._rng, faults.delay_us_min, faults.delay_us_max)
+        return _draw_delay(self._rng, self.conditions_of(link))
 
     def _arrive(self, link: Link, frame: FrameArrived) -> None:
-        if self.is_cut(*link):
+        if link in self._cut_links:
             self._hold_or_drop(link, frame)
             return
         self._deliver(link[1], frame)
+
+
+def _draw_delay(rng: Random, faults: NetworkFaults) -> Micros:
+    if faults.slow_per_mille and happens(rng, faults.slow_per_mille):
+        return between(rng, faults.delay_us_max, max(faults.delay_us_max, faults.slow_us_max))
+    return between(rng, faults.delay_us_min, faults.delay_us_max)
 
 
 def _decoded(data: bytes) -> list[Addressed]:

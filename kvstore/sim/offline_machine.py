@@ -96,7 +96,7 @@ class OfflineMachine(Machine):
         def ask() -> None:
             if not is_told:
                 choose().request(self.cluster.new_handle(), request, REQUEST_TIMEOUT_MS, on_answer)
-                self.cluster.scheduler.after(REQUEST_TIMEOUT_MS * MILLI, self.name, "asks again", ask)
+                self.cluster.scheduler.after(REQUEST_TIMEOUT_MS * MILLI, ask)
 
         ask()
 
@@ -132,7 +132,7 @@ class OfflineMachine(Machine):
                 self._connections[machine.name] = starts
                 machine.receive(OfflineLeaderConnected(self.name))
                 self.receive(OfflineLeaderConnected(self._peer_name(machine.name)))
-        self.cluster.scheduler.after(RECONNECT_INTERVAL, self.name, "dials", self._update_connections)
+        self.cluster.scheduler.after(RECONNECT_INTERVAL, self._update_connections)
 
     def _can_connect(self, machine: Machine) -> bool:
         if self.is_offline or self.node is None or machine.node is None:

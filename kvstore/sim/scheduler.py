@@ -6,6 +6,7 @@ A machine has two clocks: a monotonic one, which may run too fast or too slow, a
 monotonic clock is the CLOCK_BOOTTIME of real nodes: it continues while the machine is suspended.
 """
 
+from array import array
 from collections.abc import Callable
 from hashlib import sha256
 from heapq import heappop, heappush
@@ -18,33 +19,35 @@ Micros = int
 """Virtual time in microseconds since the start of the run."""
 SECOND = 1_000_000
 MILLI = 1_000
-_Entry = tuple[Micros, int, str, str, Callable[..., None], tuple[Any, ...]]
+_Entry = tuple[Micros, int, Callable[..., None], tuple[Any, ...]]
+_HASH_BATCH = 4_096
+"""Numbers that are collected before they are hashed."""
 
 
 class Trace:
-    """SHA-256 over all events, and optionally a readable log."""
+    """SHA-256 over the time and sequence number of every event, and optionally a readable log."""
 
-    __slots__ = ("_hash", "on_line")
+    __slots__ = ("_hash", "on_line", "unhashed")
 
     def __init__(self, on_line: Callable[[str], None] | None = None) -> None:
         self._hash = sha256()
         self.on_line = on_line
+        self.unhashed: list[int] = []
+        """The scheduler appends the numbers of each event here."""
 
-    def add(self, at: Micros, sequence: int, target: str, label: str) -> None:
-        """Add one event to the hash. Two runs are equal if their hashes are."""
-        self._hash.update(f"{at} {sequence} {target} {label}\n".encode())
+    def hash_events(self) -> None:
+        """Add the collected numbers to the hash."""
+        self._hash.update(array("q", self.unhashed))
+        self.unhashed.clear()
 
     def log(self, at: Micros, words: str) -> None:
         """Write a line of the readable log; it is not part of the hash."""
         if self.on_line is not None:
             self.on_line(f"{at / SECOND:11.6f} {words}")
 
-    @property
-    def is_enabled(self) -> bool:
-        """Whether the readable log is enabled; lines are only formatted if it is."""
-        return self.on_line is not None
-
     def digest(self) -> str:
+        """Return the hash. Two runs are equal if their hashes are."""
+        self.hash_events()
         return self._hash.hexdigest()
 
 
@@ -53,36 +56,45 @@ class Scheduler:
     scheduled.
     """
 
-    __slots__ = ("_heap", "_sequence", "events", "now", "trace")
+    __slots__ = ("_heap", "_sequence", "events", "is_interrupted", "now", "trace")
 
     def __init__(self, trace: Trace) -> None:
         self.now: Micros = 0
         self.trace = trace
         self.events = 0
+        self.is_interrupted = False
+        """An event sets this to make `run_until` return after it."""
         self._sequence = 0
         self._heap: list[_Entry] = []
 
-    def post(self, at: Micros, target: str, label: str, act: Callable[..., None], *args: Any) -> None:
+    def post(self, at: Micros, act: Callable[..., None], *args: Any) -> None:
         """Schedule `act(*args)` for that instant, or for now if it has passed."""
         self._sequence += 1
-        heappush(self._heap, (at if at > self.now else self.now, self._sequence, target, label, act, args))
+        heappush(self._heap, (at if at > self.now else self.now, self._sequence, act, args))
 
-    def after(self, delay: Micros, target: str, label: str, act: Callable[..., None], *args: Any) -> None:
+    def after(self, delay: Micros, act: Callable[..., None], *args: Any) -> None:
         """Schedule `act(*args)` after a delay, which must not be negative."""
         self._sequence += 1
-        heappush(self._heap, (self.now + delay, self._sequence, target, label, act, args))
+        heappush(self._heap, (self.now + delay, self._sequence, act, args))
 
     def run_until(self, end: Micros, until: Callable[[], bool] | None = None) -> bool:
-        """Run events up to `end`, or until `until()` holds (checked after each event). Return whether it held."""
-        heap, note = self._heap, self.trace.add
+        """Run events up to `end`, or until `until()` holds (checked after each event). Return whether it held.
+
+        It also returns after an event that sets `is_interrupted`.
+        """
+        heap, unhashed = self._heap, self.trace.unhashed
+        self.is_interrupted = False
         while heap and heap[0][0] <= end:
-            at, sequence, target, label, act, args = heappop(heap)
-            self.now = at
+            self.now, sequence, act, args = heappop(heap)
             self.events += 1
-            note(at, sequence, target, label)
+            unhashed += (self.now, sequence)
+            if len(unhashed) >= _HASH_BATCH:
+                self.trace.hash_events()
             act(*args)
             if until is not None and until():
                 return True
+            if self.is_interrupted:
+                return False
         self.now = max(self.now, end)
         return until is not None and until()
 
@@ -166,9 +178,9 @@ class Clock:
         """Return both clocks as a process reads them."""
         running = self._base + (now - self._since) * self.rate // TRUE_RATE
         wall = WALL_EPOCH + now + self.wall_offset
-        return Instant(Millis(running // MILLI), Millis(wall // MILLI if wall > 0 else 0))
+        return tuple.__new__(Instant, (running // MILLI, wall // MILLI if wall > 0 else 0))  # thrice as fast
 
     def when(self, monotonic: Millis, now: Micros) -> Micros:
         """Return the first true instant, not before now, at which the monotonic clock reaches that time."""
-        missing = monotonic * MILLI - self._base
-        return max(now, self._since - (-missing * TRUE_RATE // self.rate))
+        at = self._since - (self._base - monotonic * MILLI) * TRUE_RATE // self.rate
+        return at if at > now else now

@@ -73,7 +73,7 @@ class SimSession:
         if answer is None:
             return  # the process is gone; `ended` reports it
         if not self._replies:
-            self._cluster.scheduler.after(0, self._machine.name, "client's answers", self._send_replies)
+            self._cluster.scheduler.after(0, self._send_replies)
         self._replies.append(encode_reply(number, answer))
 
     def _send_replies(self) -> None:
@@ -84,7 +84,7 @@ class SimSession:
     def ring_changed(self) -> None:
         if not self._ring_due:
             self._ring_due = True
-            self._cluster.scheduler.after(RING_INTERVAL, self._machine.name, "client's ring", self._send_ring)
+            self._cluster.scheduler.after(RING_INTERVAL, self._send_ring)
 
     def _send_ring(self) -> None:
         self._ring_due = False

@@ -17,7 +17,7 @@ from kvstore.core.ids import NodeId
 from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.network import NO_DELAY
-from kvstore.sim.scheduler import MILLI, SECOND, Micros
+from kvstore.sim.scheduler import MILLI, SECOND, Micros, between
 from kvstore.testing.sim_session_stream import SimHost, SimSession
 from kvstore.testing.virtual_loop import PLAIN_TEST_HINT, VirtualLoop
 from kvstore.v1 import kv_pb2 as pb
@@ -184,17 +184,17 @@ class _OrderedChannel(Generic[_T]):
         if self._is_closed:
             return
         simulation = self._cluster.scheduler
-        arrival = simulation.now + self._cluster.network.faults.delay_us_min + self._rng.randint(0, MILLI)
+        arrival = simulation.now + self._cluster.network.faults.delay_us_min + between(self._rng, 0, MILLI)
         connections = self._cluster.client_network
         delays = NO_DELAY if size is None else connections.delays_of_copies(self._node, self._endpoints, size)
         if delays is None:
-            simulation.post(arrival, self._endpoints[1], "client's connection breaks", self._break)
+            simulation.post(arrival, self._break)
             return
         for number, later in enumerate(delays):
             at = max(arrival + later, self._latest)
             if number == 0:
                 self._latest = at
-            simulation.post(at, self._endpoints[1], f"message from {self._endpoints[0]}", self._arrive, message)
+            simulation.post(at, self._arrive, message)
 
     def _arrive(self, message: _T) -> None:
         if self._is_closed:
@@ -204,9 +204,7 @@ class _OrderedChannel(Generic[_T]):
             return
         if not self._blocked:
             self._blocked_since = self._cluster.now
-            self._cluster.scheduler.after(
-                _RETRY_INTERVAL, self._endpoints[1], f"held up from {self._endpoints[0]}", self._retry
-            )
+            self._cluster.scheduler.after(_RETRY_INTERVAL, self._retry)
         self._blocked.append(message)
 
     def _retry(self) -> None:
@@ -219,9 +217,7 @@ class _OrderedChannel(Generic[_T]):
         if self._cluster.now - self._blocked_since >= _BREAK_TIMEOUT:
             self._break()
         else:
-            self._cluster.scheduler.after(
-                _RETRY_INTERVAL, self._endpoints[1], f"held up from {self._endpoints[0]}", self._retry
-            )
+            self._cluster.scheduler.after(_RETRY_INTERVAL, self._retry)
 
     def _break(self) -> None:
         if not self._is_closed:

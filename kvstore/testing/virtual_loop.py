@@ -1,14 +1,16 @@
 """An asyncio event loop in virtual time: its clock is the simulator's, and waiting takes no real time.
 
-An idle event loop waits in its selector for files, at most until the next timer. This selector runs the simulation
+An idle event loop waits for files, at most until the next timer. This loop runs the simulation
 instead, event by event, until an event concerns the loop or the timer is due. So the nodes and the application share
 one clock, one thread and one order of events, all determined by the seed.
 """
 
 import asyncio
-import selectors
+from collections import deque
 from collections.abc import Callable, Coroutine
-from contextvars import copy_context
+from contextvars import Context, copy_context
+from heapq import heappop, heappush
+from itertools import count
 from math import ceil, inf
 from threading import RLock
 from typing import Any, TypeVar
@@ -24,56 +26,82 @@ CANCEL_TIMEOUT_S = 60.0
 """Timeout for cancelled tasks to end, in virtual seconds."""
 ROUNDING = 0.01
 """Microseconds by which a sum of times may be too large, because it is a float."""
+NEVER_S = 1e12
+"""Timers that are later than this, such as infinite ones, are set to this time."""
+WAIT_MAX: Micros = 24 * 3_600 * SECOND
+"""The longest time without a check of the timeout."""
 ABANDON_ROUNDS = 10
 """How often `abandon` cancels a task that waits again in its clean-up."""
 
 
-class VirtualLoop(asyncio.SelectorEventLoop):
-    """An event loop whose time passes only while all tasks wait, and then at once."""
+class VirtualLoop(asyncio.BaseEventLoop):
+    """An event loop whose time passes only while all tasks wait, and then at once. It has no sockets."""
 
-    def __init__(self, universe: Scheduler) -> None:
-        self._scheduler = universe
-        self._is_woken = False
+    _ready: deque[asyncio.Handle]
+    _stopping: bool
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
+        self._timers: list[tuple[Micros, int, asyncio.TimerHandle]] = []
+        self._timer_numbers = count()
         self._timeout_at = inf
         self._until: Callable[[], bool] | None = None
         self._has_come = self._is_frozen = False
         self._spawned: set[asyncio.Task[None]] = set()
         self._failure: BaseException | None = None
         self._run_lock = RLock()
-        self.clocks = Clocks(self.time, lambda: (WALL_EPOCH + universe.now) / SECOND)
-        super().__init__(_UniverseSelector(self))
+        self.clocks = Clocks(self.time, lambda: (WALL_EPOCH + scheduler.now) / SECOND)
+        super().__init__()
 
-    def _make_self_pipe(self) -> None:
-        """Create no sockets: no other thread ever wakes this loop."""
-        self._ssock = self._csock = None
-
-    def _close_self_pipe(self) -> None:
-        """Nothing to close."""
+    def _write_to_self(self) -> None:
+        """Do nothing: the loop never sleeps, so no other thread has to wake it."""
 
     def time(self) -> float:
         return self._scheduler.now / SECOND
 
+    def call_at(  # type: ignore[override]
+        self, when: float, callback: Callable[..., object], *arguments: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        """Set a timer. Timers of the same microsecond run in the order in which they were set."""
+        timer = asyncio.TimerHandle(when, callback, arguments, self, context)
+        at, now = ceil(min(when, NEVER_S) * SECOND - ROUNDING), self._scheduler.now
+        if at <= now:  # time has to pass for a deadline that is later by a rounding error only
+            at = now + (when > now / SECOND)
+        heappush(self._timers, (at, next(self._timer_numbers), timer))
+        return timer
+
     def call_from_simulation(self, callback: Callable[..., object], *arguments: Any) -> None:
         """Schedule a callback for an event of the simulation, and wake the loop up at the current time."""
-        self._is_woken = True
-        self.call_soon(callback, *arguments)
+        self._scheduler.is_interrupted = True
+        self._ready.append(asyncio.Handle(callback, arguments, self))
 
-    def pass_time(self, timeout: float | None) -> None:
-        """Run the simulation for this time, or until one of its events concerns the loop. Raises Stuck."""
+    def _run_once(self) -> None:
+        """Let time pass if no callback is ready, and run those that are ready then."""
+        ready, timers, scheduler = self._ready, self._timers, self._scheduler
         if self._is_frozen:
             self.stop()
-            return
-        if timeout is None:
-            raise Stuck(f"all tasks wait, and no event can wake them: {self._describe_waiting()}")
-        if timeout <= 0 or self._has_reached_goal():
-            return
-        universe, self._is_woken = self._scheduler, False
-        universe.run_until(universe.now + max(1, ceil(timeout * SECOND - ROUNDING)), self._is_needed)
-        if universe.now >= self._timeout_at:
-            raise Stuck(f"still waiting at {self.time():.0f} s of virtual time: {self._describe_waiting()}")
+        elif not ready and not self._stopping:
+            self._pass_time()
+        while timers and timers[0][0] <= scheduler.now:
+            ready.append(heappop(timers)[2])
+        for _ in range(len(ready)):
+            handle = ready.popleft()
+            if not handle._cancelled:
+                handle._run()
 
-    def _is_needed(self) -> bool:
-        return self._is_woken or self._has_reached_goal()
+    def _pass_time(self) -> None:
+        """Run the simulation until the next timer, or until one of its events concerns the loop. Raises Stuck."""
+        timers, scheduler = self._timers, self._scheduler
+        while timers and timers[0][2]._cancelled:
+            heappop(timers)
+        if not timers:
+            raise Stuck(f"all tasks wait, and no event can wake them: {self._describe_waiting()}")
+        if timers[0][0] <= scheduler.now or self._has_reached_goal():
+            return
+        end = min(timers[0][0], scheduler.now + WAIT_MAX)
+        scheduler.run_until(end, None if self._until is None else self._has_reached_goal)
+        if scheduler.now >= self._timeout_at:
+            raise Stuck(f"still waiting at {self.time():.0f} s of virtual time: {self._describe_waiting()}")
 
     def _has_reached_goal(self) -> bool:
         """Return whether the condition of `advance` holds; then the loop stops."""
@@ -115,7 +143,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         context = copy_context()
         context.run(clocks.set, self.clocks)
         task = self.create_task(work, context=context)
-        self._is_woken = True  # this may be an event of the simulation
+        self._scheduler.is_interrupted = True  # this may be an event of the simulation
         self._spawned.add(task)
         task.add_done_callback(self._on_spawned_end)
         return task
@@ -192,18 +220,6 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         except Exception as error:
             done.set_exception(error)
         return done
-
-
-class _UniverseSelector(selectors.SelectSelector):
-    """Waits by running the simulation. No file is ever ready."""
-
-    def __init__(self, loop: VirtualLoop) -> None:
-        super().__init__()
-        self._loop = loop
-
-    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        self._loop.pass_time(timeout)
-        return []
 
 
 def _position_of(task: "asyncio.Task[Any]") -> str:

@@ -89,9 +89,7 @@ class SimClient:
         call.tries += 1
         call.attempt = attempt = cluster.new_handle()
         call.open.add(attempt)
-        cluster.scheduler.after(
-            min(habits.try_ms, left_ms) * MILLI, self.name, "patience", self._on_timeout, call, attempt, node
-        )
+        cluster.scheduler.after(min(habits.try_ms, left_ms) * MILLI, self._on_timeout, call, attempt, node)
         if cluster.network.is_cut(self.home, node) or happens(self._rng, habits.loss_per_mille):
             return
         passages = cluster.client_network.delays_of_copies(
@@ -99,20 +97,17 @@ class SimClient:
         )
         delay = cluster.network.faults.delay_us_min + self._rng.randint(0, 1_000)
         if passages is None:
-            cluster.scheduler.after(delay, self.name, f"cut off by {node}", self._on_answer, call, attempt, node, None)
+            cluster.scheduler.after(delay, self._on_answer, call, attempt, node, None)
             return
         for number, later in enumerate(passages):
             call.copies += 1
             handle = cluster.new_handle() if number else attempt
-            asked = f"asked by {self.name}"
-            cluster.scheduler.after(delay + later, node, asked, self._arrive, call, handle, node, left_ms)
+            cluster.scheduler.after(delay + later, self._arrive, call, handle, node, left_ms)
         if happens(self._rng, habits.repeat_per_mille):
             later = delay + self._rng.randint(0, 1_000_000)
             again = cluster.new_handle()
             call.copies += 1
-            cluster.scheduler.after(
-                later, node, f"asked again by {self.name}", self._arrive, call, again, node, left_ms
-            )
+            cluster.scheduler.after(later, self._arrive, call, again, node, left_ms)
 
     def _choose(self, call: Call) -> NodeId:
         """Return a replica for a follower read; otherwise the known leader, sometimes a random node."""
@@ -144,8 +139,7 @@ class SimClient:
         if passages is None:
             passages, answer = (0,), None
         for later in passages:
-            told = f"answer of {node}"
-            cluster.scheduler.after(delay + later, self.name, told, self._on_answer, call, attempt, node, answer)
+            cluster.scheduler.after(delay + later, self._on_answer, call, attempt, node, answer)
 
     # --- outcomes -----------------------------------------------------------------------------------------------------
 
@@ -162,7 +156,7 @@ class SimClient:
             return
         backoff = self._rng.randint(1, max(1, self.behavior.backoff_ms_max)) * MILLI
         call.attempt = 0
-        self._cluster.scheduler.after(backoff, self.name, "retry", self._try, call)
+        self._cluster.scheduler.after(backoff, self._try, call)
 
     def _on_answer(self, call: Call, attempt: int, node: NodeId, answer: Answer | None) -> None:
         if isinstance(answer, Failure) and answer.definite:

@@ -21,7 +21,7 @@ class Lab:
         self.scheduler = Scheduler(Trace())
         self.said: list[tuple[int, int]] = []
         self.said_of_rows: list[tuple[int, int]] = []
-        self.disk = Disk(self.scheduler, "n1", Random(seed), fsync_us, self._said, self._said_of_rows)
+        self.disk = Disk(self.scheduler, Random(seed), fsync_us, self._said, self._said_of_rows)
 
     def _said(self, ticket: int, duration_ms: float) -> None:
         assert duration_ms > 0

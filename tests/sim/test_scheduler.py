@@ -6,8 +6,8 @@ from kvstore.sim.scheduler import Scheduler, Trace
 def test_equal_instants_keep_the_order_in_which_they_were_asked_for() -> None:
     scheduler, heard = Scheduler(Trace()), []
     for word in "abc":
-        scheduler.post(5, "t", word, heard.append, word)
-    scheduler.post(1, "t", "first", heard.append, "first")
+        scheduler.post(5, heard.append, word)
+    scheduler.post(1, heard.append, "first")
     scheduler.run_until(10)
     assert heard == ["first", "a", "b", "c"]
     assert scheduler.now == 10
@@ -16,7 +16,7 @@ def test_equal_instants_keep_the_order_in_which_they_were_asked_for() -> None:
 def test_the_past_is_now() -> None:
     scheduler, heard = Scheduler(Trace()), []
     scheduler.run_until(100)
-    scheduler.post(3, "t", "late", lambda: heard.append(scheduler.now))
+    scheduler.post(3, lambda: heard.append(scheduler.now))
     scheduler.run_until(200)
     assert heard == [100]
 
@@ -24,20 +24,20 @@ def test_the_past_is_now() -> None:
 def test_it_stops_early_when_asked_to() -> None:
     scheduler, heard = Scheduler(Trace()), []
     for at in range(10):
-        scheduler.post(at, "t", "tick", heard.append, at)
+        scheduler.post(at, heard.append, at)
     assert scheduler.run_until(100, lambda: len(heard) == 3)
     assert heard == [0, 1, 2]
     assert scheduler.now == 2
 
 
 def test_the_trace_tells_two_runs_apart() -> None:
-    def digest(label: str) -> str:
+    def digest(at: int) -> str:
         scheduler = Scheduler(Trace())
-        scheduler.post(1, "t", label, lambda: None)
+        scheduler.post(at, lambda: None)
         scheduler.run_until(2)
         return scheduler.trace.digest()
 
-    assert digest("a") == digest("a") != digest("b")
+    assert digest(1) == digest(1) != digest(2)
 
 
 def test_words_are_only_for_a_reader() -> None:
@@ -45,5 +45,4 @@ def test_words_are_only_for_a_reader() -> None:
     silent, told = Trace(), Trace(lines.append)
     silent.log(1, "nobody hears")
     told.log(1_500_000, "hello")
-    assert not silent.is_enabled and told.is_enabled
     assert lines == ["   1.500000 hello"]

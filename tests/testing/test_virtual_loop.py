@@ -26,7 +26,7 @@ def loop(universe: Scheduler) -> Iterator[VirtualLoop]:
 def test_the_universe_goes_on_while_everybody_waits(universe: Scheduler, loop: VirtualLoop) -> None:
     seen: list[int] = []
     for second in (1, 2, 3):
-        universe.post(second * SECOND, "x", "tick", seen.append, second)
+        universe.post(second * SECOND, seen.append, second)
     loop.run(asyncio.sleep(2.5))
     assert seen == [1, 2] and loop.time() == pytest.approx(2.5)
 
@@ -34,7 +34,7 @@ def test_the_universe_goes_on_while_everybody_waits(universe: Scheduler, loop: V
 def test_what_happens_there_wakes_the_loop_at_that_instant(universe: Scheduler, loop: VirtualLoop) -> None:
     async def main() -> float:
         news = asyncio.Event()
-        universe.after(SECOND, "x", "news", loop.call_from_simulation, news.set)
+        universe.after(SECOND, loop.call_from_simulation, news.set)
         async with asyncio.timeout(10):
             await news.wait()
         return loop.time()

@@ -276,7 +276,7 @@ class RaftReplica:
 
     def _on_message(self, now: Millis, sender: NodeId, message: Message, out: Effects) -> None:
         """Handle messages with their own rules about terms first; for all others the term is checked here."""
-        if type(message) in _LEADER_TRAFFIC and message.term == self.hard_state.term:
+        if type(message) in _LEADER_TRAFFIC and message.term == self.hard_state.term:  # type: ignore[union-attr]
             self._on_message_of_this_term(now, sender, message, out)
             return
         match message:

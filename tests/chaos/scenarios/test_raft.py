@@ -67,7 +67,7 @@ def test_a_plot_takes_everything_back(name: str) -> None:
     plotter = ScenarioRunner(cluster, day, watch.events, FaultLimits(cluster), run.traffic, run.nemesis.recorder)
     plotter.begin(name, lambda: over.append(True))
     assert run.world.run_for(120 * SECOND, lambda: bool(over)), "it never ended"
-    assert not watch.events.has_subscribers
+    assert not watch.events.subscriptions
     assert all(machine.is_up and not machine.paused for machine in cluster.machines.values())
     assert not any(cluster.network.is_cut(a, b) for a in cluster.names for b in cluster.names)
     run.world.close()

@@ -14,16 +14,16 @@ GROUP = GroupId(7)
 
 def test_news_goes_to_whom_it_is_for_and_once() -> None:
     vine, heard = EventBus(), []
-    assert not vine.has_subscribers
+    assert not vine.subscriptions
     vine.subscribe_once(lambda news: news.name == "x", heard.append)
     other = vine.subscribe_once(lambda news: True, lambda news: vine.cancel_all())
-    assert vine.has_subscribers
+    assert vine.subscriptions
     vine.cancel(other)
     vine.publish(StepEvent("y", A, GROUP))
-    assert heard == [] and vine.has_subscribers
+    assert heard == [] and vine.subscriptions
     vine.publish(StepEvent("x", A, GROUP))
     vine.publish(StepEvent("x", A, GROUP))
-    assert heard == [StepEvent("x", A, GROUP)] and not vine.has_subscribers
+    assert heard == [StepEvent("x", A, GROUP)] and not vine.subscriptions
 
 
 def test_who_is_forgotten_by_another_hears_nothing() -> None:
