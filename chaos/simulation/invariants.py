@@ -25,6 +25,7 @@ import msgspec
 from chaos.simulation.feed_invariants import check_feed
 from chaos.simulation.oracle import GroupOracle, Oracle, Violation
 from chaos.simulation.snapshot_read_invariants import PastWatch
+from chaos.simulation.spanning import by_partition
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.errors import Corruption
@@ -60,6 +61,7 @@ from kvstore.node.requests import (
     WriteRequest,
     Written,
 )
+from kvstore.placement.ring import Place
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
@@ -102,7 +104,7 @@ class Invariants:
         """Steps of all nodes, including their starts. Only a step changes the state of a node."""
         self.elections = 0
         self.installs = 0
-        self.replies = 0
+        self.replies = self.spanning_replies = 0
         self.events = EventBus()
         """Publishes the events of a step before its effects are carried out, so that a fault can interrupt the step."""
         self._step_events: list[StepEvent] = []
@@ -297,7 +299,11 @@ class Invariants:
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
         self.replies += 1
-        if isinstance(answer, Written) and isinstance(request, WriteRequest):
+        if isinstance(request, WriteRequest | ReadRequest) and request.spans and isinstance(answer, Written | Found):
+            self.spanning_replies += 1
+            for part, its_answer in by_partition(self.oracle, self._place_of(request.group), request, answer):
+                self.replied(machine, part, its_answer, asked_at)
+        elif isinstance(answer, Written) and isinstance(request, WriteRequest):
             self._check_written(machine, request, answer)
         elif isinstance(answer, Found) and isinstance(request, ReadRequest):
             self._check_read(machine, request, answer, asked_at)
@@ -360,9 +366,12 @@ class Invariants:
 
     def _replicas_of(self, group: GroupId) -> tuple[NodeId, ...]:
         """Return the replicas by the newest ring; none if it lacks the keyspace, whose logs may be deleted then."""
-        rings = [machine.node.ring for machine in self.machines.values() if machine.node and machine.node.ring]
-        place = max(rings, key=lambda ring: ring.epoch).place_of(group) if rings else None
+        place = self._place_of(group)
         return place.partition.replicas if place is not None else ()
+
+    def _place_of(self, group: GroupId) -> Place | None:
+        rings = [machine.node.ring for machine in self.machines.values() if machine.node and machine.node.ring]
+        return max(rings, key=lambda ring: ring.epoch).place_of(group) if rings else None
 
     def _check_read(self, machine: Machine, request: ReadRequest, answer: Found, asked_at: Micros) -> None:
         receipt, oracle = answer.receipt, self.oracle.group(request.group)

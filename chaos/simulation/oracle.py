@@ -11,13 +11,25 @@ counts in positions, and finds their entries in the logs of the groups that carr
 """
 
 from bisect import bisect_right
+from collections.abc import Iterator
 from copy import copy
-from itertools import groupby
+from itertools import groupby, islice
 from typing import NamedTuple
 
 from chaos.simulation.transaction_oracle import TransactionOracle, apply_together
 from kvstore.core import format_levels
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, Status, WriteBatch, decode_payload
+from kvstore.core.commands import (
+    Command,
+    CommandBatch,
+    Condition,
+    Kind,
+    PutBatch,
+    Status,
+    WriteBatch,
+    decode_batch,
+    decode_payload,
+    encode,
+)
 from kvstore.core.group_entries import (
     GROUPS_LEVEL,
     AdoptPartition,
@@ -25,6 +37,7 @@ from kvstore.core.group_entries import (
     OpenPartitions,
     PartitionChange,
     SealPartition,
+    Share,
     UnsealPartition,
     decode_entry,
 )
@@ -116,6 +129,10 @@ class GroupOracle:
         _, log, offset = next(span for span in reversed(self._spans) if span[0] <= position)
         return log, position - offset
 
+    def position_of(self, log: "GroupOracle", index: int) -> int:
+        """Return the position of this partition at an entry of a log that carries it then."""
+        return next(index + by for first, each, by in reversed(self._spans) if each is log and first <= index + by)
+
     def stamp_at(self, position: int) -> int:
         """Return the largest stamp up to a position."""
         log, index = self.locate(position)
@@ -206,7 +223,7 @@ class GroupOracle:
         for change in content.changes:
             self._apply_change(entry.index, content.first_stamp, change)
         stamp = content.first_stamp
-        for joint, shares in groupby(content.shares, key=lambda share: share.joint):
+        for joint, shares in groupby(_by_partition(content.shares), key=lambda share: share.joint):
             together: list[tuple[GroupOracle, int, PrepareRequest, int]] = []
             for share in shares:
                 if share.first_stamp != stamp:
@@ -394,6 +411,19 @@ class GroupOracle:
         """Return all existing keys with their rows after the entry at `index` (None: the latest), in key order."""
         found = ((key, self.read(key, index)) for key in sorted(self._versions))
         return [(key, *row) for key, row in found if row is not None]
+
+
+def _by_partition(shares: list[Share]) -> Iterator[Share]:
+    """Replace each share that spans partitions by the shares that it stands for."""
+    for share in shares:
+        if not share.runs:
+            yield share
+            continue
+        batch, stamp = decode_batch(share.batches[0]), share.first_stamp
+        commands = iter(batch.commands)
+        for partition, count in share.runs:
+            yield Share(partition, stamp, [encode(CommandBatch(batch.client, 0, False, list(islice(commands, count))))])
+            stamp += count
 
 
 class Oracle:

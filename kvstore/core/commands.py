@@ -125,6 +125,10 @@ class CommandBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0
         """Whether it needs no disk space."""
         return all(command.kind == Kind.DELETE for command in self.commands)
 
+    def part(self, start: int, end: int) -> "CommandBatch":
+        """Return the commands from `start` to before `end`."""
+        return CommandBatch(self.client, self.answered_below, self.atomic, self.commands[start:end])
+
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
         before = -1
@@ -178,6 +182,11 @@ class PutBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
             return [Command(sequence, _PUT, key, value) for sequence, (key, value) in rows]
         seen = zip(rows, self.contexts, strict=True)
         return [Command(sequence, _PUT, key, value, context=context) for (sequence, (key, value)), context in seen]
+
+    def part(self, start: int, end: int) -> "PutBatch":
+        """Return the puts from `start` to before `end`."""
+        keys, values, contexts = self.keys[start:end], self.values[start:end], self.contexts[start:end]
+        return PutBatch(self.client, self.answered_below, self.first + start, keys, values, contexts)
 
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""

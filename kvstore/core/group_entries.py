@@ -1,7 +1,7 @@
 """Log entries of a Raft group that carries many partitions, and their encoding. They need format level 2.
 
     GroupEntry      := mark, [first_stamp, next_stamp, closed_timestamp, [Share ...], [change ...]]
-    Share           := [partition, first_stamp, [batch bytes ...], joint]      what one partition gets
+    Share           := [partition, first_stamp, [batch bytes ...], joint, [[partition, count] ...]]
     OpenPartitions  := [0, first, count, settings]
     DropPartitions  := [1, first, count]
     SealPartition   := [2, partition, hand_over]
@@ -14,18 +14,22 @@ effect. The last three changes are steps of a hand-over (`placement/hand_over.py
 partition may have entries of this kind, too, but only to seal and unseal it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.commands import decode_payload
+from kvstore.core.commands import WriteBatch, decode_batch, decode_payload, encode
 from kvstore.core.errors import VersionSkew
 from kvstore.core.ids import GroupId
 
 GROUPS_LEVEL: Final = 2
 """The format level from which on groups carry many partitions."""
+
+
+Run = tuple[GroupId, int]
+"""A partition, and how many adjacent commands of a batch belong to it."""
 
 
 class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -38,6 +42,8 @@ class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Adjacent shares with the same number, which is not 0, are one transaction: all of them are written or none. Each
     has one `PrepareRequest`.
     """
+    runs: tuple[Run, ...] = ()
+    """If set, the only batch spans these partitions. The share then means the same as one share for each run."""
 
 
 class PartitionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -135,8 +141,15 @@ def decode_entry(payload: bytes) -> GroupEntry:
         raise VersionSkew.of_entry(error) from error
 
 
-def shares_of(payload: bytes, group: GroupId) -> tuple[int, list[Share]]:
-    """Return the first stamp and the shares of an entry in the log of either kind of group. Raises VersionSkew."""
+def parts_of(batch: WriteBatch, runs: Iterable[Run]) -> Iterator[tuple[GroupId, WriteBatch]]:
+    """Yield the partition and the commands of each run of a batch."""
+    start = 0
+    for partition, count in runs:
+        yield partition, batch.part(start, start + count)
+        start += count
+
+
+def _logged_shares(payload: bytes, group: GroupId) -> tuple[int, list[Share]]:
     if is_group_entry(payload):
         entry = decode_entry(payload)
         return entry.first_stamp, entry.shares
@@ -144,6 +157,25 @@ def shares_of(payload: bytes, group: GroupId) -> tuple[int, list[Share]]:
     return single.first_stamp, [Share(group, single.first_stamp, single.batches)] if single.batches else []
 
 
+def shares_of(payload: bytes, group: GroupId, is_wanted: Callable[[GroupId], bool]) -> tuple[int, list[Share]]:
+    """Return the first stamp of an entry in the log of either kind of group, and the shares of the wanted partitions.
+
+    None of these spans partitions. Raises VersionSkew.
+    """
+    first_stamp, logged = _logged_shares(payload, group)
+    shares: list[Share] = []
+    for share in logged:
+        if not share.runs and is_wanted(share.partition):
+            shares.append(share)
+        start, batch = 0, None
+        for partition, count in share.runs:
+            if is_wanted(partition):
+                batch = batch or decode_batch(share.batches[0])
+                shares.append(Share(partition, share.first_stamp + start, [encode(batch.part(start, start + count))]))
+            start += count
+    return first_stamp, shares
+
+
 def batches_of(payload: bytes) -> Iterable[bytes]:
     """Return all batches of a log entry. Raises VersionSkew."""
-    return [batch for share in shares_of(payload, GroupId(0))[1] for batch in share.batches]
+    return [batch for share in _logged_shares(payload, GroupId(0))[1] for batch in share.batches]

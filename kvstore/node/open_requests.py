@@ -135,6 +135,8 @@ class OpenRequests:
         StorageFull or Overloaded.
         """
         batch = decode_any(request.commands)
+        if request.spans:
+            _check_may_span(place, is_plain=isinstance(batch, PLAIN_BATCHES) and not batch.atomic and not request.after)
         if not isinstance(batch, PLAIN_BATCHES):
             return self.check_transaction(batch, place, len(request.commands))
         if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
@@ -143,7 +145,8 @@ class OpenRequests:
         if not 0 <= request.acks <= Acks.ALL:
             raise InvalidRequest(f"acks {request.acks}: there is no such level")
         batch.check(place.keyspace.settings.value_bytes_max)
-        check_partition(batch.keys, place)
+        if not request.spans:
+            check_partition(batch.keys, place)
         self._check_space(len(request.commands), batch.frees_space)
         return batch
 
@@ -213,7 +216,11 @@ class OpenRequests:
         for key in keys:
             if not 0 < len(key) <= KEY_BYTES_MAX:
                 check_key(key)
-        check_partition(keys, place)
+        if isinstance(request, ReadRequest) and request.spans:
+            needs_leader = request.level not in (ReadLevel.LEADER, ReadLevel.FOLLOWER)
+            _check_may_span(place, is_plain=needs_leader and not request.lock and not request.after)
+        else:
+            check_partition(keys, place)
 
     def close(self, handle: int) -> bool:
         """Remove a request that is answered. Return False if it was answered before."""
@@ -255,6 +262,17 @@ def check_partition(keys: list[bytes], place: Place) -> None:
     key = first_key_outside(keys, number, count)
     if key is not None:
         raise WrongPartition(f"key {quoted(key)} does not belong to partition {number}", key=key)
+
+
+def _check_may_span(place: Place, *, is_plain: bool) -> None:
+    """Check a request that may have keys of several partitions. Raises WrongMode or InvalidRequest."""
+    if place.keyspace.settings.mode != "leader":
+        raise WrongMode(f"{place.keyspace.name} has no leader: send one request for each partition")
+    if not is_plain:
+        raise InvalidRequest(
+            "only writes that are not atomic, and linearizable or snapshot reads, may span partitions; without `after` "
+            "and `lock`"
+        )
 
 
 def check_history_read(request: ReadRequest | PageRequest | HistoryRequest, place: Place) -> None:

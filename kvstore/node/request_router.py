@@ -135,6 +135,9 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
     if isinstance(host, CausalHost):
         assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
         host.write(out, handle, request, batch, node.open_requests.deadline_of(handle))
+    elif request.spans:
+        assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
+        host.write_spanning(handle, request.commands, batch, request.acks)
     else:
         host.write(out, handle, request.commands, batch, request.acks)
     count = len(batch)

@@ -64,6 +64,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     sloppy: int = 0
     after: bytes = b""
     """As in `ReadRequest`."""
+    spans: bool = False
+    """As in `ReadRequest`."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):
@@ -83,6 +85,8 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """A stamp, see `ReadLevel.SNAPSHOT`."""
     lock: bytes = b""
     """Leader mode: an encoded `core.transaction_messages.LockRequest`, if the keys are to be locked."""
+    spans: bool = False
+    """Leader mode: whether keys may belong to other partitions of the same group (`leader/spanning.py`)."""
 
 
 class PageRequest(msgspec.Struct, frozen=True, gc=False):

@@ -5,7 +5,7 @@ hash, and the top bits of that are the partition. Data on disk and clients of an
 change for an existing cluster.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from mmh3 import mmh3_x64_128_utupledigest
@@ -73,13 +73,18 @@ def partition_of(key: bytes, partitions: int) -> PartitionId:
     return PartitionId(mmh3_x64_128_utupledigest(key)[0] >> (HASH_BITS + 1 - partitions.bit_length()))
 
 
+def partitions_of(keys: Iterable[bytes], partitions: int) -> list[int]:
+    """Return the partition of each key."""
+    shift = HASH_BITS + 1 - partitions.bit_length()
+    return [hashed >> shift for hashed, _ in map(mmh3_x64_128_utupledigest, keys)]
+
+
 def first_key_outside(keys: Sequence[bytes], partition: int, partitions: int) -> bytes | None:
     """Return the first key that another partition holds; None if this one holds all."""
-    shift = HASH_BITS + 1 - partitions.bit_length()
-    for key in keys:
-        if mmh3_x64_128_utupledigest(key)[0] >> shift != partition:
-            return key
-    return None
+    found = partitions_of(keys, partitions)
+    if found.count(partition) == len(keys):
+        return None
+    return next(key for key, number in zip(keys, found, strict=True) if number != partition)
 
 
 def check_partitions(partitions: int) -> None:

@@ -634,21 +634,23 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., results: _Optional[bytes] = ..., versions: _Optional[bytes] = ..., page: _Optional[_Union[PageReply, _Mapping]] = ..., outcome: _Optional[bytes] = ..., feed: _Optional[_Union[FeedReply, _Mapping]] = ...) -> None: ...
 
 class Write(_message.Message):
-    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after")
+    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     ACKS_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    SPANS_FIELD_NUMBER: _ClassVar[int]
     commands: bytes
     acks: Acks
     write_quorum: int
     sloppy: Sloppy
     after: bytes
-    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ...) -> None: ...
+    spans: bool
+    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ...) -> None: ...
 
 class Read(_message.Message):
-    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock")
+    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
@@ -656,6 +658,7 @@ class Read(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     AS_OF_FIELD_NUMBER: _ClassVar[int]
     LOCK_FIELD_NUMBER: _ClassVar[int]
+    SPANS_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     level: ReadLevel
     max_staleness_ms: int
@@ -663,7 +666,8 @@ class Read(_message.Message):
     after: bytes
     as_of: int
     lock: bytes
-    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ...) -> None: ...
+    spans: bool
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ...) -> None: ...
 
 class Page(_message.Message):
     __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of")

@@ -7,18 +7,20 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Ring(_message.Message):
-    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces")
+    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     KEYSPACES_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     cluster: str
     timeline: int
     nodes: _containers.RepeatedCompositeFieldContainer[RingNode]
     keyspaces: _containers.RepeatedCompositeFieldContainer[RingKeyspace]
-    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ...) -> None: ...
+    level: int
+    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ...) -> None: ...
 
 class RingNode(_message.Message):
     __slots__ = ("id", "zone", "client_address", "http_address", "peer_address")

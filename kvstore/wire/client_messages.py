@@ -35,12 +35,22 @@ def decode_request(call: pb.Call) -> DataRequest:
     match call.WhichOneof("body"):
         case "write":
             write = call.write
-            return WriteRequest(group, write.commands, write.acks, write.write_quorum, write.sloppy, write.after)
+            return WriteRequest(
+                group, write.commands, write.acks, write.write_quorum, write.sloppy, write.after, write.spans
+            )
         case "read":
             read = call.read
             keys = read.keys[:]
             return ReadRequest(
-                group, keys, read.level, read.max_staleness_ms, read.read_quorum, read.after, read.as_of, read.lock
+                group,
+                keys,
+                read.level,
+                read.max_staleness_ms,
+                read.read_quorum,
+                read.after,
+                read.as_of,
+                read.lock,
+                read.spans,
             )
         case "page":
             page = call.page
@@ -85,7 +95,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.acks = request.acks  # type: ignore[assignment]
             call.write.write_quorum = request.write_quorum
             call.write.sloppy = request.sloppy  # type: ignore[assignment]
-            call.write.after = request.after
+            call.write.after, call.write.spans = request.after, request.spans
         case ReadRequest():
             call.read.SetInParent()
             call.read.keys.extend(request.keys)
@@ -93,7 +103,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.read.max_staleness_ms = request.max_staleness_ms
             call.read.read_quorum = request.read_quorum
             call.read.after = request.after
-            call.read.as_of, call.read.lock = request.as_of, request.lock
+            call.read.as_of, call.read.lock, call.read.spans = request.as_of, request.lock, request.spans
         case PageRequest():
             call.page.SetInParent()
             call.page.start, call.page.end = request.start, request.end

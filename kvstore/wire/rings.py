@@ -15,6 +15,7 @@ def encode_ring(ring: Ring, leader_of: Callable[[GroupId], NodeId | None]) -> pb
         epoch=ring.epoch,
         cluster=ring.cluster,
         timeline=ring.timeline,
+        level=ring.level,
         nodes=[
             pb.RingNode(
                 id=node.id,

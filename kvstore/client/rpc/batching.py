@@ -1,4 +1,4 @@
-"""Batchers: collect single operations into request batches, by partition, until their node can take them (hot path).
+"""Batchers: collect single operations into request batches until their node can take them (hot path).
 
 There is one batcher for each keyspace and mode (`options.ReadMode`, `WriteMode`); callers look it up once and keep it.
 Adding an operation costs a hash, a future and four list entries; all other costs arise once per batch.
@@ -8,7 +8,7 @@ Adding an operation costs a hash, a future and four list entries; all other cost
 
 from asyncio import AbstractEventLoop, Future
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -16,16 +16,16 @@ from mmh3 import mmh3_x64_128_utupledigest
 
 from kvstore.client.options import ReadMode, WriteMode
 from kvstore.client.records import Written
-from kvstore.client.rpc.read_requests import FullRow, Reads, Row
+from kvstore.client.rpc.read_requests import FullRow, Reads, Row, reads_may_span
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
     CALL_OPERATIONS_MAX,
     OPERATION_BYTES,
     READ_BYTES_MAX,
-    RequestBatch,
+    KeysBatch,
 )
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.write_requests import Writes
+from kvstore.client.rpc.write_requests import Writes, writes_may_span
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
 from kvstore.core.versions import Version
@@ -39,18 +39,22 @@ LATEST = ReadMode(pb.READ_LEVEL_LINEARIZABLE)
 
 
 class Batcher:
-    """Has the open batch of each partition of a keyspace: the one to which operations are added until it is sent."""
+    """Has the open batch of each partition of a keyspace: the one to which operations are added until it is sent.
 
-    __slots__ = ("_create_future", "_dispatcher", "_full", "_groups", "_open_batches", "_shift", "route")
+    If its batches `may_span`, the partitions of a Raft group share one.
+    """
 
-    def __init__(self, dispatcher: "RequestDispatcher", route: Route, full: bool) -> None:
+    __slots__ = ("_create_future", "_dispatcher", "_full", "_groups", "_may_span", "_open_batches", "_shift", "route")
+
+    def __init__(self, dispatcher: "RequestDispatcher", route: Route, full: bool, may_span: bool) -> None:
         self._dispatcher, self._create_future = dispatcher, dispatcher.loop.create_future
-        self.route, self._groups, self._shift = route, route.groups, route.shift
-        self._full = full
+        self.route, self._shift = route, route.shift
+        self._groups: Sequence[GroupId] = route.targets if may_span else route.groups
+        self._full, self._may_span = full, may_span
         self._open_batches: dict[GroupId, Any] = {}
 
-    def _open(self, batch: RequestBatch) -> None:
-        batch.open_batches = self._open_batches
+    def _open(self, batch: KeysBatch) -> None:
+        batch.open_batches, batch.may_span = self._open_batches, self._may_span
         self._open_batches[batch.group] = batch
         self._dispatcher.enqueue(batch)
 
@@ -63,7 +67,7 @@ class WriteBatcher(Batcher):
     def __init__(
         self, dispatcher: "RequestDispatcher", route: Route, mode: WriteMode, full: bool, batch_type: type[Writes]
     ) -> None:
-        super().__init__(dispatcher, route, full)
+        super().__init__(dispatcher, route, full, not full and writes_may_span(route, mode))
         self.mode, self._batch_type = mode, batch_type
         self.value_bytes_max = route.info.value_bytes_max
         self.is_plain = not route.is_leaderless and mode == WriteMode(mode.acks)
@@ -129,7 +133,7 @@ class ReadBatcher(Batcher):
     __slots__ = ("_mode", "reads_latest")
 
     def __init__(self, dispatcher: "RequestDispatcher", route: Route, mode: ReadMode, full: bool) -> None:
-        super().__init__(dispatcher, route, full)
+        super().__init__(dispatcher, route, full, not full and reads_may_span(route, mode))
         self._mode = mode
         self.reads_latest = not route.is_leaderless and mode == LATEST
         """Whether its reads are linearizable and have no other options."""

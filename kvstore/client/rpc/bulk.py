@@ -1,4 +1,4 @@
-"""Bulk operations: split many keys by partition into calls of bounded size, which run concurrently."""
+"""Bulk operations: split many keys by Raft group or partition into calls of bounded size, which run concurrently."""
 
 from asyncio import Future, gather, sleep
 from collections import defaultdict
@@ -7,11 +7,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.client.options import ReadMode, WriteMode
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.read_requests import MultiGetRequest, Row
+from kvstore.client.rpc.read_requests import MultiGetRequest, Row, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.write_requests import BulkWriteRequest, SpecialFields, select_fields
-from kvstore.core.commands import Result, StampRun, alternative_to_atomic
+from kvstore.client.rpc.write_requests import BulkWriteRequest, SpecialFields, select_fields, writes_may_span
+from kvstore.core.commands import alternative_to_atomic
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -20,6 +20,7 @@ from kvstore.core.errors import (
     RequestTooLarge,
     UnknownKeyspace,
 )
+from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.versions import Version
 
@@ -69,9 +70,7 @@ class WriteColumns(NamedTuple):
         return sum(map(len, self.keys)) + sum(map(len, self.values)) + len(self.keys) * OPERATION_BYTES
 
     def select(self, positions: list[int]) -> "WriteColumns":
-        """Return the writes at these ascending positions."""
-        if len(positions) == len(self.keys):
-            return self
+        """Return the writes at these positions."""
         keys, values, special_fields, contexts = self
         return WriteColumns(
             [keys[position] for position in positions],
@@ -136,15 +135,16 @@ class Bulk:
         """
         if atomic:
             self._check_atomic(writes)
+        may_span = not atomic and writes_may_span(self._route, mode)
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteRequest, Future[Any]]] = []
         try:
             try:
-                async for positions in self._split_into_calls(writes, atomic):
+                async for positions in self._split_into_calls(writes, atomic, may_span):
                     chunk = writes.select(positions)
                     size = chunk.weight
                     await acquire_capacity(self._dispatcher, self._route, len(positions), size, self._deadline)
-                    in_flight.append((positions, *self._send_writes(chunk, mode, atomic, size)))
+                    in_flight.append((positions, *self._send_writes(chunk, mode, atomic, may_span, size)))
             # the remaining writes are not sent; the outcomes of the sent ones are still reported
             except KvError as error:
                 ended = [error] * len(writes.keys)
@@ -157,9 +157,13 @@ class Bulk:
                 ended[position] = ending
         return ended
 
-    async def _split_into_calls(self, writes: WriteColumns, atomic: bool) -> AsyncIterator[list[int]]:
-        """Yield the positions of the writes for each call. A call has one partition and a bounded size, and is yielded
-        when it is full.
+    def _target_of(self, key: bytes, may_span: bool) -> GroupId:
+        route = self._route
+        return (route.targets if may_span else route.groups)[route.partition_of(key)]
+
+    async def _split_into_calls(self, writes: WriteColumns, atomic: bool, may_span: bool) -> AsyncIterator[list[int]]:
+        """Yield the positions of the writes for each call, sorted by partition. A call has one target and a bounded
+        size, and is yielded when it is full.
 
         Atomic writes are one call. Raises DeadlineExceeded.
         """
@@ -168,22 +172,27 @@ class Bulk:
         if atomic or (len(route.groups) == 1 and is_small):
             yield list(range(len(keys)))
             return
-        filling: defaultdict[int, list[int]] = defaultdict(list)
+        targets = route.targets if may_span else route.groups
+        filling: defaultdict[GroupId, list[int]] = defaultdict(list)
+        partitions: list[int] = []
         if is_small:  # no call can become too large
-            for position, partition in enumerate(route.partitions_of(keys)):
-                filling[partition].append(position)
+            partitions = route.partitions_of(keys)
+            for position, partition in enumerate(partitions):
+                filling[targets[partition]].append(position)
         else:
-            sizes: defaultdict[int, int] = defaultdict(int)
+            sizes: defaultdict[GroupId, int] = defaultdict(int)
+            targets = tuple(targets)  # writes of one key must not get into two open calls
             async for positions in in_slices(self._dispatcher, range(len(keys)), self._deadline):
+                partitions += route.partitions_of([keys[position] for position in positions])
                 for position in positions:
-                    partition = route.partition_of(keys[position])
-                    filling[partition].append(position)
-                    sizes[partition] += len(keys[position]) + len(values[position]) + OPERATION_BYTES
-                    if sizes[partition] >= CALL_BYTES_MAX or len(filling[partition]) >= CALL_OPERATIONS_MAX:
-                        yield filling.pop(partition)
-                        sizes[partition] = 0
+                    target = targets[partitions[position]]
+                    filling[target].append(position)
+                    sizes[target] += len(keys[position]) + len(values[position]) + OPERATION_BYTES
+                    if sizes[target] >= CALL_BYTES_MAX or len(filling[target]) >= CALL_OPERATIONS_MAX:
+                        yield sorted(filling.pop(target), key=partitions.__getitem__)
+                        sizes[target] = 0
         for call in filling.values():
-            yield call
+            yield sorted(call, key=partitions.__getitem__)
 
     def _check_atomic(self, writes: WriteColumns) -> None:
         """Raise InvalidRequest unless all keys are in one partition, and RequestTooLarge if they do not fit into one
@@ -200,15 +209,16 @@ class Bulk:
         check_atomic_size(len(writes.keys), writes.weight)
 
     def _send_writes(
-        self, writes: WriteColumns, mode: WriteMode, atomic: bool, size: int
+        self, writes: WriteColumns, mode: WriteMode, atomic: bool, may_span: bool, size: int
     ) -> tuple[BulkWriteRequest, "Future[Any]"]:
         dispatcher, route = self._dispatcher, self._route
         keys, values, special_fields, contexts = writes
-        group = route.group_of(keys[0])
         batch = BulkWriteRequest(
-            route, group, self._deadline, mode, dispatcher.operation_ids, keys, values, special_fields, atomic
+            route, self._target_of(keys[0], may_span), self._deadline, mode, dispatcher.operation_ids
         )
-        batch.contexts, batch.size = contexts, size
+        batch.keys, batch.values, batch.special_fields, batch.contexts = keys, values, special_fields, contexts
+        batch.atomic, batch.may_span, batch.size = atomic, may_span, size
+        batch.close()
         future = batch.create_future(dispatcher.loop)
         dispatcher.enqueue(batch)
         return batch, future
@@ -216,11 +226,14 @@ class Bulk:
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
         rows: list[Row | None] = [None] * len(keys)
-        partitions: dict[int, list[int]] = {}
+        may_span = reads_may_span(self._route, mode)
+        targets = self._route.targets if may_span else self._route.groups
+        by_target: defaultdict[GroupId, list[int]] = defaultdict(list)
         async for positions in in_slices(self._dispatcher, range(len(keys)), self._deadline):
-            for position in positions:
-                partitions.setdefault(self._route.partition_of(keys[position]), []).append(position)
-        left = list(partitions.values())
+            partitions = self._route.partitions_of([keys[position] for position in positions])
+            for position, partition in zip(positions, partitions, strict=True):
+                by_target[targets[partition]].append(position)
+        left = list(by_target.values())
         while left:
             weight = self._route.value_bytes + OPERATION_BYTES
             at_once = max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))
@@ -242,11 +255,11 @@ class Bulk:
     ) -> list[list[Row | None] | BaseException]:
         """Read the keys of all calls concurrently."""
         in_flight: list[Future[Any]] = []
+        may_span = reads_may_span(self._route, mode)
         try:
             for keys in calls:
-                group = self._route.group_of(keys[0])
-                batch = MultiGetRequest(self._route, group, self._deadline, mode)
-                batch.keys, batch.size = keys, len(keys) * weight
+                batch = MultiGetRequest(self._route, self._target_of(keys[0], may_span), self._deadline, mode)
+                batch.keys, batch.size, batch.may_span = keys, len(keys) * weight, may_span
                 await acquire_capacity(self._dispatcher, self._route, batch.count, batch.size, self._deadline)
                 in_flight.append(batch.create_future(self._dispatcher.loop))
                 self._dispatcher.enqueue(batch)
@@ -277,9 +290,9 @@ def _cancel_all(futures: Iterable["Future[Any]"]) -> None:
             future.exception()  # retrieved, so that the event loop does not log it
 
 
-def _outcomes_of(batch: BulkWriteRequest, answer: list[Result] | StampRun | BaseException) -> Sequence[Ended]:
+def _outcomes_of(batch: BulkWriteRequest, answer: Sequence[Ended] | BaseException) -> Sequence[Ended]:
     if isinstance(answer, KvError):
-        return [batch.error_at(place, answer) for place in range(batch.count)]
+        return batch.errors(answer)
     if isinstance(answer, BaseException):
         raise answer
-    return batch.outcomes(answer)
+    return answer

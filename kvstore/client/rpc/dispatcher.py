@@ -56,6 +56,7 @@ from kvstore.core.errors import (
     NotReady,
     OperationExpired,
     OutcomeUnknown,
+    Overloaded,
     QuorumNotMet,
     QuorumUnreachable,
     RequestTooLarge,
@@ -71,6 +72,8 @@ from kvstore.v1 import ring_pb2
 RING_TIMEOUT_S: Final = 1.0
 CLEANUP_TIMEOUT_S: Final = 1.0
 """Seconds for which `close` waits for pending clean-up requests, such as releasing locks."""
+NO_SPANNING_S: Final = 0.5
+"""Seconds for which each partition of a keyspace gets calls of its own, after a spanning call has failed."""
 SOFTWARE: Final = "kvstore-python"
 FAILED_SESSIONS_MAX: Final = 3
 """A request is failed after it was in flight in this many sessions that the server closed with an error."""
@@ -290,13 +293,17 @@ class RequestDispatcher:
     def on_response(self, batch: RequestBatch, reply: pb.Reply) -> None:
         """Handle a reply."""
         if reply.HasField("failure"):
-            self._failed(batch, decode_error(reply.failure))
+            error = decode_error(reply.failure)
+            if batch.spans and not isinstance(error, NotLeader | Overloaded | RequestTooLarge):
+                self._send_by_partition(batch, error)
+            else:
+                self._failed(batch, error)
             return
         try:
             batch.settle(reply)
-        except (MalformedFrame, NotReady) as error:  # malformed, or older than the session's reads require
+        except (MalformedFrame, NotReady) as unusable:  # malformed, or older than the session's reads require
             batch.maybe_applied = batch.is_write
-            self._failed(batch, error)
+            self._failed(batch, unusable)
             return
         receipt = reply.receipt
         self._on_served(batch, receipt.stamp)
@@ -360,11 +367,26 @@ class RequestDispatcher:
     def _split(self, batch: RequestBatch) -> bool:
         """Replace a batch whose response would be too large by two halves. Returns whether it can be split."""
         halves = batch.split()
-        for half in halves:
-            half.failed_sessions = batch.failed_sessions
-            self.in_flight_limit.acquire_now(half.count, half.size)
-            self.enqueue(half)
+        self._enqueue_parts(batch, halves)
         return bool(halves)
+
+    def _send_by_partition(self, batch: RequestBatch, error: KvError) -> None:
+        """Replace a spanning batch that a node could not serve. The cause may last, so later batches do not span."""
+        batch.maybe_applied = batch.maybe_applied or (batch.is_write and not error.definite)
+        batch.route.let_calls_span(False)
+        self.loop.call_later(NO_SPANNING_S, batch.route.let_calls_span, True)
+        if batch.maybe_applied and self.clock() - batch.first_sent > OPERATION_ID_S:
+            self._fail(batch, OperationExpired(TOO_OLD))
+            return
+        if batch.prune():
+            self._enqueue_parts(batch, batch.split_by_partition())
+        self.finish(batch)
+
+    def _enqueue_parts(self, batch: RequestBatch, parts: Sequence[RequestBatch]) -> None:
+        for part in parts:
+            part.failed_sessions = batch.failed_sessions
+            self.in_flight_limit.acquire_now(part.count, part.size)
+            self.enqueue(part)
 
     def _apply_error(self, batch: RequestBatch, error: KvError) -> None:
         others = batch.avoid if isinstance(error, MergeFunctionMissing) else ()

@@ -1,6 +1,8 @@
 """Operation ids for writes: a random client id and consecutive numbers, and the number below which all are answered."""
 
 from collections import deque
+from collections.abc import Iterable
+from operator import attrgetter
 from os import urandom
 from typing import Protocol
 
@@ -51,6 +53,10 @@ class OperationIdAllocator:
             "writes must be opened in order of their numbers"
         )
         self._unanswered.append(waiting)
+
+    def add_parts(self, parts: Iterable[PendingOperation]) -> None:
+        """Count the parts of a request that was split, which have its numbers."""
+        self._unanswered = deque(sorted([*self._unanswered, *parts], key=attrgetter("first")))
 
     def answered_below(self) -> int:
         """Return the smallest unanswered number. Smaller ones are never retried, so nodes can forget their results."""

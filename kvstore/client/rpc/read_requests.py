@@ -5,13 +5,13 @@ resolve them.
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 import msgspec
 
 from kvstore.client.options import ReadMode
 from kvstore.client.records import Receipt
-from kvstore.client.rpc.request_batch import RequestBatch, copy_error
+from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.session_state import Session
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, single_sibling
@@ -69,21 +69,29 @@ def decode_value(known: bytes | None) -> Row | None:
     return None if only.value is None else Stored(only.stamp, only.value)
 
 
-class ReadRequest(RequestBatch):
+def reads_may_span(route: Route, mode: ReadMode) -> bool:
+    """Whether one call may have reads of several partitions: only those that need the leader, outside of sessions."""
+    needs_leader = mode.level in (pb.READ_LEVEL_LINEARIZABLE, pb.READ_LEVEL_SNAPSHOT)
+    return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and needs_leader
+
+
+class ReadRequest(KeysBatch):
     """State and encoding that all batches of reads share."""
 
-    __slots__ = ("any_replica", "keys", "mode", "proves_leader")
+    __slots__ = ("any_replica", "mode", "proves_leader")
 
     def __init__(self, route: Route, group: GroupId, deadline: float, mode: ReadMode) -> None:
         super().__init__(route, group, deadline)
         self.mode = mode
         self.any_replica = mode.level == pb.READ_LEVEL_FOLLOWER
         self.proves_leader = mode.level == pb.READ_LEVEL_LINEARIZABLE
-        self.keys: list[bytes] = []
 
     def fill(self, call: pb.Call) -> None:
         read = call.read
         read.keys.extend(self.keys)
+        if self.may_span:
+            self._address(call, self.route.partitions_of(self.keys))
+            read.spans = self.spans
         level, bound_ms, quorum, session, as_of = self.mode
         read.level = level  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
         if bound_ms:
@@ -147,11 +155,17 @@ class Reads(ReadRequest):
             if not future.done():
                 future.set_result(row if receipt is None else (row, receipt))
 
+    def _part(self, group: GroupId, positions: list[int]) -> Self:
+        part = type(self)(self.route, group, self.deadline, self.mode, self.full)
+        part.keys = [self.keys[position] for position in positions]
+        return part
+
     def split(self) -> Sequence[RequestBatch]:
         if len(self.keys) < 2:
             return ()
         middle = len(self.keys) // 2
         first, second = (Reads(self.route, self.group, self.deadline, self.mode, self.full) for _ in range(2))
+        first.may_span = second.may_span = self.may_span
         first.keys, second.keys = self.keys[:middle], self.keys[middle:]
         first.futures, second.futures = self.futures[:middle], self.futures[middle:]
         first.deadlines, second.deadlines = self.deadlines[:middle], self.deadlines[middle:]
@@ -176,6 +190,17 @@ class MultiGetRequest(ReadRequest):
         rows = self.rows(reply)
         if self.futures and not self.futures[0].done():
             self.futures[0].set_result(rows)
+
+    def _part(self, group: GroupId, positions: list[int]) -> Self:
+        part = type(self)(self.route, group, self.deadline, self.mode)
+        part.keys = [self.keys[position] for position in positions]
+        return part
+
+    def _give_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
+        def fail(_: Self, error: KvError) -> None:
+            raise error
+
+        self._join_futures(parts, fail)
 
 
 class ScanPageRequest(RequestBatch):

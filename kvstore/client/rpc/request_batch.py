@@ -1,4 +1,7 @@
-"""Request batch: operations for one partition that are sent, answered and retried together, as one call.
+"""Request batch: operations that are sent, answered and retried together, as one call.
+
+A batch has the keys of one partition, or it *spans* partitions that one Raft group carries. If a node cannot serve such
+a batch, it is replaced by one batch for each partition (`node/leader/spanning.py`).
 
 There are two kinds. `Writes` and `Reads` are filled while they wait for their node, with one future for each operation.
 The others (`BulkWriteRequest`, `MultiGetRequest`, `ScanPageRequest` …) are complete from the beginning and have one
@@ -11,11 +14,12 @@ retry.
         └───────── WAITING ◀────┘                  an error, a timeout or a lost connection; then a delay
 """
 
-from asyncio import AbstractEventLoop, Future, TimerHandle
-from collections.abc import Sequence
+from asyncio import AbstractEventLoop, Future, TimerHandle, gather
+from collections import defaultdict
+from collections.abc import Callable, Sequence
 from enum import Enum
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import KvError
@@ -77,6 +81,8 @@ class RequestBatch:
     )
 
     is_write = False
+    spans = False
+    """Whether it was last sent with keys of several partitions."""
     any_replica = False
     proves_leader = False
     """Whether only the leader can have served it, so that the receipt identifies the leader."""
@@ -178,6 +184,10 @@ class RequestBatch:
         """Split into two batches, for when one response would be too large. Empty if it cannot be split."""
         return ()
 
+    def split_by_partition(self) -> Sequence["RequestBatch"]:
+        """Split a batch that `spans` into one for each partition."""
+        raise NotImplementedError
+
     def error_at(self, position: int, error: KvError) -> KvError:
         """Return the error for the operation at this position."""
         return copy_error(error)
@@ -207,6 +217,66 @@ class RequestBatch:
         return (
             f"<{type(self).__name__} {self.count} for group {self.group}, {where}, attempt {self.failed_attempts + 1}>"
         )
+
+
+class KeysBatch(RequestBatch):
+    """A batch of reads or writes of keys. If it `may_span`, `group` is the target of their partitions (`Route`)."""
+
+    __slots__ = ("keys", "may_span", "spans")
+
+    def __init__(self, route: Route, group: GroupId, deadline: float) -> None:
+        super().__init__(route, group, deadline)
+        self.keys: list[bytes] = []
+        self.may_span = self.spans = False
+
+    def _address(self, call: pb.Call, partitions: list[int]) -> None:
+        """Address the call of a batch that may span, whose keys are in these partitions."""
+        self.spans = partitions.count(partitions[0]) < len(partitions)
+        if not self.spans:
+            call.group = self.route.groups[partitions[0]]
+
+    def _part(self, group: GroupId, positions: list[int]) -> Self:
+        """Return a batch with the operations at these positions, without futures."""
+        raise NotImplementedError
+
+    def split_by_partition(self) -> Sequence[RequestBatch]:
+        positions: defaultdict[int, list[int]] = defaultdict(list)
+        for position, partition in enumerate(self.route.partitions_of(self.keys)):
+            positions[partition].append(position)
+        parts = [(self._part(self.route.groups[partition], some), some) for partition, some in positions.items()]
+        for part, some in parts:
+            part.size, part.first_sent = self.size * len(some) // len(self.keys), self.first_sent
+            part.maybe_applied, part.failed_attempts = self.maybe_applied, self.failed_attempts
+        self._give_futures(parts)
+        return [part for part, _ in parts]
+
+    def _give_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
+        """Give each part the futures of its operations."""
+        for part, positions in parts:
+            part.futures = [self.futures[position] for position in positions]
+            part.deadlines = [self.deadlines[position] for position in positions]
+
+    def _join_futures(self, parts: list[tuple[Self, list[int]]], on_error: Callable[[Self, KvError], Any]) -> None:
+        """Give each part a future of its own. The single future of this batch gets their results, in its order."""
+        (whole,) = self.futures
+        every = gather(*(part.create_future(whole.get_loop()) for part, _ in parts), return_exceptions=True)
+
+        def join(_: object) -> None:
+            if every.cancelled() or every.exception() or whole.done():
+                return
+            results: list[Any] = [None] * len(self.keys)
+            try:
+                for (part, positions), answer in zip(parts, every.result(), strict=True):
+                    found: Any = on_error(part, answer) if isinstance(answer, KvError) else answer
+                    for position, result in zip(positions, found, strict=True):
+                        results[position] = result
+            except KvError as error:
+                whole.set_exception(error)
+            else:
+                whole.set_result(results)
+
+        every.add_done_callback(join)
+        whole.add_done_callback(lambda _: every.cancel())
 
 
 def copy_error(error: KvError, **facts: Any) -> KvError:

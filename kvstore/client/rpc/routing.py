@@ -10,13 +10,12 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from mmh3 import mmh3_x64_128_utupledigest
-
 from kvstore.client.discovery import RunningCluster
 from kvstore.client.records import KeyspaceInfo, Partition
 from kvstore.core.errors import UnknownKeyspace, WrongCluster, WrongTimeline
+from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
-from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash
+from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import ring_pb2
@@ -28,13 +27,19 @@ VALUE_BYTES_DEFAULT: Final = 256 << 10
 class Route:
     """Maps the keys of one keyspace to groups. Valid until the keyspace is dropped."""
 
-    __slots__ = ("_has_estimate", "groups", "info", "is_leaderless", "is_valid", "shift", "timeline", "value_bytes")
+    __slots__ = (
+        "_has_estimate", "_together", "groups", "info", "is_leaderless", "is_valid", "shift", "targets", "timeline",
+        "value_bytes",
+    )  # fmt: skip
 
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
         self.info = KeyspaceInfo.of(keyspace)
         self.is_leaderless = self.info.is_leaderless
         """Whether replies contain siblings and contexts (`core.causality`), and any replica accepts requests."""
         self.groups = tuple(GroupId(partition.group) for partition in keyspace.partitions)
+        self.targets = list(self.groups)
+        """For each partition, the one that is named by calls which may span partitions. Changed in place."""
+        self._together = self.groups
         self.shift = HASH_BITS + 1 - len(self.groups).bit_length()
         """A key's hash, shifted right by this, is its partition."""
         self.timeline = TimelineId(timeline)
@@ -55,8 +60,19 @@ class Route:
         return key_hash(key) >> self.shift
 
     def partitions_of(self, keys: Iterable[bytes]) -> list[int]:
-        shift = self.shift
-        return [hashed >> shift for hashed, _ in map(mmh3_x64_128_utupledigest, keys)]
+        return partitions_of(keys, len(self.groups))
+
+    def find_shared_groups(self, keyspace: ring_pb2.RingKeyspace) -> None:
+        """Let calls span the partitions that have the same replicas: at format level 2, one Raft group carries them."""
+        first: dict[tuple[str, ...], GroupId] = {}
+        self._together = tuple(
+            first.setdefault(tuple(each.replicas), GroupId(each.group)) for each in keyspace.partitions
+        )
+        self.let_calls_span(True)
+
+    def let_calls_span(self, is_allowed: bool) -> None:
+        """Let new calls span the partitions of a Raft group, or give each partition its own."""
+        self.targets[:] = self._together if is_allowed else self.groups
 
     def group_of(self, key: bytes) -> GroupId:
         return self.groups[key_hash(key) >> self.shift]
@@ -101,6 +117,7 @@ class ClusterMap:
         """`client` is the client id; it determines the order of preference."""
         self._client = client
         self.epoch = -1
+        self._level = 0
         self.cluster = ""
         self.timeline = TimelineId(0)
         self.nodes: dict[str, NodeInfo] = {}
@@ -145,6 +162,7 @@ class ClusterMap:
 
     def _replace(self, ring: ring_pb2.Ring) -> ClusterMapChange:
         self.epoch, self.cluster, self.timeline = ring.epoch, ring.cluster, TimelineId(ring.timeline)
+        self._level = ring.level
         self.nodes = {
             node.id: NodeInfo(NodeId(node.id), node.zone, node.client_address, node.http_address, node.peer_address)
             for node in ring.nodes
@@ -165,6 +183,8 @@ class ClusterMap:
         else:
             route = Route(keyspace, self.timeline)
         self._routes[keyspace.name] = route
+        if self._level >= GROUPS_LEVEL and not route.is_leaderless:
+            route.find_shared_groups(keyspace)
         for partition in keyspace.partitions:
             preferred = (
                 self._own_zone_first(preference_order(self._client, partition.replicas)) if route.is_leaderless else ()

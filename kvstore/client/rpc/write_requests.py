@@ -1,4 +1,4 @@
-"""Write requests: batches of this client's commands for one partition.
+"""Write requests: batches of this client's commands.
 
 A batch keeps its commands in columns and assigns their operation numbers when it is closed. So the numbers of a batch
 are consecutive, whatever else the client writes, and the commands can nearly always be encoded as a PutBatch.
@@ -6,12 +6,12 @@ are consecutive, whatever else the client writes, and the commands can nearly al
 
 from collections.abc import Sequence
 from itertools import repeat
-from typing import Final, TypeVar
+from typing import Final, Self, TypeVar
 
-from kvstore.client.options import WriteMode
+from kvstore.client.options import Acks, WriteMode
 from kvstore.client.records import Receipt, Record, Written
 from kvstore.client.rpc.operation_ids import OperationIdAllocator
-from kvstore.client.rpc.request_batch import RequestBatch, copy_error
+from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch, copy_error
 from kvstore.client.rpc.retry_policy import as_unknown_outcome
 from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import (
@@ -55,16 +55,24 @@ def select_fields(fields: dict[int, T], positions: list[int]) -> dict[int, T]:
     return {new: fields[old] for new, old in enumerate(positions) if old in fields} if fields else {}
 
 
-class WriteRequest(RequestBatch):
+def writes_may_span(route: Route, mode: WriteMode) -> bool:
+    """Whether one call may have writes of several partitions. Sessions need a receipt of each partition, and a node
+    answers with `acks=leader` only for a single one.
+    """
+    is_early = mode.acks == pb.ACKS_LEADER or (not mode.acks and route.info.acks == Acks.LEADER)
+    return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and not is_early
+
+
+class WriteRequest(KeysBatch):
     """State and encoding that all batches of writes share."""
 
     __slots__ = (
         "_encoded",
         "_numbers",
+        "_partitions",
         "atomic",
         "contexts",
         "first",
-        "keys",
         "mode",
         "operation_ids",
         "proves_leader",
@@ -81,7 +89,6 @@ class WriteRequest(RequestBatch):
         self.mode, self.operation_ids = mode, operation_ids
         self.proves_leader = not route.is_leaderless
         self.atomic = False
-        self.keys: list[bytes] = []
         self.values: list[bytes] = []
         self.special_fields: dict[int, SpecialFields] = {}
         """Fields of the commands that are no plain puts, by position."""
@@ -91,6 +98,8 @@ class WriteRequest(RequestBatch):
         """The smallest operation number; 0 before numbers are assigned."""
         self._numbers: Sequence[int] = ()
         self._encoded: bytes | None = None
+        self._partitions: list[int] = []
+        """The partition of each key that was encoded, if the batch may span."""
 
     def close(self) -> None:
         """Accept no more operations and assign the operation numbers."""
@@ -109,12 +118,17 @@ class WriteRequest(RequestBatch):
 
     def fill(self, call: pb.Call) -> None:
         if self._encoded is None:
+            if self.may_span:
+                self._sort_by_partition()
             self.close()
             if self.mode.session is not None:
                 self.mode.session.add_contexts(self)
             self._encoded = encode(self._batch())
         write = call.write
         write.commands = self._encoded
+        if self.may_span:
+            self._address(call, self._partitions)
+            write.spans = self.spans
         acks, quorum, sloppy, session = self.mode
         if acks:
             write.acks = acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
@@ -124,6 +138,33 @@ class WriteRequest(RequestBatch):
             write.sloppy = sloppy  # type: ignore[assignment]
         if session is not None:
             session.add_requirements(self, write)
+
+    def _sort_by_partition(self) -> None:
+        """Find the partitions of the keys. Sort the writes by them, unless they have their numbers already: nodes
+        handle adjacent writes of a partition together. Writes of one key keep their order.
+        """
+        partitions = self._partitions = self.route.partitions_of(self.keys)
+        if not self.first and len(partitions) > 1:
+            self.keep(sorted(range(len(partitions)), key=partitions.__getitem__))
+            partitions.sort()
+
+    def _take_writes(self, whole: "WriteRequest", positions: list[int]) -> None:
+        """Take over the writes at these positions of another batch, with their numbers."""
+        self.keys = [whole.keys[position] for position in positions]
+        self.values = [whole.values[position] for position in positions]
+        self.special_fields = select_fields(whole.special_fields, positions)
+        self.contexts = select_fields(whole.contexts, positions)
+        if whole.first:
+            numbers = [whole._numbers[position] for position in positions]
+            self.first = numbers[0] if numbers else whole.first
+            is_dense = bool(numbers) and numbers[-1] - self.first == len(numbers) - 1
+            self._numbers = range(self.first, self.first + len(numbers)) if is_dense else numbers
+        self._encoded = None
+
+    def split_by_partition(self) -> Sequence[RequestBatch]:
+        parts = super().split_by_partition()
+        self.operation_ids.add_parts(part for part in parts if isinstance(part, WriteRequest))
+        return parts
 
     def _batch(self) -> WriteBatch:
         client, answered_below = self.operation_ids.client, self.operation_ids.answered_below()
@@ -139,13 +180,7 @@ class WriteRequest(RequestBatch):
 
     def keep(self, positions: list[int]) -> None:
         super().keep(positions)
-        self.keys = [self.keys[position] for position in positions]
-        self.values = [self.values[position] for position in positions]
-        self.special_fields = select_fields(self.special_fields, positions)
-        self.contexts = select_fields(self.contexts, positions)
-        if self.first:
-            self._numbers = [self._numbers[position] for position in positions]
-        self._encoded = None
+        self._take_writes(self, positions)
 
     def decode_results(self, reply: pb.Reply) -> list[Result] | StampRun:
         answers = decode_response(reply.results)
@@ -166,7 +201,8 @@ class WriteRequest(RequestBatch):
         """Return the key's version after a write. The context is used in leaderless and multi-leader keyspaces only."""
         route = self.route
         if not route.is_leaderless:
-            return Version(route.timeline, self.group, Stamp(stamp))
+            group = route.groups[self._partitions[position]] if self.may_span else self.group
+            return Version(route.timeline, group, Stamp(stamp))
         hashed = key_hash(self.keys[position])
         return CausalVersion(route.timeline, self.group, Stamp(stamp), hashed, context or NOTHING_SEEN)
 
@@ -174,7 +210,8 @@ class WriteRequest(RequestBatch):
         """Return the versions of all keys, if all were written."""
         timeline, group = self.route.timeline, self.group
         if not self.route.is_leaderless:
-            return list(map(Version, repeat(timeline), repeat(group), run.stamps))  # type: ignore[arg-type]  # Stamps
+            groups = map(self.route.groups.__getitem__, self._partitions) if self.may_span else repeat(group)
+            return list(map(Version, repeat(timeline), groups, run.stamps))  # type: ignore[arg-type]  # Stamps
         rows = zip(run.stamps, map(key_hash, self.keys), run.contexts, strict=True)
         return [CausalVersion(timeline, group, stamp, hashed, seen) for stamp, hashed, seen in rows]  # type: ignore[arg-type]
 
@@ -239,6 +276,11 @@ class Writes(WriteRequest):
             if not future.done():
                 future.set_result(version)
 
+    def _part(self, group: GroupId, positions: list[int]) -> Self:
+        part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids, self.full)
+        part._take_writes(self, positions)
+        return part
+
     def _settle_one_by_one(self, results: list[Result]) -> None:
         for position, result in enumerate(results):
             future = self.futures[position]
@@ -282,25 +324,9 @@ class UnretriableWrites(Writes):
 
 
 class BulkWriteRequest(WriteRequest):
-    """Writes of one call, atomic or not. The single future gets all results."""
+    """Writes of one call, atomic or not. The single future gets the outcome of each."""
 
     __slots__ = ()
-
-    def __init__(
-        self,
-        route: Route,
-        group: GroupId,
-        deadline: float,
-        mode: WriteMode,
-        operation_ids: OperationIdAllocator,
-        keys: list[bytes],
-        values: list[bytes],
-        special_fields: dict[int, SpecialFields],
-        atomic: bool,
-    ) -> None:
-        super().__init__(route, group, deadline, mode, operation_ids)
-        self.keys, self.values, self.special_fields, self.atomic = keys, values, special_fields, atomic
-        self.close()
 
     @property
     def count(self) -> int:
@@ -314,10 +340,21 @@ class BulkWriteRequest(WriteRequest):
     def settle(self, reply: pb.Reply) -> None:
         answers = self.decode_results(reply)
         if self.futures and not self.futures[0].done():
-            self.futures[0].set_result(answers)
+            self.futures[0].set_result(self._outcomes(answers))
 
-    def outcomes(self, answers: list[Result] | StampRun) -> Sequence[Version | KvError | None]:
-        """Convert the results that `settle` delivered to the outcome of each write."""
+    def errors(self, error: KvError) -> list[KvError]:
+        """Return the outcome of each write, if the whole batch has failed."""
+        return [self.error_at(position, error) for position in range(self.count)]
+
+    def _part(self, group: GroupId, positions: list[int]) -> Self:
+        part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids)
+        part._take_writes(self, positions)
+        return part
+
+    def _give_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
+        self._join_futures(parts, BulkWriteRequest.errors)
+
+    def _outcomes(self, answers: list[Result] | StampRun) -> Sequence[Version | KvError | None]:
         if isinstance(answers, StampRun):
             return self.versions(answers)
         results: list[Version | KvError | None] = []

@@ -126,8 +126,8 @@ class LogFeed:
         position = logged.index + carrier.offset_of(group)
         known = self._cache.get(logged.index) if logged.payload else []
         if known is None:
-            first_stamp, shares = shares_of(logged.payload, carrier.group)
-            own = LoggedWrites(position, first_stamp, [share for share in shares if share.partition == group])
+            first_stamp, shares = shares_of(logged.payload, carrier.group, lambda each: each == group)
+            own = LoggedWrites(position, first_stamp, shares)
             known = self._cache.put(logged.index, list(self._read(own)), len(logged.payload))
         return position, known
 

@@ -14,6 +14,7 @@ A group that carries many partitions, and their hand-over to another group:
     shared_group.py     opens, adopts and drops partitions       shared_state.py             applies entries to them
     joint_commit.py     a transaction in one entry               log_retention.py            old writes, for watches
     hand_over.py        flushes and reports of a replica         sealed_rows.py              rows that change groups
+    spanning.py         one request for many partitions
 
 Start with `partition.py` and `partition_group.py`, then read `state_machine.py`.
 """

@@ -6,6 +6,7 @@ log needs no archive. So the writes of the busiest keyspaces, which cause the cu
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import FeedCompacted
@@ -86,13 +87,18 @@ def writes_by_partition(
     group: GroupId, entries: Iterable[Entry], position_of: Callable[[GroupId, Index], int | None]
 ) -> dict[GroupId, list[LoggedWrites]]:
     """Return the writes in entries of a group. `position_of` returns None for partitions that are to be left out."""
+
+    def has_position(index: Index, partition: GroupId) -> bool:
+        return position_of(partition, index) is not None
+
     found: dict[GroupId, list[LoggedWrites]] = {}
     for entry in entries:
-        first_stamp, shares = shares_of(entry.payload, group) if entry.payload else (0, [])
+        if not entry.payload:
+            continue
+        first_stamp, shares = shares_of(entry.payload, group, partial(has_position, entry.index))
         for share in shares:
             position = position_of(share.partition, entry.index)
-            if position is None:
-                continue
+            assert position is not None, "the others were left out"
             writes = found.setdefault(share.partition, [])
             if writes and writes[-1].position == position:
                 writes[-1].shares.append(share)

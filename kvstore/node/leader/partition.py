@@ -11,7 +11,8 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import WriteBatch
-from kvstore.core.errors import Corruption, KvError, OperationExpired
+from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
+from kvstore.core.group_entries import Run
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
 from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.core.transaction_messages import (
@@ -26,6 +27,7 @@ from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import LeaderPartitionReads
+from kvstore.node.leader.spanning import check_spanning_write, runs_of
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.requests import Acks, Receipt
@@ -51,6 +53,12 @@ class QueuedWrite(NamedTuple):
     acks: int
     joint: "JointCommit | None" = None
     """The transaction of which this is one share."""
+    runs: tuple[Run, ...] = ()
+    """The partitions of a batch that spans several (`spanning.py`)."""
+
+    def concerns(self, partition: "LeaderPartition") -> bool:
+        """Whether it has commands for a partition."""
+        return any(each == partition.group for each, _ in self.runs) if self.runs else self.partition is partition
 
 
 def _is_unconditional_write(batch: LogBatch) -> bool:
@@ -89,8 +97,6 @@ class LeaderPartition(LeaderPartitionReads):
         self.settings = partition_settings(where.keyspace)
         self.history = History(settings.history_versions, settings.history_seconds)
         self._default_acks = Acks[settings.acks.upper()]
-        self._is_single_replica = len(where.partition.replicas) == 1
-        """Whether no other replica could repair this one."""
         self._collected_writes: list[QueuedWrite] = []
         self._blocked_writes: list[QueuedWrite] = []
         """Writes that wait until a transaction releases their keys."""
@@ -106,7 +112,7 @@ class LeaderPartition(LeaderPartitionReads):
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
         state = self.carrier.state_of(self.group)
-        if self._is_single_replica and state is not None:
+        if self.carrier.is_single_replica and state is not None:
             try:
                 state.check_rows(batch)
             except Corruption as error:
@@ -125,8 +131,15 @@ class LeaderPartition(LeaderPartitionReads):
             self._collected_writes.append(write)
             self.carrier.writing[self.group] = self.carrier.active[self.group] = self
 
+    def write_spanning(self, handle: int, data: bytes, batch: WriteBatch, acks: int) -> None:
+        """Queue a checked write for several partitions. Its result is known only when it is applied."""
+        runs, acks = runs_of(self._partition_place.keyspace, batch.keys), max(acks or self._default_acks, Acks.MAJORITY)
+        self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
+        self.carrier.writing[self.group] = self.carrier.active[self.group] = self
+
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
-        """Return the collected writes for a log entry, except retries that are older than all kept answers.
+        """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older
+        than all kept answers, and spanning writes that not all their partitions accept.
 
         Called when everything in the log is applied.
         """
@@ -135,25 +148,21 @@ class LeaderPartition(LeaderPartitionReads):
         if not self.carrier.accepts_writes(self.group, state):
             self.fail(out, [write.handle for write in writes], self.not_leader())
             return []
-        if state is None:
-            return writes  # the entry that opens the partition is not applied yet
         taken = []
         for write in writes:
             batch = write.batch
-            if not isinstance(batch, PLAIN_BATCHES):
-                taken.append(_with_writes(write, state))
-            elif state.is_new(batch) or not self._is_expired(out, write.handle, batch, state):
+            try:
+                if not isinstance(batch, PLAIN_BATCHES):
+                    write = write if state is None else _with_writes(write, state)
+                elif write.runs:
+                    check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
+                elif state is not None and not state.is_new(batch):  # None: the entry that opens it is not applied yet
+                    state.check_age(batch, max(stamp_at(out.now.wall), state.stamp))
+            except (OperationExpired, WrongPartition) as error:
+                self.fail(out, [write.handle], error)
+            else:
                 taken.append(write)
         return taken
-
-    def _is_expired(self, out: StepOutput, handle: int, batch: WriteBatch, state: PartitionState) -> bool:
-        """Refuse a retry that is older than all kept answers."""
-        try:
-            state.check_age(batch, max(stamp_at(out.now.wall), state.stamp))
-        except OperationExpired as error:
-            self.fail(out, [handle], error)
-            return True
-        return False
 
     def block(self, write: QueuedWrite) -> None:
         """Let a write wait until a transaction releases its keys."""
@@ -181,6 +190,11 @@ class LeaderPartition(LeaderPartitionReads):
             self._clock.check(out.now.wall, before)
             self.admission.admit(batch)
         self._clock.observe(before)
+
+    @property
+    def has_locks(self) -> bool:
+        """Whether running transactions have locked keys."""
+        return bool(self.admission.locks.owners)
 
     def must_wait(self, batch: LogBatch) -> bool:
         """Whether a batch has to wait until a transaction releases its keys."""
@@ -293,4 +307,4 @@ class LeaderPartition(LeaderPartitionReads):
         """Handle a damaged row found by a scrub. Return False if it cannot be repaired."""
         if self.carrier.state is not None:
             self.carrier.on_damaged_read(out, error)
-        return not self._is_single_replica
+        return not self.carrier.is_single_replica

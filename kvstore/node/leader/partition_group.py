@@ -59,7 +59,13 @@ from kvstore.storage.group_metadata import GroupMetadata
 
 PAYLOAD_BYTES_MAX = 4 << 20
 TIME_ENTRY_INTERVAL_MS = 200
+PARTLY_APPLIED = "a transaction has locked one of the keys, and others may be written: retry for each partition"
 _LEADER, _ALL = Acks.LEADER, Acks.ALL  # members of an enum are slow to look up
+
+
+def _arrival(write: QueuedWrite) -> int:
+    """Order the writes of a client: handles count up, and those of forwarded requests down from 0."""
+    return abs(write.handle)
 
 
 class ProposedEntry:
@@ -71,20 +77,20 @@ class ProposedEntry:
         self.term, self.writes, self.first_stamp = term, writes, first_stamp
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
-        self._keys: dict[GroupId, frozenset[bytes]] = {}
+        self._keys: dict[int, frozenset[bytes]] = {}
 
     def changes(self, partition: LeaderPartition, keys: list[bytes] | None) -> bool:
-        """Whether it writes one of these keys of a partition (None: any)."""
+        """Whether it writes any key of a partition (None), or one of these keys of the partition's keyspace."""
         if keys is None:
-            return any(write.partition is partition for write in self.writes)
-        return not self._keys_of(partition).isdisjoint(keys)
+            return any(write.concerns(partition) for write in self.writes)
+        return not self._keys_of(partition.settings.keyspace).isdisjoint(keys)
 
-    def _keys_of(self, partition: LeaderPartition) -> frozenset[bytes]:
+    def _keys_of(self, keyspace: int) -> frozenset[bytes]:
         """Return the keys that it writes. They are computed when needed, which is only with transactions."""
-        keys = self._keys.get(partition.group)
+        keys = self._keys.get(keyspace)
         if keys is None:
-            batches = (write.batch for write in self.writes if write.partition is partition)
-            keys = self._keys[partition.group] = frozenset(key for batch in batches for key in keys_written(batch))
+            batches = (write.batch for write in self.writes if write.partition.settings.keyspace == keyspace)
+            keys = self._keys[keyspace] = frozenset(key for batch in batches for key in keys_written(batch))
         return keys
 
 
@@ -123,7 +129,7 @@ class PartitionGroup(RaftGroup):
         super().__init__(group, raft, group_metadata, context.snapshots, context.limits)
         self._clock, self.lease_reads, self.archive = context.clock, context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
-        self._is_single_replica = len(raft.voters) == 1
+        self.is_single_replica = len(raft.voters) == 1
         """Whether no other replica could repair this one."""
         self.writing: dict[GroupId, LeaderPartition] = {}
         self.reading: dict[GroupId, LeaderPartition] = {}
@@ -277,6 +283,8 @@ class PartitionGroup(RaftGroup):
     def _propose(self, out: StepOutput) -> None:
         partitions, self.writing = self.writing, {}
         writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
+        if len(partitions) > 1 and any(write.runs for write in writes):
+            writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
         while writes:
             size = taken = 0
             while taken < len(writes) and (not taken or size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX):
@@ -428,6 +436,9 @@ class PartitionGroup(RaftGroup):
                 if not write.joint.on_applied(out, index, results):
                     self.block_joint(write.joint)
                 continue
+            if results is None and write.runs:
+                self._fail(out, [write], OutcomeUnknown(PARTLY_APPLIED))
+                continue
             if results is None:
                 write.partition.block(write)
                 continue
@@ -473,16 +484,17 @@ class PartitionGroup(RaftGroup):
             stamp = proposed.first_stamp
             for position, write in enumerate(proposed.writes):
                 batch, state = write.batch, write.partition.state
-                if isinstance(batch, Decision | DecisionQuery | DecisionForgotten) or state is None or state.open.locks:
+                if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
                     stamp += len(batch)
                     continue
-                client = (write.partition.group, batch.client)
-                is_new = batch.first > seen.get(client, 0) and state.is_new(batch)
+                is_new = batch.first > seen.get((write.partition.group, batch.client), 0)
+                is_new = is_new and state is not None and state.takes_at_once(batch)
                 if is_new and write.acks == Acks.LEADER and write.handle:
                     receipt = write.partition.receipt(index)
                     out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
                     proposed.writes[position] = write._replace(handle=0)
-                seen[client] = max(seen.get(client, 0), batch.last)
+                for partition, _ in write.runs or [(write.partition.group, 0)]:
+                    seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
                 stamp += len(batch)
 
     # ── reads ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -551,7 +563,7 @@ class PartitionGroup(RaftGroup):
         """
         if not error.facts.get("is_missing"):
             out.damaged.append((self.group, str(error)))
-        if self._is_single_replica:
+        if self.is_single_replica:
             return
         self._drop_state()
         self.step_replica(out, Damaged())

@@ -23,9 +23,19 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import decode_lock_request
 from kvstore.node.leader.read_results import AnyRead, build_answer, finds_expired, finds_undecided
+from kvstore.node.leader.spanning import SpanningRead
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
-from kvstore.node.requests import Failure, HistoryRequest, OutcomeRequest, PageRequest, ReadLevel, ReadRequest, Receipt
+from kvstore.node.requests import (
+    Failure,
+    Found,
+    HistoryRequest,
+    OutcomeRequest,
+    PageRequest,
+    ReadLevel,
+    ReadRequest,
+    Receipt,
+)
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.ring import Place
 from kvstore.replication.raft.replica import RaftReplica
@@ -168,6 +178,9 @@ class LeaderPartitionReads:
         """Serve a read that needs the leader, unless it has to wait (see the module docstring)."""
         state = self.state
         try:
+            if state is not None and isinstance(request, ReadRequest) and request.spans:
+                self._serve_spanning(out, handle, state, request, by_lease=by_lease)
+                return
             if state is None or isinstance(request, OutcomeRequest):
                 is_late = False
             elif isinstance(request, HistoryRequest):
@@ -187,6 +200,24 @@ class LeaderPartitionReads:
             self._block_read(handle, request)
         else:
             self._serve(out, handle, request, staleness_ms=0, by_lease=by_lease)
+
+    def _serve_spanning(
+        self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest, *, by_lease: bool
+    ) -> None:
+        """Serve a read of several partitions, or let it wait for the next entry. Raises KvError."""
+        read = SpanningRead(self.carrier, self._partition_place.keyspace, request)
+        if request.level == _SNAPSHOT:
+            if not request.as_of:
+                request = replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
+            is_late = self._is_snapshot_open(out, state, request)
+        else:
+            is_late = any(
+                each.is_expiring and finds_expired(each, request, out.now.wall) for each in read.states.values()
+            )
+        if is_late:
+            self._block_read(handle, request)
+        else:
+            out.reply(handle, Found(read.versions(request.as_of), self._read_receipt(state, request, 0, by_lease)))
 
     def _with_stamp(
         self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest
@@ -237,7 +268,19 @@ class LeaderPartitionReads:
         if state is None:
             self.fail(out, [handle], self.not_leader())
             return
-        receipt = Receipt(
+        receipt = self._read_receipt(state, request, staleness_ms, by_lease)
+        try:
+            if not self._has_applied(request):  # the leader is confirmed, so no replica has more
+                raise InvalidRequest(UNKNOWN_WRITES)
+            out.reply(handle, build_answer(state, request, receipt))
+        except Corruption as error:
+            self.fail(out, [handle], error)
+            self.carrier.on_damaged_read(out, error)
+        except KvError as error:
+            self.fail(out, [handle], error)
+
+    def _read_receipt(self, state: PartitionState, request: AnyRead, staleness_ms: int, by_lease: bool) -> Receipt:
+        return Receipt(
             mode="leader",
             group=self.group,
             partition=self._partition_place.number,
@@ -248,15 +291,6 @@ class LeaderPartitionReads:
             staleness_ms=staleness_ms,
             by_lease=by_lease,
         )
-        try:
-            if not self._has_applied(request):  # the leader is confirmed, so no replica has more
-                raise InvalidRequest(UNKNOWN_WRITES)
-            out.reply(handle, build_answer(state, request, receipt))
-        except Corruption as error:
-            self.fail(out, [handle], error)
-            self.carrier.on_damaged_read(out, error)
-        except KvError as error:
-            self.fail(out, [handle], error)
 
 
 def _stamp_of(request: AnyRead) -> int:

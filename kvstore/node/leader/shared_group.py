@@ -190,7 +190,6 @@ class SharedGroup(PartitionGroup):
         closed_timestamp: int,
         changes: Sequence[PartitionChange],
     ) -> bytes:
-        """Encode an entry. The writes of a partition are adjacent."""
         shares: list[Share] = []
         stamp: int = first_stamp
         joints = 0
@@ -198,7 +197,9 @@ class SharedGroup(PartitionGroup):
             if write.joint is not None:
                 joints += bool(write.handle)
                 shares.append(Share(write.partition.group, stamp, [write.data], joints))
-            elif shares and shares[-1].partition == write.partition.group:
+            elif write.runs:
+                shares.append(Share(write.partition.group, stamp, [write.data], 0, write.runs))
+            elif shares and shares[-1].partition == write.partition.group and not shares[-1].runs:
                 shares[-1].batches.append(write.data)
             else:
                 shares.append(Share(write.partition.group, stamp, [write.data]))

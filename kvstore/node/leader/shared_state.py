@@ -22,7 +22,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from kvstore.core.checksummed import seal, unseal
-from kvstore.core.commands import PutBatch
+from kvstore.core.commands import PutBatch, StampRun, WriteBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.group_entries import (
     AdoptPartition,
@@ -30,6 +30,7 @@ from kvstore.core.group_entries import (
     GroupEntry,
     OpenPartitions,
     PartitionChange,
+    Run,
     Seal,
     SealPartition,
     Share,
@@ -39,8 +40,8 @@ from kvstore.core.group_entries import (
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.core.transaction_messages import LogBatch, PrepareRequest, decode_logged
-from kvstore.node.leader.client_table import Answers
+from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
+from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.flush import load_meta
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.mvcc_store import History
@@ -301,32 +302,69 @@ class SharedState:
         answers: list[Answers | None],
     ) -> None:
         for share in shares:
-            partition, batches = share.partition, list(islice(known, len(share.batches)))
-            state = self._state_for(share)
-            if state is None or (state.applied.index >= index + state.offset and partition not in touched):
-                answers += [None] * len(batches)
-                continue
-            batch, run = batches[0], None
-            if isinstance(batch, PutBatch) and len(batches) == 1:
-                run = state.apply_new_puts(index, share.first_stamp, batch)
-            if run is not None:
-                answers.append(run)
-                self.dirty_rows += run.count
+            batches = list(islice(known, len(share.batches)))
+            self._count(share)
+            if share.runs or (len(batches) == 1 and isinstance(batches[0], PutBatch)):
+                batch = batches[0]
+                assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
+                runs = share.runs or [(share.partition, len(batch))]
+                answers.append(self._apply_runs(index, share.first_stamp, batch, runs, touched))
             else:
-                rows = state.dirty_rows
-                answers += state.apply_batches(index, share.first_stamp, batches)
-                self.dirty_rows += state.dirty_rows - rows
-            touched[partition] = self._dirty[partition] = state
+                answers += self._apply_batches(index, share.partition, share.first_stamp, batches, touched)
 
-    def _state_for(self, share: Share) -> PartitionState | None:
-        """Return the state of a share's partition, and count the share."""
-        state = self._partition(share.partition)
-        if state is not None:
-            logged = self.logged[self.rows[share.partition].settings.keyspace]
-            logged[0] += 1
+    def _apply_runs(
+        self, index: Index, stamp: int, batch: WriteBatch, runs: Iterable[Run], touched: dict[GroupId, PartitionState]
+    ) -> Answers | None:
+        """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
+        states, dirty, end = self._states, self._dirty, 0
+        others: list[tuple[int, int, Answers | None]] = []
+        for partition, count in runs:
+            start, end, state = end, end + count, states.get(partition)
+            if (
+                state is not None
+                and type(batch) is PutBatch
+                and state.applied.index < index + state.offset
+                and state.apply_new_puts(index, stamp + start, batch, start, end)
+            ):
+                dirty[partition] = state
+                self.dirty_rows += count
+            else:
+                (found,) = self._apply_batches(index, partition, stamp + start, [batch.part(start, end)], touched)
+                others.append((start, end, found))
+        if not others:
+            return StampRun(stamp, end)
+        answers: list[Answer] = list(StampRun(stamp, end))  # type: ignore[arg-type]  # it has no contexts
+        for start, end, found in others:
+            if found is None:
+                return None
+            answers[start:end] = found  # type: ignore[assignment]
+        return answers
+
+    def _apply_batches(
+        self,
+        index: Index,
+        partition: GroupId,
+        stamp: int,
+        batches: list[LogBatch],
+        touched: dict[GroupId, PartitionState],
+    ) -> list[Answers | None]:
+        state = self._partition(partition)
+        if state is None or state.has_applied(index):
+            return [None] * len(batches)
+        rows = state.dirty_rows
+        answers = state.apply_batches(index, stamp, batches)
+        self.dirty_rows += state.dirty_rows - rows
+        touched[partition] = self._dirty[partition] = state
+        return answers
+
+    def _count(self, share: Share) -> None:
+        """Count a share for its keyspace."""
+        row = self.rows.get(share.partition)
+        if row is not None:
+            logged = self.logged[row.settings.keyspace]
+            logged[0] += len(share.runs) or 1
             for data in share.batches:
                 logged[1] += len(data)
-        return state
 
     def _apply_joint(
         self,
@@ -339,7 +377,8 @@ class SharedState:
         parts: list[JointShare] = []
         rows: list[int] = []
         for share, batch in zip(shares, list(islice(known, len(shares))), strict=True):
-            state = self._state_for(share)
+            self._count(share)
+            state = self._partition(share.partition)
             assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
             if state is None:  # the group was never sent this partition, because it was dropped before
                 return [None] * len(shares)

@@ -155,21 +155,24 @@ class PartitionState(PartitionRows):
         self.end_entry(stamp)
         return answers
 
-    def apply_new_puts(self, index: Index, stamp: int, batch: PutBatch) -> StampRun | None:
-        """Do what `apply_batches` does for the usual batch: puts that are neither retried, redone nor locked.
+    def apply_new_puts(self, index: Index, stamp: int, batch: PutBatch, start: int, end: int) -> bool:
+        """Do what `apply_batches` does for the usual part of a batch: puts that are neither retried, redone nor locked.
 
-        Return None, without any effect, for other puts. The caller has to `advance` the state beyond the entry.
+        Return False, without any effect, for other puts. The caller has to `advance` the state before it is used.
         """
-        position, window = index + self.offset, self._client_table.window(batch.client)
-        if batch.first <= window.sequence_max or position <= self._meta.redo_until or self.open.locks.prepared:
-            return None
-        table, count = self._dirty, len(batch.keys)
-        table.put_all(batch.keys, batch.values, stamp)
-        window.written(batch.first, count, stamp)
-        self.last_change = Index(position)
+        position, window, first = index + self.offset, self._client_table.window(batch.client), batch.first + start
+        if first <= window.sequence_max or position <= self._meta.redo_until or self.open.locks.prepared:
+            return False
+        table = self._dirty
+        if end - start == 1:
+            table.put(batch.keys[start], stamp, batch.values[start])
+        else:
+            table.put_all(batch.keys[start:end], batch.values[start:end], stamp)
+        window.written(first, end - start, stamp)
+        self.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this method
         if len(table.keys) - self._sorted_keys.count >= RUN_WRITES:
             self._sorted_keys.add(table.keys[self._sorted_keys.count :])
-        return StampRun(stamp, count)
+        return True
 
     def begin_entry(self, index: Index, stamp: int) -> None:
         """Prepare for what the entry at `index` has for this partition, from this stamp on."""
@@ -440,6 +443,10 @@ class PartitionState(PartitionRows):
     def is_new(self, batch: WriteBatch | PrepareRequest) -> bool:
         """Whether the batch certainly has no operation that was applied before."""
         return batch.first > self._client_table.window(batch.client).sequence_max
+
+    def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
+        """Whether the batch is new, and no prepared transaction can delay it."""
+        return batch.first > self._client_table.window(batch.client).sequence_max and not self.open.locks.prepared
 
     def outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation; None if it is unknown or forgotten. Raises Corruption."""

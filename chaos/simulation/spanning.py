@@ -1,0 +1,37 @@
+"""Turns a request that spans partitions, and its answer, into those that it stands for, so that each can be checked."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+
+from chaos.simulation.oracle import Oracle
+from kvstore.core.commands import CommandBatch, decode_batch, decode_results
+from kvstore.core.ids import GroupId
+from kvstore.node.requests import Found, ReadRequest, WriteRequest, Written
+from kvstore.placement.ring import Place
+
+
+def by_partition(
+    oracle: Oracle, place: Place | None, request: WriteRequest | ReadRequest, answer: Written | Found
+) -> Iterator[tuple[WriteRequest, Written] | tuple[ReadRequest, Found]]:
+    """Yield a request and an answer for each partition; nothing if the keyspace was dropped meanwhile."""
+    if place is None:
+        return
+    batch = decode_batch(request.commands) if isinstance(request, WriteRequest) else None
+    keys = request.keys if isinstance(request, ReadRequest) else decode_batch(request.commands).keys
+    results = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)
+    positions: defaultdict[GroupId, list[int]] = defaultdict(list)
+    for position, key in enumerate(keys):
+        positions[place.keyspace.partitions[place.keyspace.partition_of(key)].group].append(position)
+    log, index = oracle.group(request.group).locate(answer.receipt.index)
+    for partition, some in positions.items():
+        receipt = replace(answer.receipt, group=partition, index=oracle.group(partition).position_of(log, index))
+        found = encode([results[position] for position in some])
+        if isinstance(request, ReadRequest):
+            own = replace(request, group=partition, keys=[keys[position] for position in some], spans=False)
+            yield own, Found(found, receipt)
+        elif batch is not None:
+            commands = encode(CommandBatch(batch.client, 0, False, [batch.commands[position] for position in some]))
+            yield replace(request, group=partition, commands=commands, spans=False), Written(found, receipt)

@@ -1,0 +1,106 @@
+"""Spanning requests: one request for keys of several partitions of a keyspace, all carried by the same group.
+
+Such a request means the same as one request for each partition, and costs as much as a single one. It is addressed to
+one partition of the group, and waits in the queues of that one.
+
+It is an optimization for the usual case. If a partition is elsewhere or closed, or a transaction has locked a key, the
+leader refuses the whole request with WrongPartition, and the client sends one request for each partition. So no key
+waits for the lock of another partition.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+from msgspec.msgpack import encode
+
+from kvstore.core.commands import WriteBatch
+from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
+from kvstore.core.group_entries import Run, parts_of
+from kvstore.core.ids import GroupId
+from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.node.leader.read_results import finds_undecided
+from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.requests import ReadLevel, ReadRequest
+from kvstore.placement.hashing import partitions_of
+from kvstore.placement.keyspaces import Keyspace
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.partition_group import PartitionGroup
+
+
+def refusal(why: str) -> WrongPartition:
+    return WrongPartition(f"{why}; nothing was done: send one request for each partition")
+
+
+def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[GroupId, PartitionState]:
+    """Return the states of partitions that the group's log has open. Raises WrongPartition."""
+    states = {}
+    for partition in partitions:
+        state = group.state_of(partition) if group.carries_partitions else None
+        if state is None:
+            raise refusal("a partition of the keys is closed, or in another group")
+        states[partition] = state
+    return states
+
+
+def _partitions_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
+    partitions = keyspace.partitions
+    return [partitions[number].group for number in partitions_of(keys, len(partitions))]
+
+
+def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[Run, ...]:
+    """Return the partitions of adjacent keys."""
+    return tuple([(partition, len([*same])) for partition, same in groupby(_partitions_of(keyspace, keys))])
+
+
+def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Sequence[Run], stamp: int) -> None:
+    """Check that a leader, which has applied its log, may propose the batch at about this stamp.
+
+    Raises WrongPartition or OperationExpired.
+    """
+    states = _states_of(group, dict(runs))
+    if not all(map(group.accepts_writes, states, states.values())):
+        raise refusal("a partition of the keys is being handed over")
+    locking = {each: group.active[each] for each in group.active.keys() & states if group.active[each].has_locks}
+    reads_rows = group.is_single_replica and not batch.is_unconditional_write
+    if not (locking or reads_rows) and all(state.takes_at_once(batch) for state in states.values()):
+        return  # the usual case
+    for partition, part in parts_of(batch, runs):
+        state = states[partition]
+        if state.open.locks.blocks_any_write(part.keys) or (
+            partition in locking and locking[partition].must_wait(part)
+        ):
+            raise refusal("a transaction has locked one of the keys")
+        state.check_age(part, max(stamp, state.stamp))
+        try:
+            if group.is_single_replica:
+                state.check_rows(part)
+        except Corruption as error:
+            raise refusal("a row is damaged") from error
+
+
+class SpanningRead:
+    """The keys of a read, and the states that have them. Raises WrongPartition."""
+
+    def __init__(self, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> None:
+        self._keys, self._partitions = request.keys, _partitions_of(keyspace, request.keys)
+        self.states = _states_of(group, dict.fromkeys(self._partitions))
+        is_new_snapshot = request.level == ReadLevel.SNAPSHOT and not request.as_of  # it depends on all keys
+        for state in self.states.values():
+            if state.open.locks.prepared and (is_new_snapshot or finds_undecided(state, request)):
+                raise refusal("a prepared transaction may have changed the keys")
+
+    def versions(self, as_of: int) -> bytes:
+        """Return the encoded versions of the keys. Raises HistoryGone, RequestTooLarge or WrongPartition."""
+        states, keys = self.states, zip(self._partitions, self._keys, strict=True)
+        try:
+            if as_of:
+                versions = encode([states[partition].read_at(key, as_of) for partition, key in keys])
+            else:
+                versions = encode([states[partition].read(key) for partition, key in keys])
+        except Corruption as error:
+            raise refusal("a row is damaged") from error
+        if len(versions) > REQUEST_BYTES_MAX:
+            raise RequestTooLarge(f"the {len(self._keys)} values have more than 16 MiB: ask for fewer keys at once")
+        return versions

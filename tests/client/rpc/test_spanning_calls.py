@@ -1,0 +1,107 @@
+"""One call for the partitions of a Raft group, with the real client on simulated nodes."""
+
+import asyncio
+
+import pytest
+
+from kvstore.client.rpc.connection import NodeConnection
+from kvstore.client.rpc.dispatcher import NO_SPANNING_S
+from kvstore.client.rpc.routing import Route
+from kvstore.core.errors import DeadlineExceeded, PreconditionFailed
+from kvstore.testing import SimCluster
+
+KEYS = [b"key:%d" % i for i in range(40)]
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """The batches that were sent, as (is_write, spans)."""
+    sent, add = [], NodeConnection._add
+
+    def record(self, request, batch, now):
+        if added := add(self, request, batch, now):
+            sent.append((batch.is_write, batch.spans))
+        return added
+
+    monkeypatch.setattr(NodeConnection, "_add", record)
+    return sent
+
+
+async def write_and_read(db, how, value):
+    if how == "bulk":
+        versions = list((await db.put_many(dict.fromkeys(KEYS, value))).values())
+        found = list((await db.get_many(KEYS)).values())
+    else:
+        versions = await asyncio.gather(*(db.put(key, value + key) for key in KEYS))
+        found = [
+            each.removesuffix(key) for key, each in zip(KEYS, await asyncio.gather(*map(db.get, KEYS)), strict=True)
+        ]
+    assert found == [value] * len(KEYS)
+    return versions
+
+
+async def stored_versions(db):
+    return [(await db.read(key)).version for key in KEYS]
+
+
+@pytest.mark.parametrize("how", ["single", "bulk"])
+def test_keys_of_all_partitions_take_one_call(calls, how):
+    with SimCluster(seed=1) as cluster:
+        db = cluster.async_client()
+        cluster.run(db.get("connect"))
+        calls.clear()
+        versions = cluster.run(write_and_read(db, how, b"v"))
+        assert calls == [(True, True), (False, True)]
+        assert versions == cluster.run(stored_versions(db)) and len({version.group for version in versions}) == 8
+
+
+@pytest.mark.parametrize("how", ["single", "bulk"])
+def test_a_refused_call_is_sent_again_by_partition(calls, monkeypatch, how):
+    with SimCluster(seed=2) as cluster:
+        db = cluster.async_client()
+        moved = cluster.run(db.where(KEYS[0]))
+        with monkeypatch.context() as patch:
+            patch.setattr(Route, "find_shared_groups", lambda *_: None)  # as if the new ring were late
+            cluster.run(db.hand_over(moved.group, moved.replicas[1].id))
+            cluster.sleep(1)
+            calls.clear()
+            versions = cluster.run(write_and_read(db, how, b"v"))
+            assert calls == [(True, True), *[(True, False)] * 8, *[(False, False)] * 8]
+            cluster.sleep(NO_SPANNING_S)
+            calls.clear()
+            found = cluster.run(db.get_many(KEYS)) if how == "bulk" else cluster.run(gets(db))
+            assert len(found) == len(KEYS) and calls == [(False, True), *[(False, False)] * 8]
+        assert versions == cluster.run(stored_versions(db))
+        limit = db._dispatcher.in_flight_limit
+        assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
+
+
+async def gets(db):
+    return [value for value in await asyncio.gather(*map(db.get, KEYS)) if value]
+
+
+def test_a_locked_key_delays_only_its_partition():
+    async def work(db):
+        async with db.transaction(strategy="pessimistic") as tx:
+            await tx.get_for_update(KEYS[0])
+            ends = await asyncio.gather(*(db.put(key, b"v", timeout=1) for key in KEYS), return_exceptions=True)
+            with pytest.raises(DeadlineExceeded) as bulk:
+                await db.put_many(dict.fromkeys(KEYS, b"w"), timeout=1)
+        groups = [(await db.where(key)).group for key in KEYS]
+        assert [isinstance(end, DeadlineExceeded) for end in ends] == [group == groups[0] for group in groups]
+        assert set(bulk.value.failed) == {key for key, group in zip(KEYS, groups, strict=True) if group == groups[0]}
+
+    with SimCluster(seed=3) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_each_write_keeps_its_condition_and_its_place_among_those_of_its_key():
+    async def work(db):
+        await db.put_many(dict.fromkeys(KEYS[::2], b"old"))
+        ends = await asyncio.gather(*(db.put(key, b"new", if_absent=True) for key in KEYS), return_exceptions=True)
+        assert [isinstance(end, PreconditionFailed) for end in ends] == [True, False] * (len(KEYS) // 2)
+        await asyncio.gather(*(db.put(key, b"%d" % turn) for turn in range(3) for key in KEYS))
+        assert set((await db.get_many(KEYS)).values()) == {b"2"}
+
+    with SimCluster(seed=4) as cluster:
+        cluster.run(work(cluster.async_client()))
