@@ -118,7 +118,7 @@ def measure(scenario: str, budget: int, *, reads: int, seed: int) -> Figure:
         p50_ms=p50,
         p99_ms=p99,
         p999_ms=p999,
-        asked=sum(count.sent for count in counts),
+        asked=sum(count.asked for count in counts),
         won=sum(count.won for count in counts),
         refused=sum(count.refused for count in counts),
     )

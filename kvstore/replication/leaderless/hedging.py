@@ -35,7 +35,7 @@ class Hedged(msgspec.Struct):
 
     reads: int = 0
     """Reads that queried other replicas."""
-    sent: int = 0
+    asked: int = 0
     """Hedges: additional requests because a response was late."""
     won: int = 0
     """Hedged reads that were answered before the late replica responded."""
@@ -121,5 +121,5 @@ class Hedging:
             self.counts.refused += 1
             return False
         self._budget -= 1
-        self.counts.sent += 1
+        self.counts.asked += 1
         return True

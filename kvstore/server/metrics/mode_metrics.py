@@ -79,7 +79,7 @@ def leaderless_metrics(hosts: Iterable[LeaderlessPartition]) -> Iterator[Metric]
 def hedging_metrics(counts: Hedged) -> Iterator[Metric]:
     """Return the metrics of hedged reads. All partitions share the latency estimates and the budget."""
     yield CounterMetricFamily("kvstore_quorum_reads", "Reads sent to other replicas.", value=counts.reads)
-    yield CounterMetricFamily("kvstore_hedges", "Additional requests because a replica was slow.", value=counts.sent)
+    yield CounterMetricFamily("kvstore_hedges", "Additional requests because a replica was slow.", value=counts.asked)
     yield CounterMetricFamily(
         "kvstore_hedges_won", "Reads that an additional request completed first.", value=counts.won
     )

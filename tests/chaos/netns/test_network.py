@@ -23,7 +23,7 @@ pytestmark = pytest.mark.cluster
 
 PATIENCE_S = 60.0
 TOPOLOGY = Topology.plain(3, "below")
-NODES = [NodeId(place.id) for place in TOPOLOGY.places]
+NODES = [NodeId(place.id) for place in TOPOLOGY.nodes]
 
 
 @pytest.fixture

@@ -41,7 +41,7 @@ def test_one_more_is_asked_when_an_answer_is_late_and_the_first_ones_count() -> 
     answer = lab.answers[read]
     assert isinstance(answer, ReadDone) and answer.answered == 2
     counts = lab.replicas[N1].hedging.counts
-    assert (counts.reads, counts.sent, counts.won, counts.refused) == (1, 1, 1, 0)
+    assert (counts.reads, counts.asked, counts.won, counts.refused) == (1, 1, 1, 0)
     lab.settle()  # what comes late is nobody's
 
 
@@ -94,7 +94,7 @@ def test_when_the_budget_is_used_up_a_read_waits_for_its_retry() -> None:
     lab.wire.clear()
     wait(lab, 5)
     counts = lab.replicas[N1].hedging.counts
-    assert len(asked(lab)) == counts.sent == RESERVE and counts.refused == 50
+    assert len(asked(lab)) == counts.asked == RESERVE and counts.refused == 50
     lab.run(300)
     assert all(read in lab.answers for read in reads)
 

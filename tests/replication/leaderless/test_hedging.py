@@ -73,8 +73,8 @@ def test_further_questions_are_a_share_of_the_reads_and_a_stock(percent: int, ev
         else:
             hedging.acquire()
     counts = hedging.counts
-    assert counts.reads == sum(events) and counts.sent + counts.refused == len(events) - counts.reads
-    assert counts.sent <= RESERVE + counts.reads * percent / 100
+    assert counts.reads == sum(events) and counts.asked + counts.refused == len(events) - counts.reads
+    assert counts.asked <= RESERVE + counts.reads * percent / 100
 
 
 def test_nobody_asks_further_without_a_budget() -> None:
