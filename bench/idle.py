@@ -12,9 +12,11 @@ from bench.kvstore_cluster import KvstoreCluster
 from bench.load import exit_on_failure, folder_option, nodes_option, output_option, partitions_option, print_figures
 from bench.processes import cpu_seconds, memory_of
 from kvstore.client.sync.client import Client
+from kvstore.placement.keyspaces import MODES
 
 HEAD = ("keyspaces", "ms to create one", "CPU % of a core", "heap MB", "mapped files MB", "resident MB")
 LIMITS = {"partitions_max": 1_000_000}
+"""For the modes in which each partition has replicas of its own."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,14 +32,16 @@ class Idle:
     files_mb: float
 
 
-def measure_all(cluster: KvstoreCluster, counts: list[int], partitions: int, seconds: float) -> Iterator[Idle]:
+def measure_all(
+    cluster: KvstoreCluster, counts: list[int], mode: str, partitions: int, seconds: float
+) -> Iterator[Idle]:
     """Create keyspaces up to each count, wait `seconds` for their flushes, and measure for as long. Raises KvError."""
     pids, created = cluster.pids, 0
     for count in sorted(set(counts)):
         began = time.perf_counter()
         with Client(cluster.running().url) as client:
             for number in range(created, count):
-                client.create_keyspace(f"idle{number}", partitions=partitions)
+                client.create_keyspace(f"idle{number}", mode=mode, partitions=partitions)
                 client.keyspace(f"idle{number}").put("key", b"value")
         create_ms = (time.perf_counter() - began) * 1_000 / (count - created) if count else 0.0
         created = count
@@ -65,6 +69,7 @@ def cells_of(idle: Idle) -> list[str]:
 @click.option(
     "--keyspaces", "counts", type=CommaList(click.IntRange(0)), default="0,50", show_default=True, help="Comma list."
 )
+@click.option("--mode", type=click.Choice(MODES), default="leader", show_default=True, help="Of the keyspaces.")
 @partitions_option
 @click.option(
     "--seconds", type=click.FloatRange(0.1), default=6.0, show_default=True, help="Duration of each measurement."
@@ -72,8 +77,10 @@ def cells_of(idle: Idle) -> list[str]:
 @nodes_option
 @folder_option
 @output_option
-def command(counts: list[int], partitions: int, seconds: float, nodes: int, folder: Path | None, output: str) -> None:
+def command(
+    counts: list[int], mode: str, partitions: int, seconds: float, nodes: int, folder: Path | None, output: str
+) -> None:
     """Measure memory and CPU of an idle node, with each number of keyspaces that hold one key."""
-    with exit_on_failure("idle"), KvstoreCluster(nodes, folder, limits=LIMITS) as cluster:
-        figures = list(measure_all(cluster, counts, partitions, seconds))
+    with exit_on_failure("idle"), KvstoreCluster(nodes, folder, limits=None if mode == "leader" else LIMITS) as cluster:
+        figures = list(measure_all(cluster, counts, mode, partitions, seconds))
     print_figures(figures, HEAD, cells_of, folder, output)

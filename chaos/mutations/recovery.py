@@ -6,7 +6,7 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.ids import Index, Millis
 from kvstore.node import liveness, node
 from kvstore.node.liveness import Identity
-from kvstore.node.replicas import Replicas
+from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.raft import election, lease, recovery
 from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
@@ -42,7 +42,7 @@ def _skip_terms(replica: RaftReplica, now: Millis, out: Effects) -> None:
 _tick = recovery.tick
 
 
-def _always_voter(self: Replicas, notified_up_to: Index | None) -> VoterStatus:
+def _always_voter(self: ReplicaLifecycle, notified_up_to: Index | None) -> VoterStatus:
     return VoterStatus.VOTER
 
 
@@ -80,6 +80,6 @@ RULES = (
     Rule(
         "recovery-floor",
         "A group that a node learns of while it catches up after a loss may have existed before the loss.",
-        replace_with(Replicas, "_initial_voter_status", _always_voter),
+        replace_with(ReplicaLifecycle, "_initial_voter_status", _always_voter),
     ),
 )

@@ -61,7 +61,7 @@ from kvstore.node.requests import (
     WriteRequest,
     Written,
 )
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica

@@ -10,7 +10,7 @@ from chaos.simulation.oracle import Oracle
 from kvstore.core.commands import CommandBatch, decode_batch, decode_results
 from kvstore.core.ids import GroupId
 from kvstore.node.requests import Found, ReadRequest, WriteRequest, Written
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 
 
 def by_partition(

@@ -283,7 +283,7 @@ class KeyspaceInfo:
             name=keyspace.name,
             mode=keyspace.mode or "leader",
             replicas=keyspace.replicas,
-            partitions=len(keyspace.partitions),
+            partitions=len(keyspace.partitions or keyspace.raft_groups),
             value_bytes_max=keyspace.value_bytes_max,
             history_versions=keyspace.history_versions,
             history_seconds=keyspace.history_seconds,

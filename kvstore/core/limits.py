@@ -20,8 +20,8 @@ the limit of a replica.
 """
 
 PARTITIONS_DEFAULT = 8
-SHARED_PARTITIONS_MAX = 16_384
-"""Partitions in leader mode, of all keyspaces together. Each change of the ring takes time in proportion to them."""
+SHARED_PARTITIONS_MAX = 131_072
+"""Partitions in leader mode, of all keyspaces together. A restart and a snapshot take time in proportion to them."""
 PARTITIONS_MAX = 4096
 """No keyspace can have more. How many a new one may have is a setting: `limits.keyspace_partitions_max`."""
 REPLICAS_DEFAULT = 3

@@ -1,6 +1,7 @@
 """Text formats: escaped bytes and names in messages; durations and sizes such as `90s`, `1h30m` and `64KiB`."""
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 QUOTED_MAX: Final = 100
@@ -59,6 +60,17 @@ def shortened(text: str, bytes_max: int) -> str:
     """
     raw = text.encode("utf-8", "replace")
     return text if len(raw) <= bytes_max else raw[: bytes_max - 3].decode("utf-8", "ignore") + "…"
+
+
+def some_of(names: Iterable[str], most: int = 20) -> str:
+    """Return names in alphabetical order, for a message.
+
+    >>> some_of("cab"), some_of("cab", 2), some_of([])
+    ('a, b, c', 'a, b and 1 more', 'none')
+    """
+    ordered = sorted(names)
+    rest = f" and {len(ordered) - most:,} more" if len(ordered) > most else ""
+    return ", ".join(ordered[:most]) + rest or "none"
 
 
 # ── durations and sizes ───────────────────────────────────────────────────────────────────────────────────────────────

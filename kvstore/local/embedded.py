@@ -26,7 +26,7 @@ from kvstore.server.offline_sync.client import HomeClusterClient
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_reply
-from kvstore.wire.rings import encode_ring
+from kvstore.wire.rings import RingFeed
 
 T = TypeVar("T")
 DirectAnswer = Callable[[bytes, int, KvError | None], None]
@@ -47,6 +47,7 @@ class EmbeddedLink(InProcessAdmin):
         self._replies: list[pb.Reply] = []
         self._writable = False
         self._is_send_scheduled = False
+        self._rings = RingFeed(wants_deltas=True)
         self._direct_writes: set[DirectAnswer] = set()
         """Callbacks of writes without messages that have no answer yet."""
         self._closing: asyncio.Task[None] | None = None
@@ -83,7 +84,7 @@ class EmbeddedLink(InProcessAdmin):
             return
         ring = runtime.node.ring
         assert ring is not None, "a node that is ready has a ring"
-        reply = pb.SessionReply(ring=encode_ring(ring, runtime.node.leader_of))
+        reply = pb.SessionReply(ring=self._rings.encode(ring, runtime.node.leader_of))
         if not self._writable:
             self._writable = True
             reply.welcome.node = runtime.config.node.id

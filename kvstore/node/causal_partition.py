@@ -3,7 +3,7 @@
 `EventDrivenReplica` makes one step of the replica for every event. It is also the base class of hint stores.
 `CausalPartition` adds what the partitions of both modes have in common.
 
-Writes are collected as in leader mode (`Replicas.finish`): the replica gets the writes of a step together, or those of
+Writes are collected as in leader mode (`WriteGathering`): the replica gets the writes of a step together, or those of
 several steps while the disk is busy. So many clients cost little more than one.
 
 `check_kinds` checks which commands such a keyspace accepts.
@@ -23,8 +23,8 @@ from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
 from kvstore.node.leaderless.state import QuorumState
 from kvstore.node.requests import Failure
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.ring import Place
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.multileader.replica import MultileaderReplica

@@ -36,7 +36,6 @@ from kvstore.node.effects import (
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.forwarding import HOPS_MAX, Forwarded, Forwards
 from kvstore.node.leader.hand_over import HandOverMember
-from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
@@ -47,6 +46,7 @@ from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, brings_data
 from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replica_factory import check_founders
+from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
 from kvstore.node.request_router import route_request
 from kvstore.node.requests import (
@@ -102,6 +102,7 @@ class Node:
         self.groups = Replicas(
             config, self.me, engine, self.clock, rng, self.forwards.forward, self.liveness, self.functions
         )
+        self._lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self.hand_over_coordinator = HandOverCoordinator(self.liveness)
         self._hand_over_member = HandOverMember(self, self._report_hand_over)
@@ -125,7 +126,7 @@ class Node:
         self._peer_disks = PeerDisks(engine, self.liveness.peers)
         if identity.founded:
             check_founders(config, identity.members)
-            self.groups.open(now, wiped=identity.wiped, batch=self._initial_batch)
+            self._lifecycle.open(now, wiped=identity.wiped, batch=self._initial_batch)
             self._set_alarms()
         self.level_raise = LevelRaise(engine, self.liveness, self.groups, is_embedded=config.is_embedded)
 
@@ -153,11 +154,12 @@ class Node:
                 if not self.transaction_coordinators.is_idle:
                     self._complete_internal_requests(out)
                 self.groups.finish(out, disk_is_busy=len(self._pending_writes) >= BUSY_BATCHES_MIN)
+                self._lifecycle.finish(out)
                 self.feeds.finish(out, self.groups)
                 self.scrubber.step(out, self.groups)
                 self.flush_scheduler.step(out, self.groups)
                 if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
-                    self.groups.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
+                    self._lifecycle.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
                     self.open_requests.needs_space = False
                     self.clock_rejections.report_lost(out, self.groups)
                     self.ledger.sweep(out)
@@ -322,7 +324,7 @@ class Node:
         if founding is not None:
             out.effects.founding = founding
             if not was_founded:
-                self.groups.open(out.now, wiped=self.identity.wiped, batch=out.batch)
+                self._lifecycle.open(out.now, wiped=self.identity.wiped, batch=out.batch)
 
     def _on_node_message(self, out: StepOutput, sender: NodeId, message: PeerMessage) -> None:
         if isinstance(message, Forward) and not self.forwards.is_repeated(sender, message.id):
@@ -423,7 +425,7 @@ class Node:
             wake_at = self._alarms[0][0]
         for when in (
             self.flush_scheduler.wake_at(now),
-            self.groups.propose_at(now),
+            self.groups.gathering.propose_at(now),
             self.scrubber.wake_at,
             self.transaction_coordinators.wake_at(now),
             self._position_report_at,
@@ -479,10 +481,9 @@ class Node:
 
     def leader_of(self, group: GroupId) -> NodeId | None:
         """Return the leader of a partition or of group 0, as far as this node knows."""
-        partition = self.groups.partition(group)
-        if isinstance(partition, LeaderPartition) and not partition.carrier.has_opened(group):
-            return None
         host = self.groups.raft_group(group)
+        if isinstance(host, SharedGroup) and host.group != group and not host.has_row(group):
+            return None
         return None if host is None else host.raft.leader
 
     @property

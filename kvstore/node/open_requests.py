@@ -54,7 +54,7 @@ from kvstore.node.requests import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hashing import first_key_outside
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest, SnapshotChunk

@@ -23,8 +23,9 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring import Place, Ring
+from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.handoff.coordinator import fallback_nodes_of
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
@@ -137,7 +138,7 @@ class ReplicaFactory:
     ) -> SharedGroup:
         """Create the replica of a group that carries many partitions. Raises Corruption."""
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
-        rows = {number: row for number, row in load_partitions(self._engine) if row.group == group}
+        rows = dict(load_partitions(self._engine, group))
         return SharedGroup(
             group, raft, group_metadata, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows
         )

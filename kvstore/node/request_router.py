@@ -49,7 +49,7 @@ from kvstore.node.requests import (
 )
 from kvstore.node.status import node_status
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 from kvstore.replication.raft import effects as raft
 from kvstore.txn.coordinator import Coordinator
 from kvstore.txn.locks import TransactionId
@@ -141,7 +141,7 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
     else:
         host.write(out, handle, request.commands, batch, request.acks)
     count = len(batch)
-    node.groups.gathered_commands += count
+    node.groups.gathering.commands += count
     node.operations["write"] += count
     node.groups.touch_partition(request.group)
 
@@ -168,20 +168,21 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
     TransactionConflict.
     """
     group = host.carrier
-    if not isinstance(group, SharedGroup) or not all(number in group.partitions for number, _ in commit.shares):
+    found = {number: node.groups.partition(GroupId(number)) for number, _ in commit.shares}
+    partitions = {n: each for n, each in found.items() if isinstance(each, LeaderPartition) and each.carrier is group}
+    if not isinstance(group, SharedGroup) or len(partitions) < len(found):
         return False
-    partitions = [group.partitions[GroupId(number)] for number, _ in commit.shares]
-    if any(partition.waits_for_all_replicas for partition in partitions):
+    if any(partition.waits_for_all_replicas for partition in partitions.values()):
         return False  # the coordinator waits for each log
     node.open_requests.check_clock()
     shares = []
     for number, share in Coordinator.of(host.group, commit).shares.items():
         data = msgspec.msgpack.encode(share)
         node.open_requests.check_transaction(share, node.groups.place_of(GroupId(number)), len(data))
-        shares.append((group.partitions[GroupId(number)], share, data))
+        shares.append((partitions[number], share, data))
     group.commit_together(out, handle, shares)
     node.groups.touch(group.group)
-    node.groups.gathered_commands += 1
+    node.groups.gathering.commands += 1
     return True
 
 

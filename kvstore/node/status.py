@@ -6,15 +6,17 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from kvstore.core.ids import METADATA_GROUP, Instant, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, NodeId, PartitionId
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.level_raise import LevelStatus
+from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.storage.scrubber import ScrubStatus
+from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import Hedged
 from kvstore.replication.leaderless.staleness import Measured
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 NEARLY_FULL_BYTES = 64 << 20
 NEARLY_FULL_PART = 10
 """A disk is nearly full if less than this is free, or less than this part of all that the node could store."""
+LISTED_PARTITIONS_MAX = 4096
+"""Reports list this many partitions of shared groups. Of the further ones they list one for each group."""
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
@@ -199,15 +203,24 @@ class NodeStatus(msgspec.Struct, frozen=True):
     format_level: LevelStatus
     outside: list[OfflineLeaderStatus] = []
     """Multileader: the offline leaders."""
+    unlisted: dict[int, int] = {}
+    """Partitions that `groups` leaves out, by their Raft group. They have the state of its listed ones."""
 
 
 def node_status(node: "Node", now: Instant) -> NodeStatus:
     """Build the report of a node."""
     ring = node.ring
     groups: list[GroupStatus] = []
-    for raft_group in node.groups.raft_groups():
-        status = _group_status(node, raft_group)
-        groups += _partition_statuses(node, raft_group, status) if isinstance(raft_group, SharedGroup) else [status]
+    listed, unlisted, unlisted_leads = listed_partitions(node.groups.metadata), {}, 0
+    for host in node.groups.raft_groups():
+        status = _group_status(node, host)
+        if not isinstance(host, SharedGroup):
+            groups.append(status)
+            continue
+        groups += _partition_statuses(host, listed[host.group], status)
+        if rest := host.size - len(listed[host.group]):
+            unlisted[int(host.group)] = rest
+            unlisted_leads += rest * host.raft.is_leader
     groups += [_leaderless_status(node, host, now) for host in node.groups.leaderless_partitions()]
     groups += [_multileader_status(node, host) for host in node.groups.multileader_partitions()]
     problems = _problems(node)
@@ -222,8 +235,8 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         healthy=not problems,
         problems=problems,
         epoch=ring.epoch if ring is not None else 0,
-        leads=sum(group.role == "leader" and group.group != METADATA_GROUP for group in groups),
-        replicas=sum(group.group != METADATA_GROUP for group in groups),
+        leads=unlisted_leads + sum(group.role == "leader" and group.group != METADATA_GROUP for group in groups),
+        replicas=sum(unlisted.values()) + sum(group.group != METADATA_GROUP for group in groups),
         requests_open=node.open_requests.requests_open,
         bytes_open=node.open_requests.bytes_open,
         storage_bytes=node.engine.size_bytes(),
@@ -250,12 +263,28 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         transactions=transactions_status(node),
         outside=offline_leaders_status(node),
         format_level=node.level_raise.status,
+        unlisted=unlisted,
     )
+
+
+def listed_partitions(metadata: Metadata) -> dict[GroupId, list[Place]]:
+    """Return the partitions of each shared group that reports list: the oldest ones, so all nodes list the same."""
+    listed: dict[GroupId, list[Place]] = {group.id: [] for group in metadata.groups}
+    left, missing = LISTED_PARTITIONS_MAX, {group.id for group in metadata.groups if group.size}
+    for keyspace in metadata.keyspaces:
+        if left <= 0 and not missing:
+            break
+        for number, partition in enumerate(keyspace.partitions):
+            if partition.carrier and (left > 0 or partition.carrier in missing):
+                listed[partition.carrier].append(Place(keyspace, PartitionId(number), partition))
+                missing.discard(partition.carrier)
+                left -= 1
+    return listed
 
 
 def transactions_status(node: "Node") -> TransactionsStatus:
     """Sum up the transactions of all partitions that this node leads."""
-    hosts = [host for host in node.groups.leader_partitions() if host.admission.is_transactional]
+    hosts = [host for host in node.groups.leader_partitions(only_used=True) if host.admission.is_transactional]
     leading = [
         group for group in node.groups.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader
     ]
@@ -343,17 +372,16 @@ def _group_status(node: "Node", host: RaftGroup) -> GroupStatus:
     )
 
 
-def _partition_statuses(node: "Node", host: SharedGroup, status: GroupStatus) -> Iterator[GroupStatus]:
+def _partition_statuses(host: SharedGroup, places: list[Place], status: GroupStatus) -> Iterator[GroupStatus]:
     """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
-    ring, shared = node.ring, host.shared_state
-    for number in host.partitions:
-        place = ring.place_of(number) if ring is not None else None
-        state = shared.opened_state(number) if shared is not None else None
+    shared = host.shared_state
+    for keyspace, number, partition in places:
+        state = shared.opened_state(partition.group) if shared is not None else None
         yield msgspec.structs.replace(
             status,
-            group=number,
-            keyspace=place.keyspace.name if place is not None else "",
-            partition=place.number if place is not None else 0,
+            group=partition.group,
+            keyspace=keyspace.name,
+            partition=number,
             unflushed_rows=state.dirty_rows if state is not None else 0,
             expired_rows=state.expired_rows if state is not None else 0,
         )
@@ -466,7 +494,7 @@ def _problems(node: "Node") -> list[str]:
     problems += [f"merge function {name} was not admitted: {why}" for name, why in node.functions.refused.items()]
     problems += [
         f"{keyspace.name} is not served here: there is no merge function {keyspace.settings.function}"
-        for keyspace in (node.ring.keyspaces if node.ring is not None else ())
+        for keyspace in node.groups.metadata.keyspaces.with_own_replicas
         if keyspace.settings.function and node.functions.get(keyspace.settings.function) is None
         if any(node.me in partition.replicas for partition in keyspace.partitions)
     ]

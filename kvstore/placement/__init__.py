@@ -22,6 +22,7 @@ changes.
     hashing.py           the hash function from a key to its partition
     ring.py              the ring: keyspaces, partitions and their replicas at one epoch
     keyspaces.py         keyspaces: settings and the table of partitions
+    keyspace_table.py    all keyspaces, in a table whose versions share what has not changed
     nodes.py             members of the cluster
     offline_leaders.py   leaders of a keyspace that are not nodes of the cluster
     ring_plan.py         the planner

@@ -22,6 +22,7 @@ import msgspec
 
 from kvstore.core.group_entries import PartitionSettings, Seal
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
 
 
@@ -57,6 +58,7 @@ class MetadataView(msgspec.Struct, frozen=True):
     hand_over: HandOver | None = None
     next_hand_over: int = 1
     next_group: int = 0
+    keyspaces: KeyspaceTable = NO_KEYSPACES
 
     def is_over(self, hand_over: int) -> bool:
         """Whether the hand-over with this number is known to have ended, or to be cancelled."""

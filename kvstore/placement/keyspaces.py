@@ -31,6 +31,7 @@ HISTORY_VERSIONS_MAX: Final = 1_000_000
 HISTORY_SECONDS_MAX: Final = 10 * 365 * 86_400
 STRATEGIES: Final = ("optimistic", "pessimistic")
 """Strategies of transactions; see `client/transactions`."""
+NO_CARRIER: Final = GroupId(0)
 
 
 class Settings(msgspec.Struct, frozen=True, array_like=True):
@@ -120,11 +121,13 @@ def majority_of(replicas: int) -> int:
     return replicas // 2 + 1
 
 
-class Partition(msgspec.Struct, frozen=True, array_like=True):
+class Partition(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """A partition: the group that replicates it and its nodes. The first is the preferred leader."""
 
     group: GroupId
     replicas: tuple[NodeId, ...]
+    carrier: GroupId = NO_CARRIER
+    """The shared group that carries it (`shared_groups.py`). Without one, it has replicas of its own."""
 
 
 class Keyspace(msgspec.Struct, frozen=True, array_like=True):
@@ -141,6 +144,16 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     @property
     def name(self) -> str:
         return self.settings.name
+
+    @property
+    def first_partition(self) -> GroupId:
+        """The number of its first partition. The others have the following numbers."""
+        return self.partitions[0].group
+
+    @property
+    def has_own_replicas(self) -> bool:
+        """Whether it has a partition that no shared group carries."""
+        return not all(partition.carrier for partition in self.partitions)
 
     def partition_of(self, key: bytes) -> PartitionId:
         """Return the number of the partition that holds a key."""

@@ -5,23 +5,16 @@ epoch.
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import NamedTuple
 
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
-from kvstore.core.text_format import quoted
+from kvstore.core.text_format import quoted, some_of
 from kvstore.placement.hashing import key_hash, partition_of_hash
+from kvstore.placement.keyspace_table import KeyspaceTable, Place
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
-
-
-class Place(NamedTuple):
-    """A partition found by its group: its keyspace, its number there, and its row of the table."""
-
-    keyspace: Keyspace
-    number: PartitionId
-    partition: Partition
+from kvstore.placement.shared_groups import CarrierGroup
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +42,7 @@ class Ring:
     result.
     """
 
-    __slots__ = ("_by_group", "_by_id", "_by_name", "cluster", "epoch", "keyspaces", "level", "nodes", "timeline")
+    __slots__ = ("cluster", "epoch", "groups", "keyspaces", "level", "next_keyspace", "nodes", "timeline")
 
     def __init__(
         self,
@@ -60,6 +53,8 @@ class Ring:
         nodes: Iterable[NodeInfo],
         keyspaces: Iterable[Keyspace],
         level: int = FIRST_LEVEL,
+        groups: tuple[CarrierGroup, ...] = (),
+        next_keyspace: int = 0,
     ) -> None:
         self.epoch = epoch
         self.cluster = cluster
@@ -67,38 +62,32 @@ class Ring:
         self.level = level
         """The format level of the cluster (`core/format_levels.py`). Clients do not know it and have level 1 here."""
         self.nodes: Mapping[NodeId, NodeInfo] = MappingProxyType({node.id: node for node in nodes})
-        self.keyspaces: tuple[Keyspace, ...] = tuple(keyspaces)
-        self._by_name = {keyspace.name: keyspace for keyspace in self.keyspaces}
-        self._by_id = {keyspace.id: keyspace for keyspace in self.keyspaces}
-        self._by_group = {
-            partition.group: Place(keyspace, PartitionId(number), partition)
-            for keyspace in self.keyspaces
-            for number, partition in enumerate(keyspace.partitions)
-        }
-        assert len(self._by_name) == len(self.keyspaces), "two keyspaces have the same name"
-        assert len(self._by_id) == len(self.keyspaces), "two keyspaces have the same id"
-        assert len(self._by_group) == sum(len(k.partitions) for k in self.keyspaces), "two partitions share a group"
+        self.keyspaces = keyspaces if isinstance(keyspaces, KeyspaceTable) else KeyspaceTable(keyspaces)
+        self.groups = groups
+        """The groups that carry many partitions."""
+        self.next_keyspace = next_keyspace
+        """Every keyspace so far, dropped or not, has a smaller id; 0: unknown."""
 
     def keyspace(self, name: str) -> Keyspace:
         """Return the keyspace. Raises UnknownKeyspace."""
-        found = self._by_name.get(name)
+        found = self.keyspaces.get(name)
         if found is None:
-            known = ", ".join(sorted(self._by_name)) or "none"
+            known = some_of(keyspace.name for keyspace in self.keyspaces)
             raise UnknownKeyspace(f"there is no keyspace {quoted(name)}; known: {known}", keyspace=name)
         return found
 
     def keyspace_by_id(self, keyspace: KeyspaceId) -> Keyspace | None:
-        return self._by_id.get(keyspace)
+        return self.keyspaces.by_id(keyspace)
 
     def place_of(self, group: GroupId) -> Place | None:
         """Return the partition that a group replicates; None for the metadata group, dropped keyspaces, and groups of
         newer rings.
         """
-        return self._by_group.get(group)
+        return self.keyspaces.place_of(group)
 
     def groups_on(self, node: NodeId) -> list[GroupId]:
         """Return the groups of all partitions that have a replica on a node, in order of keyspaces and partitions."""
-        return [group for group, place in self._by_group.items() if node in place.partition.replicas]
+        return [each.group for keyspace in self.keyspaces for each in keyspace.partitions if node in each.replicas]
 
     def partition_of(self, keyspace: str, key: bytes) -> Partition:
         """Return the partition that holds a key. Raises UnknownKeyspace."""
@@ -128,5 +117,5 @@ class Ring:
     def __str__(self) -> str:
         return (
             f"ring epoch={self.epoch} cluster={self.cluster} nodes={len(self.nodes)} "
-            f"keyspaces={len(self.keyspaces)} groups={len(self._by_group)}"
+            f"keyspaces={len(self.keyspaces)} groups={sum(len(each.partitions) for each in self.keyspaces)}"
         )

@@ -49,6 +49,11 @@ class NodeLoad:
             self.replicas.update(row)
             self.leaders.update(row[:1])
 
+    def add_group(self, replicas: Sequence[NodeId], partitions: int) -> None:
+        """Add the load of partitions that have the same row."""
+        self.replicas.update(dict.fromkeys(replicas, partitions))
+        self.leaders[replicas[0]] += partitions
+
     def remove(self, rows: Rows) -> None:
         """Subtract the load of a table."""
         for row in rows:

@@ -11,52 +11,33 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 import msgspec
 
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring_plan import plan_rows
 
 
 class CarrierGroup(msgspec.Struct, frozen=True, array_like=True):
-    """A Raft group, its nodes (the preferred leader first), and the partitions that it carries."""
+    """A Raft group, its nodes (the preferred leader first), and the number of partitions that it carries."""
 
     id: GroupId
     replicas: tuple[NodeId, ...]
-    partitions: tuple[tuple[int, int], ...] = ()
-    """Ranges of partition numbers: the first one, and how many."""
+    size: int = 0
 
-    def numbers(self) -> Iterable[GroupId]:
-        """Return the numbers of the partitions."""
-        return (GroupId(first + offset) for first, count in self.partitions for offset in range(count))
 
-    @property
-    def size(self) -> int:
-        return sum(count for _, count in self.partitions)
+def divide(total: int, parts: int) -> list[int]:
+    """Divide a number as evenly as possible, the larger parts first.
 
-    def carries(self, partition: GroupId) -> bool:
-        return any(first <= partition < first + count for first, count in self.partitions)
+    >>> divide(8, 3)
+    [3, 3, 2]
+    """
+    share, rest = divmod(total, parts)
+    return [share + (place < rest) for place in range(parts)]
 
-    def with_partitions(self, first: int, count: int) -> "CarrierGroup":
-        """Return the group with one more range."""
-        ranges: list[tuple[int, int]] = []
-        for begin, length in sorted((*self.partitions, (first, count))):
-            if ranges and sum(ranges[-1]) == begin:
-                ranges[-1] = (ranges[-1][0], ranges[-1][1] + length)
-            elif length:
-                ranges.append((begin, length))
-        return msgspec.structs.replace(self, partitions=tuple(ranges))
 
-    def without(self, first: int, count: int) -> "CarrierGroup":
-        """Return the group without the partitions of a range.
-
-        >>> CarrierGroup(GroupId(9), (), ((1, 8),)).without(3, 2).partitions
-        ((1, 2), (5, 4))
-        """
-        parts = (
-            part
-            for begin, length in self.partitions
-            for part in ((begin, min(begin + length, first)), (max(begin, first + count), begin + length))
-        )
-        return msgspec.structs.replace(self, partitions=tuple((low, high - low) for low, high in parts if low < high))
+def groups_on(groups: Iterable[CarrierGroup], nodes: Collection[NodeId]) -> list[CarrierGroup]:
+    """Return the groups that have exactly these nodes. A partition can be handed over between them."""
+    return [group for group in groups if set(group.replicas) == set(nodes)]
 
 
 def choose_groups(groups: Sequence[CarrierGroup], partitions: int, nodes: int) -> list[tuple[CarrierGroup, int]]:
@@ -65,8 +46,7 @@ def choose_groups(groups: Sequence[CarrierGroup], partitions: int, nodes: int) -
     """
     chosen = sorted(groups, key=lambda group: (group.size, group.id))
     del chosen[1 if len(chosen[0].replicas) == nodes else partitions :]
-    share, rest = divmod(partitions, len(chosen))
-    return [(group, share + (place < rest)) for place, group in enumerate(chosen)]
+    return list(zip(chosen, divide(partitions, len(chosen)), strict=True))
 
 
 def plan_groups(nodes: Collection[NodeInfo], replicas: int) -> tuple[tuple[NodeId, ...], ...]:
@@ -86,23 +66,17 @@ def plan_groups(nodes: Collection[NodeInfo], replicas: int) -> tuple[tuple[NodeI
     return tuple(chosen)
 
 
-def single_partitions(
-    keyspaces: Iterable[Keyspace], groups: Iterable[CarrierGroup]
-) -> Iterator[tuple[Keyspace, Partition]]:
+def single_partitions(keyspaces: KeyspaceTable) -> Iterator[tuple[Keyspace, Partition]]:
     """Yield the partitions in leader mode that have a group of their own, as all had at format level 1."""
-    carried = {partition for group in groups for partition in group.numbers()}
-    for keyspace in keyspaces:
+    for keyspace in keyspaces.with_own_replicas:
         if keyspace.settings.mode == "leader":
-            yield from ((keyspace, each) for each in keyspace.partitions if each.group not in carried)
+            yield from ((keyspace, each) for each in keyspace.partitions if not each.carrier)
 
 
 def choose_target(groups: Sequence[CarrierGroup], keyspace: Keyspace, partition: Partition) -> CarrierGroup | None:
     """Return the group that is to take over a single partition: one on the same nodes, preferably with others of its
     keyspace, else with the fewest partitions. None if no group has these nodes.
     """
-    fitting = (group for group in groups if set(group.replicas) == set(partition.replicas))
-
-    def cost(group: CarrierGroup) -> tuple[bool, int, int]:
-        return not any(group.carries(each.group) for each in keyspace.partitions), group.size, group.id
-
-    return min(fitting, key=cost, default=None)
+    used = {each.carrier for each in keyspace.partitions}
+    fitting = groups_on(groups, partition.replicas)
+    return min(fitting, key=lambda group: (group.id not in used, group.size, group.id), default=None)

@@ -73,11 +73,13 @@ def decode_row(partition: GroupId, row: bytes) -> PartitionRow:
         raise Corruption(f"{what} cannot be decoded: {error}", group=partition) from error
 
 
-def load_partitions(reader: Reader) -> Iterator[tuple[GroupId, PartitionRow]]:
-    """Yield all partitions with such a row, by number. Raises Corruption."""
+def load_partitions(reader: Reader, group: GroupId | None = None) -> Iterator[tuple[GroupId, PartitionRow]]:
+    """Yield all partitions with such a row, or those of one group, by number. Raises Corruption."""
+    suffix = b"" if group is None else group.to_bytes(4, "big")
     for key, row in reader.scan(PARTITION, bytes((PARTITION[0] + 1,))):
-        partition = GroupId(int.from_bytes(key[1:5], "big"))
-        yield partition, decode_row(partition, row)
+        if key.endswith(suffix):
+            partition = GroupId(int.from_bytes(key[1:5], "big"))
+            yield partition, decode_row(partition, row)
 
 
 def put_seal(batch: Batch, data: int, sealed: Seal | None) -> None:

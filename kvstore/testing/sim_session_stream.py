@@ -15,7 +15,7 @@ from kvstore.sim.scheduler import MILLI, Micros
 from kvstore.testing.virtual_loop import VirtualLoop
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_reply
-from kvstore.wire.rings import encode_ring
+from kvstore.wire.rings import RingFeed
 
 RING_INTERVAL: Micros = 50 * MILLI
 """Leaders may change in bursts; a client receives the ring at most this often."""
@@ -33,6 +33,7 @@ class SimSession:
         self._cluster, self._machine, self._send = cluster, machine, send
         self._is_open = False
         self._is_closed = False
+        self._rings = RingFeed(wants_deltas=False)
         self._replies: list[pb.Reply] = []
         self._ring_due = False
 
@@ -63,7 +64,7 @@ class SimSession:
         except KvError as error:
             self._end(error)
             return
-        self._is_open = True
+        self._is_open, self._rings.wants_deltas = True, request.hello.wants_ring_deltas
         self._machine.connections[self] = None
         self._send(pb.SessionReply(welcome=welcome))
         self._send_ring()
@@ -90,7 +91,7 @@ class SimSession:
         self._ring_due = False
         node = self._machine.node
         if not self._is_closed and node is not None and node.ring is not None:
-            self._send(pb.SessionReply(ring=encode_ring(node.ring, node.leader_of)))
+            self._send(pb.SessionReply(ring=self._rings.encode(node.ring, node.leader_of)))
 
     def ended(self) -> None:
         """Handle the end of the process."""

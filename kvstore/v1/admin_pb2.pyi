@@ -8,10 +8,12 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class GetRingRequest(_message.Message):
-    __slots__ = ("latest",)
+    __slots__ = ("latest", "compact")
     LATEST_FIELD_NUMBER: _ClassVar[int]
+    COMPACT_FIELD_NUMBER: _ClassVar[int]
     latest: bool
-    def __init__(self, latest: _Optional[bool] = ...) -> None: ...
+    compact: bool
+    def __init__(self, latest: _Optional[bool] = ..., compact: _Optional[bool] = ...) -> None: ...
 
 class CreateKeyspaceRequest(_message.Message):
     __slots__ = ("name", "mode", "replicas", "partitions", "value_bytes_max", "history_versions", "history_seconds", "acks", "if_absent", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions")

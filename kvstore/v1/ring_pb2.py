@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvstore/v1/ring.proto\x12\nkvstore.v1\"\x99\x01\n\x04Ring\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\x12\x10\n\x08timeline\x18\x03 \x01(\r\x12#\n\x05nodes\x18\x04 \x03(\x0b\x32\x14.kvstore.v1.RingNode\x12+\n\tkeyspaces\x18\x05 \x03(\x0b\x32\x18.kvstore.v1.RingKeyspace\x12\r\n\x05level\x18\x0f \x01(\r\"h\n\x08RingNode\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x16\n\x0e\x63lient_address\x18\x03 \x01(\t\x12\x14\n\x0chttp_address\x18\x04 \x01(\t\x12\x14\n\x0cpeer_address\x18\x05 \x01(\t\"\xd4\x02\n\x0cRingKeyspace\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04mode\x18\x03 \x01(\t\x12\x10\n\x08replicas\x18\x04 \x01(\r\x12\x17\n\x0fvalue_bytes_max\x18\x05 \x01(\r\x12\x18\n\x10history_versions\x18\x06 \x01(\r\x12\x17\n\x0fhistory_seconds\x18\x07 \x01(\r\x12\x0c\n\x04\x61\x63ks\x18\x08 \x01(\t\x12-\n\npartitions\x18\t \x03(\x0b\x32\x19.kvstore.v1.RingPartition\x12\x13\n\x0bread_quorum\x18\n \x01(\r\x12\x14\n\x0cwrite_quorum\x18\x0b \x01(\r\x12\x0e\n\x06sloppy\x18\x0c \x01(\x08\x12\x11\n\tconflicts\x18\r \x01(\t\x12\x10\n\x08topology\x18\x0e \x01(\t\x12\x0b\n\x03hub\x18\x0f \x01(\t\x12\x14\n\x0ctransactions\x18\x10 \x01(\t\"@\n\rRingPartition\x12\r\n\x05group\x18\x01 \x01(\r\x12\x10\n\x08replicas\x18\x02 \x03(\t\x12\x0e\n\x06leader\x18\x03 \x01(\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x15kvstore/v1/ring.proto\x12\nkvstore.v1\"\x85\x02\n\x04Ring\x12\r\n\x05\x65poch\x18\x01 \x01(\x04\x12\x0f\n\x07\x63luster\x18\x02 \x01(\t\x12\x10\n\x08timeline\x18\x03 \x01(\r\x12#\n\x05nodes\x18\x04 \x03(\x0b\x32\x14.kvstore.v1.RingNode\x12+\n\tkeyspaces\x18\x05 \x03(\x0b\x32\x18.kvstore.v1.RingKeyspace\x12\r\n\x05level\x18\x0f \x01(\r\x12.\n\x0braft_groups\x18\x06 \x03(\x0b\x32\x19.kvstore.v1.RingPartition\x12\x15\n\rnext_keyspace\x18\x07 \x01(\r\x12\x12\n\nbase_epoch\x18\x08 \x01(\x04\x12\x0f\n\x07\x64ropped\x18\t \x03(\r\"h\n\x08RingNode\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04zone\x18\x02 \x01(\t\x12\x16\n\x0e\x63lient_address\x18\x03 \x01(\t\x12\x14\n\x0chttp_address\x18\x04 \x01(\t\x12\x14\n\x0cpeer_address\x18\x05 \x01(\t\"\x82\x03\n\x0cRingKeyspace\x12\n\n\x02id\x18\x01 \x01(\r\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04mode\x18\x03 \x01(\t\x12\x10\n\x08replicas\x18\x04 \x01(\r\x12\x17\n\x0fvalue_bytes_max\x18\x05 \x01(\r\x12\x18\n\x10history_versions\x18\x06 \x01(\r\x12\x17\n\x0fhistory_seconds\x18\x07 \x01(\r\x12\x0c\n\x04\x61\x63ks\x18\x08 \x01(\t\x12-\n\npartitions\x18\t \x03(\x0b\x32\x19.kvstore.v1.RingPartition\x12\x13\n\x0bread_quorum\x18\n \x01(\r\x12\x14\n\x0cwrite_quorum\x18\x0b \x01(\r\x12\x0e\n\x06sloppy\x18\x0c \x01(\x08\x12\x11\n\tconflicts\x18\r \x01(\t\x12\x10\n\x08topology\x18\x0e \x01(\t\x12\x0b\n\x03hub\x18\x0f \x01(\t\x12\x14\n\x0ctransactions\x18\x10 \x01(\t\x12\x17\n\x0f\x66irst_partition\x18\x11 \x01(\r\x12\x13\n\x0braft_groups\x18\x12 \x03(\r\"@\n\rRingPartition\x12\r\n\x05group\x18\x01 \x01(\r\x12\x10\n\x08replicas\x18\x02 \x03(\t\x12\x0e\n\x06leader\x18\x03 \x01(\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,11 +32,11 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvstore.v1.ring_pb2', _glob
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RING']._serialized_start=38
-  _globals['_RING']._serialized_end=191
-  _globals['_RINGNODE']._serialized_start=193
-  _globals['_RINGNODE']._serialized_end=297
-  _globals['_RINGKEYSPACE']._serialized_start=300
-  _globals['_RINGKEYSPACE']._serialized_end=640
-  _globals['_RINGPARTITION']._serialized_start=642
-  _globals['_RINGPARTITION']._serialized_end=706
+  _globals['_RING']._serialized_end=299
+  _globals['_RINGNODE']._serialized_start=301
+  _globals['_RINGNODE']._serialized_end=405
+  _globals['_RINGKEYSPACE']._serialized_start=408
+  _globals['_RINGKEYSPACE']._serialized_end=794
+  _globals['_RINGPARTITION']._serialized_start=796
+  _globals['_RINGPARTITION']._serialized_end=860
 # @@protoc_insertion_point(module_scope)

@@ -7,20 +7,28 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Ring(_message.Message):
-    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level")
+    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level", "raft_groups", "next_keyspace", "base_epoch", "dropped")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     KEYSPACES_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
+    RAFT_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    NEXT_KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    BASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    DROPPED_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     cluster: str
     timeline: int
     nodes: _containers.RepeatedCompositeFieldContainer[RingNode]
     keyspaces: _containers.RepeatedCompositeFieldContainer[RingKeyspace]
     level: int
-    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ...) -> None: ...
+    raft_groups: _containers.RepeatedCompositeFieldContainer[RingPartition]
+    next_keyspace: int
+    base_epoch: int
+    dropped: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ..., raft_groups: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., next_keyspace: _Optional[int] = ..., base_epoch: _Optional[int] = ..., dropped: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RingNode(_message.Message):
     __slots__ = ("id", "zone", "client_address", "http_address", "peer_address")
@@ -37,7 +45,7 @@ class RingNode(_message.Message):
     def __init__(self, id: _Optional[str] = ..., zone: _Optional[str] = ..., client_address: _Optional[str] = ..., http_address: _Optional[str] = ..., peer_address: _Optional[str] = ...) -> None: ...
 
 class RingKeyspace(_message.Message):
-    __slots__ = ("id", "name", "mode", "replicas", "value_bytes_max", "history_versions", "history_seconds", "acks", "partitions", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions")
+    __slots__ = ("id", "name", "mode", "replicas", "value_bytes_max", "history_versions", "history_seconds", "acks", "partitions", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "first_partition", "raft_groups")
     ID_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
@@ -54,6 +62,8 @@ class RingKeyspace(_message.Message):
     TOPOLOGY_FIELD_NUMBER: _ClassVar[int]
     HUB_FIELD_NUMBER: _ClassVar[int]
     TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_PARTITION_FIELD_NUMBER: _ClassVar[int]
+    RAFT_GROUPS_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     mode: str
@@ -70,7 +80,9 @@ class RingKeyspace(_message.Message):
     topology: str
     hub: str
     transactions: str
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ...) -> None: ...
+    first_partition: int
+    raft_groups: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., first_partition: _Optional[int] = ..., raft_groups: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class RingPartition(_message.Message):
     __slots__ = ("group", "replicas", "leader")

@@ -1,16 +1,92 @@
-"""The ring as sent to clients: `Ring` of ring.proto, with the current leaders as hints."""
+"""The ring as sent to clients: `Ring` of ring.proto, with the current leaders as hints.
+
+The full form has the nodes and the leader of each partition. The compact form has them once for each Raft group, so
+the bytes of its keyspaces can be reused, and a session needs only those that have changed (`RingFeed`).
+"""
 
 from collections.abc import Callable
+from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
+from kvstore.placement.keyspace_table import Page
 from kvstore.placement.keyspaces import STRATEGIES, Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
+from kvstore.placement.shared_groups import single_partitions
 from kvstore.v1 import ring_pb2 as pb
 
+LeaderOf = Callable[[GroupId], NodeId | None]
+"""Returns the leader of a partition or of a Raft group, as far as the sender knows."""
+_COMPACT_PAGES: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
 
-def encode_ring(ring: Ring, leader_of: Callable[[GroupId], NodeId | None]) -> pb.Ring:
-    """Encode the ring, with the leaders that the sender knows."""
+
+class RingFeed:
+    """Encodes the rings for one session."""
+
+    def __init__(self, *, wants_deltas: bool) -> None:
+        self.wants_deltas = wants_deltas
+        self._sent: Ring | None = None
+
+    def encode(self, ring: Ring, leader_of: LeaderOf) -> pb.Ring:
+        """Return the next ring of the session. The client must get every one, in order."""
+        if not self.wants_deltas:
+            return encode_ring(ring, leader_of)
+        base, self._sent = self._sent, ring
+        return encode_compact(ring, leader_of) if base is None else _encode_delta(base, ring, leader_of)
+
+
+def encode_ring(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
+    """Encode the ring in the full form."""
+    encoded = _encode_nodes(ring)
+    encoded.keyspaces.extend(encode_keyspace(keyspace, leader_of) for keyspace in ring.keyspaces)
+    return encoded
+
+
+def encode_compact(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
+    """Encode the ring in the compact form."""
+    encoded = _encode_groups(ring, leader_of)
+    for page in ring.keyspaces.pages:
+        if page not in _COMPACT_PAGES:
+            _COMPACT_PAGES[page] = pb.Ring(keyspaces=map(_compact_keyspace, page.keyspaces)).SerializeToString()
+        encoded.MergeFromString(_COMPACT_PAGES[page])
+    return encoded
+
+
+def _encode_delta(base: Ring, ring: Ring, leader_of: LeaderOf) -> pb.Ring:
+    encoded = _encode_groups(ring, leader_of)
+    encoded.base_epoch = base.epoch
+    for before, after in ring.keyspaces.changes_since(base.keyspaces):
+        if after is not None:
+            encoded.keyspaces.append(_compact_keyspace(after))
+        elif before is not None:
+            encoded.dropped.append(before.id)
+    # Another node may have sent the client a keyspace that was created and dropped between the two rings.
+    created = map(KeyspaceId, range(base.next_keyspace, ring.next_keyspace))
+    encoded.dropped.extend(each for each in created if ring.keyspace_by_id(each) is None)
+    return encoded
+
+
+def _encode_groups(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
+    """Encode the compact form without its keyspaces."""
+    groups = [(group.id, group.replicas) for group in ring.groups]
+    groups += [(each.group, each.replicas) for _, each in single_partitions(ring.keyspaces)]
+    encoded = _encode_nodes(ring)
+    encoded.next_keyspace = ring.next_keyspace
+    for group, replicas in groups:
+        encoded.raft_groups.add(group=group, replicas=replicas, leader=leader_of(group))
+    return encoded
+
+
+def _compact_keyspace(keyspace: Keyspace) -> pb.RingKeyspace:
+    if keyspace.settings.mode != "leader":
+        return encode_keyspace(keyspace, lambda _: None)
+    encoded = _encode_settings(keyspace)
+    encoded.first_partition = keyspace.first_partition
+    encoded.raft_groups.extend([each.carrier or each.group for each in keyspace.partitions])
+    return encoded
+
+
+def _encode_nodes(ring: Ring) -> pb.Ring:
     return pb.Ring(
         epoch=ring.epoch,
         cluster=ring.cluster,
@@ -26,11 +102,18 @@ def encode_ring(ring: Ring, leader_of: Callable[[GroupId], NodeId | None]) -> pb
             )
             for node in ring.nodes.values()
         ],
-        keyspaces=[encode_keyspace(keyspace, leader_of) for keyspace in ring.keyspaces],
     )
 
 
-def encode_keyspace(keyspace: Keyspace, leader_of: Callable[[GroupId], NodeId | None]) -> pb.RingKeyspace:
+def encode_keyspace(keyspace: Keyspace, leader_of: LeaderOf) -> pb.RingKeyspace:
+    """Encode a keyspace in the full form."""
+    encoded = _encode_settings(keyspace)
+    for partition in keyspace.partitions:
+        encoded.partitions.add(group=partition.group, replicas=partition.replicas, leader=leader_of(partition.group))
+    return encoded
+
+
+def _encode_settings(keyspace: Keyspace) -> pb.RingKeyspace:
     settings = keyspace.settings
     return pb.RingKeyspace(
         id=keyspace.id,
@@ -48,15 +131,11 @@ def encode_keyspace(keyspace: Keyspace, leader_of: Callable[[GroupId], NodeId | 
         topology=settings.topology,
         hub=settings.hub,
         transactions=settings.transactions,
-        partitions=[
-            pb.RingPartition(group=part.group, replicas=part.replicas, leader=leader_of(part.group) or "")
-            for part in keyspace.partitions
-        ],
     )
 
 
 def decode_ring(ring: pb.Ring) -> Ring:
-    """Decode a ring; the leaders are dropped."""
+    """Decode a ring in the full form; the leaders are dropped."""
     return Ring(
         epoch=ring.epoch,
         cluster=ClusterId(ring.cluster),

@@ -134,7 +134,7 @@ def assert_no_leftovers(trio):
         groups = dict(load_all_metadata(engine))
         assert set(groups) == {host.group for host in trio.nodes[name].groups.all()}
         rows = list(load_partitions(engine))
-        assert [number for number, _ in rows] == sorted(n for group in metadata(trio).groups for n in group.numbers())
+        assert [number for number, _ in rows] == [p.group for each in metadata(trio).keyspaces for p in each.partitions]
         used = {place.data for place in groups.values()} | {row.data for _, row in rows}
         for tables, known in ((STATE_TABLES, used), ([LOG_TABLE], set(groups)), ([ARCHIVE], set(dict(rows)))):
             keys = [key for table in tables for key, _ in engine.scan(table, table + b"\xff")]

@@ -36,8 +36,8 @@ from kvstore.node.requests import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hashing import partition_of
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
-from kvstore.placement.ring import Place
 
 GROUP, NOW, LATER = GroupId(4), Millis(1_000), Millis(2_000)
 SETTINGS = Settings("k", replicas=1, partitions=2, value_bytes_max=100)

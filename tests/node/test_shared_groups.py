@@ -73,7 +73,7 @@ def create(trio: Trio, name: str, partitions: int = 8) -> Answer:
 
 def test_one_entry_has_what_all_partitions_get_in_a_step(trio: Trio) -> None:
     leader, group = trio.leader_of(KEYS[0]), group_of(trio)
-    assert len(group.partitions) == 8
+    assert group.size == 8
     last = group.raft.last.index
     handles = [trio.ask(trio.names[1], trio.put(key, b"v")) for key in KEYS]  # forwarded: they arrive together
     trio.run(200)
@@ -297,7 +297,7 @@ def test_every_node_stores_a_part_of_a_keyspace(nodes: int, replicas: int, group
     assert cluster.answer(cluster.names[0], CreateKeyspaceRequest(Settings("wide", replicas=replicas))) == AdminResult()
     metadata = cluster.nodes[cluster.names[0]].groups.metadata
     partitions = metadata.ring().keyspace("wide").partitions
-    assert sum(any(group.carries(each.group) for each in partitions) for group in metadata.groups) == groups
+    assert len({each.carrier for each in partitions}) == groups
     load = Counter(node for partition in partitions for node in partition.replicas)
     assert set(load) == set(cluster.names)
     for first, second in zip(cluster.names, cluster.names[3:], strict=False):  # of one zone

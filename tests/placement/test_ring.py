@@ -4,9 +4,10 @@ import pytest
 
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring import Place, Ring
+from kvstore.placement.ring import Ring
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 ROWS = ((N1, N2), (N2, N3), (N3, N1), (N1, N3))
@@ -79,7 +80,7 @@ def test_nothing_in_a_ring_can_be_changed_by_accident() -> None:
     with pytest.raises(TypeError):
         RING.nodes[N1] = NodeInfo(N1)  # type: ignore[index]
     with pytest.raises(AttributeError):
-        RING.keyspaces[0].partitions = ()  # type: ignore[misc]
+        RING.keyspace("carts").partitions = ()  # type: ignore[misc]
     with pytest.raises(AttributeError):
         RING.new_fact = 1  # type: ignore[attr-defined]
 

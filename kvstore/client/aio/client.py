@@ -202,7 +202,7 @@ class AsyncClient(AsyncSpace[bytes]):
     async def list_keyspaces(self, *, timeout: float | str | None = None) -> list[KeyspaceInfo]:
         """Return all keyspaces, sorted by name."""
         await fetch_ring(self._dispatcher, self._deadline(timeout))
-        return sorted((route.info for route in self._dispatcher.cluster_map.routes), key=lambda info: info.name)
+        return self._dispatcher.cluster_map.keyspaces()
 
     async def describe_keyspace(self, name: str, *, timeout: float | str | None = None) -> KeyspaceInfo:
         """Return the settings of a keyspace. Raises UnknownKeyspace."""

@@ -69,7 +69,7 @@ async def fetch_ring(dispatcher: RequestDispatcher, deadline: float, *, latest: 
     """Fetch the ring from some node and update the cluster map."""
 
     async def get_ring(transport: Transport, left_s: float) -> None:
-        dispatcher.update_ring(await transport.get_ring(left_s, latest=latest))
+        dispatcher.update_ring(await transport.get_ring(left_s, latest=latest), is_latest=latest)
 
     await request_any_node(dispatcher, get_ring, deadline, repeatable=True)
 

@@ -138,7 +138,7 @@ class RequestDispatcher:
         belong to the parent.
         """
         never_finalize(dict(vars(self)))
-        for route in self.cluster_map.routes:
+        for route in self.cluster_map.used_routes:
             route.is_valid = False  # so that views look up a new route
         self.operation_ids.reset()
         before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
@@ -172,7 +172,11 @@ class RequestDispatcher:
     def _hello(self) -> pb.SessionHello:
         known = self.cluster_map
         return pb.SessionHello(
-            client=self.operation_ids.client, cluster=known.cluster, timeline=known.timeline, software=SOFTWARE
+            client=self.operation_ids.client,
+            cluster=known.cluster,
+            timeline=known.timeline,
+            software=SOFTWARE,
+            wants_ring_deltas=True,
         )
 
     def check_loop(self) -> None:
@@ -210,7 +214,7 @@ class RequestDispatcher:
         deadline = self.clock() + CLEANUP_TIMEOUT_S
         while self.cleanup_tasks and (left_s := deadline - self.clock()) > 0:
             await wait(self.cleanup_tasks, timeout=left_s)
-        for route in self.cluster_map.routes:
+        for route in self.cluster_map.used_routes:
             route.is_valid = False
         self.in_flight_limit.close(ClientClosed)
         self._bootstrap.fail(ClientClosed)
@@ -522,12 +526,12 @@ class RequestDispatcher:
         """Handle a ring that a node published, or its news about leaders."""
         try:
             self.update_ring(ring)
-        except (WrongCluster, WrongTimeline) as error:
+        except (WrongCluster, WrongTimeline, NotConnected) as error:
             connection.disconnect(error)
 
-    def update_ring(self, ring: ring_pb2.Ring) -> None:
-        """Update the cluster map from a ring. Raises WrongCluster or WrongTimeline."""
-        change = self.cluster_map.update(ring)
+    def update_ring(self, ring: ring_pb2.Ring, *, is_latest: bool = False) -> None:
+        """Update the cluster map from a ring; see `ClusterMap.update`."""
+        change = self.cluster_map.update(ring, is_latest=is_latest)
         self._bootstrap.on_change()
         for route in change.dropped:
             route.is_valid = False
@@ -538,7 +542,8 @@ class RequestDispatcher:
         delays.
         """
         if groups:
-            for batch in [batch for batch in self._pending if batch.group in groups]:
+            wanted = set(groups)
+            for batch in [batch for batch in self._pending if batch.group in wanted]:
                 self._redirect(batch)
 
     def _redirect(self, batch: RequestBatch) -> None:

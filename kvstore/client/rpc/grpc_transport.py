@@ -150,7 +150,8 @@ class GrpcTransport:
         return admin_pb2_grpc.AdminStub(self._channel)
 
     async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
-        return await self._call(self._admin.GetRing(admin_pb2.GetRingRequest(latest=latest), timeout=timeout_s))
+        request = admin_pb2.GetRingRequest(latest=latest, compact=True)
+        return await self._call(self._admin.GetRing(request, timeout=timeout_s))
 
     async def create_keyspace(
         self, request: admin_pb2.CreateKeyspaceRequest, timeout_s: float

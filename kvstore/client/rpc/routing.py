@@ -3,6 +3,9 @@
 The ring assigns partitions to nodes and changes rarely. The known leaders are hints that change with every election.
 They come with rings, with receipts (the node that served a request) and with NotLeader errors (the node that may lead).
 The latest hint counts; a wrong one costs one redirection.
+
+A cluster may have thousands of keyspaces. Those that come in the compact form (ring.proto) stay encoded until their
+first use, and a delta costs time only for the keyspaces in it.
 """
 
 from collections.abc import Container, Iterable
@@ -12,9 +15,10 @@ from typing import Final
 
 from kvstore.client.discovery import RunningCluster
 from kvstore.client.records import KeyspaceInfo, Partition
-from kvstore.core.errors import UnknownKeyspace, WrongCluster, WrongTimeline
+from kvstore.core.errors import NotConnected, UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
+from kvstore.core.text_format import some_of
 from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
@@ -22,6 +26,12 @@ from kvstore.v1 import ring_pb2
 
 VALUE_BYTES_DEFAULT: Final = 256 << 10
 """Assumed size of values in bytes until some were read, so that the first reads of a client are small."""
+
+
+def _numbers_of(keyspace: ring_pb2.RingKeyspace) -> tuple[GroupId, ...]:
+    """Return the numbers of a keyspace's partitions, from either form."""
+    compact = range(keyspace.first_partition, keyspace.first_partition + len(keyspace.raft_groups))
+    return tuple(map(GroupId, compact or (partition.group for partition in keyspace.partitions)))
 
 
 class Route:
@@ -36,7 +46,7 @@ class Route:
         self.info = KeyspaceInfo.of(keyspace)
         self.is_leaderless = self.info.is_leaderless
         """Whether replies contain siblings and contexts (`core.causality`), and any replica accepts requests."""
-        self.groups = tuple(GroupId(partition.group) for partition in keyspace.partitions)
+        self.groups = _numbers_of(keyspace)
         self.targets = list(self.groups)
         """For each partition, the one that is named by calls which may span partitions. Changed in place."""
         self._together = self.groups
@@ -63,11 +73,10 @@ class Route:
         return partitions_of(keys, len(self.groups))
 
     def find_shared_groups(self, keyspace: ring_pb2.RingKeyspace) -> None:
-        """Let calls span the partitions that have the same replicas: at format level 2, one Raft group carries them."""
-        first: dict[tuple[str, ...], GroupId] = {}
-        self._together = tuple(
-            first.setdefault(tuple(each.replicas), GroupId(each.group)) for each in keyspace.partitions
-        )
+        """Let calls span the partitions of each Raft group. In the full form, these have the same replicas."""
+        carriers = keyspace.raft_groups or [tuple(each.replicas) for each in keyspace.partitions]
+        first: dict[object, GroupId] = {}
+        self._together = tuple(map(first.setdefault, carriers, self.groups))
         self.let_calls_span(True)
 
     def let_calls_span(self, is_allowed: bool) -> None:
@@ -89,6 +98,8 @@ class Group:
     leader: str = ""
     preference_order: tuple[str, ...] = ()
     """Leaderless: the replicas in this client's order of preference (`preference_order`)."""
+    raft_group: int = 0
+    """The Raft group whose leader is that of the partition."""
 
 
 def preference_order(client: int, replicas: Iterable[str]) -> tuple[str, ...]:
@@ -125,8 +136,17 @@ class ClusterMap:
         """The client's zone; empty if none was configured."""
         self.local: RunningCluster | None = None
         """The local cluster, if the client found the endpoints in its registration."""
+        self._next_keyspace = 0
+        self._ids: dict[str, int] = {}
+        self._names: dict[int, str] = {}
+        """The ids of all keyspaces by their names, and the reverse."""
+        self._unused: dict[str, bytes] = {}
         self._routes: dict[str, Route] = {}
         self._groups: dict[int, Group] = {}
+        """The partitions of the keyspaces that have a route."""
+        self._raft_groups: dict[int, Group] = {}
+        self._hinted: set[int] = set()
+        """Partitions whose leaders may differ from those of their Raft groups."""
 
     @property
     def is_known(self) -> bool:
@@ -148,81 +168,132 @@ class ClusterMap:
                 f"{self.timeline:08x}; create a new client"
             )
 
-    def update(self, ring: ring_pb2.Ring) -> ClusterMapChange:
-        """Update the map from a ring. Raises WrongCluster or WrongTimeline if it is another cluster's."""
+    def update(self, ring: ring_pb2.Ring, *, is_latest: bool = False) -> ClusterMapChange:
+        """Update the map from a ring or a delta. `is_latest`: it has every change that this client has made.
+
+        Raises WrongCluster or WrongTimeline if it is another cluster's, NotConnected if an earlier delta is missing.
+        """
         self.check(ring.cluster, ring.timeline)
+        change = ClusterMapChange()
         if ring.epoch < self.epoch:
-            return ClusterMapChange()
-        change = self._replace(ring) if ring.epoch > self.epoch else ClusterMapChange()
-        for keyspace in ring.keyspaces:
-            for partition in keyspace.partitions:
-                if partition.leader and self.set_leader(partition.group, partition.leader):
-                    change.new_leaders.append(partition.group)
+            return change
+        if ring.base_epoch > max(0, self.epoch):
+            raise NotConnected("a change of the ring has overtaken an earlier one")
+        led_anew = self._update_raft_groups(ring)
+        if ring.epoch > self.epoch or is_latest:
+            self._update_keyspaces(ring, change)
+        for keyspace in () if ring.raft_groups else ring.keyspaces:
+            change.new_leaders += self._take_leaders(keyspace)
+        for number in self._groups if led_anew else self._hinted & self._groups.keys():
+            group = self._groups[number]
+            leader = self._raft_groups[group.raft_group].leader if group.raft_group in self._raft_groups else ""
+            if leader and leader != group.leader and (group.raft_group in led_anew or number in self._hinted):
+                group.leader = leader
+                change.new_leaders.append(number)
+        self._hinted.clear()
         return change
 
-    def _replace(self, ring: ring_pb2.Ring) -> ClusterMapChange:
+    def _update_raft_groups(self, ring: ring_pb2.Ring) -> set[int]:
+        """Return the groups that have a new leader."""
+        if not ring.raft_groups and ring.epoch == self.epoch:
+            return set()  # the full form has none, and unused keyspaces still refer to them
+        before = self._raft_groups
+        self._raft_groups = {each.group: Group(tuple(each.replicas), each.leader) for each in ring.raft_groups}
+        return {
+            number
+            for number, group in self._raft_groups.items()
+            if group.leader and (number not in before or before[number].leader != group.leader)
+        }
+
+    def _update_keyspaces(self, ring: ring_pb2.Ring, change: ClusterMapChange) -> None:
         self.epoch, self.cluster, self.timeline = ring.epoch, ring.cluster, TimelineId(ring.timeline)
         self._level = ring.level
+        self._next_keyspace = ring.next_keyspace
         self.nodes = {
             node.id: NodeInfo(NodeId(node.id), node.zone, node.client_address, node.http_address, node.peer_address)
             for node in ring.nodes
         }
-        before, leaders = self._routes, {number: group.leader for number, group in self._groups.items()}
-        self._routes, self._groups = {}, {}
-        for keyspace in ring.keyspaces:
-            self._add_keyspace(keyspace, before.get(keyspace.name), leaders)
-        kept = {id(route) for route in self._routes.values()}
-        dropped = [route for route in before.values() if id(route) not in kept]
-        return ClusterMapChange(dropped=dropped)
+        dropped = ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in ring.keyspaces}
+        gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
+        gone += map(self._put_keyspace, ring.keyspaces)
+        change.dropped += filter(None, gone)
 
-    def _add_keyspace(self, keyspace: ring_pb2.RingKeyspace, before: Route | None, leaders: dict[int, str]) -> Route:
-        groups = tuple(partition.group for partition in keyspace.partitions)
-        if before is not None and before.info.id == keyspace.id and before.groups == groups:
-            before.timeline = self.timeline
-            route = before
+    def _put_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> Route | None:
+        """Add a keyspace, or a new version of one. Return the route of another one that had its name."""
+        name = keyspace.name
+        replaced = None if self._ids.get(name, keyspace.id) == keyspace.id else self.remove_keyspace(name)
+        self._ids[name], self._names[keyspace.id] = keyspace.id, name
+        if keyspace.raft_groups and name not in self._routes:
+            self._unused[name] = keyspace.SerializeToString()
         else:
-            route = Route(keyspace, self.timeline)
-        self._routes[keyspace.name] = route
+            self._use(keyspace)
+        return replaced
+
+    def _use(self, keyspace: ring_pb2.RingKeyspace) -> Route:
+        """Create the route of a keyspace if it has none, and its partitions. Known ones keep their leaders."""
+        self._unused.pop(keyspace.name, None)
+        route = self._routes.get(keyspace.name) or Route(keyspace, self.timeline)
+        self._routes[keyspace.name], route.timeline = route, self.timeline
+        for index, number in enumerate(route.groups):
+            if keyspace.raft_groups:
+                shared = self._raft_groups[keyspace.raft_groups[index]]
+                group = Group(shared.replicas, shared.leader, raft_group=keyspace.raft_groups[index])
+            else:
+                group = Group(tuple(keyspace.partitions[index].replicas), raft_group=number)
+            if route.is_leaderless:
+                group.preference_order = self._own_zone_first(preference_order(self._client, group.replicas))
+            group.leader = self._groups.get(number, group).leader
+            self._groups[number] = group
+        self._hinted.update(route.groups)
         if self._level >= GROUPS_LEVEL and not route.is_leaderless:
             route.find_shared_groups(keyspace)
-        for partition in keyspace.partitions:
-            preferred = (
-                self._own_zone_first(preference_order(self._client, partition.replicas)) if route.is_leaderless else ()
-            )
-            leader = leaders.get(partition.group, "")
-            self._groups[partition.group] = Group(tuple(partition.replicas), leader, preferred)
         return route
+
+    def _take_leaders(self, keyspace: ring_pb2.RingKeyspace) -> list[int]:
+        """Record the leaders of a keyspace in the full form. Return the partitions that have a new one."""
+        return [each.group for each in keyspace.partitions if each.leader and self.set_leader(each.group, each.leader)]
 
     def _own_zone_first(self, nodes: Iterable[str]) -> tuple[str, ...]:
         """Sort the nodes of the client's zone before the others, if the zone is known."""
         return tuple(sorted(nodes, key=lambda node: node not in self.nodes or self.nodes[node].zone != self.zone))
 
-    def add_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> Route:
-        """Add a keyspace that was just created, so that it can be used before the next ring arrives."""
-        route = self._add_keyspace(keyspace, self._routes.get(keyspace.name), {})
-        for partition in keyspace.partitions:
-            if partition.leader:
-                self.set_leader(partition.group, partition.leader)
-        return route
+    def add_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> None:
+        """Add a keyspace that was just created, so that it can be used before the next ring arrives.
+
+        A ring that has arrived may show that it was dropped again, and no delta would repeat that.
+        """
+        if keyspace.id >= self._next_keyspace:
+            self._put_keyspace(keyspace)
+            self._take_leaders(keyspace)
 
     def remove_keyspace(self, name: str) -> Route | None:
-        """Remove a keyspace that was just dropped."""
-        return self._routes.pop(name, None)
+        """Remove a keyspace that was dropped. Return its route, if it has one."""
+        self._names.pop(self._ids.pop(name, 0), None)
+        self._unused.pop(name, None)
+        route = self._routes.pop(name, None)
+        for number in route.groups if route is not None else ():
+            del self._groups[number]
+        return route
 
     def route(self, name: str) -> Route:
-        """Return the route of a keyspace. Raises UnknownKeyspace, which lists the existing ones."""
+        """Return the route of a keyspace. Raises UnknownKeyspace, which lists existing ones."""
         found = self._routes.get(name)
-        if found is None:
-            raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {', '.join(self.names) or 'none'}", name=name)
-        return found
+        if found is None and name not in self._unused:
+            raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {some_of(self._ids)}", name=name)
+        return found or self._use(ring_pb2.RingKeyspace.FromString(self._unused[name]))
 
     @property
-    def routes(self) -> list[Route]:
+    def used_routes(self) -> list[Route]:
         return list(self._routes.values())
 
     @property
     def names(self) -> list[str]:
-        return sorted(self._routes)
+        return sorted(self._ids)
+
+    def keyspaces(self) -> list[KeyspaceInfo]:
+        """Return the settings of all keyspaces, sorted by name."""
+        unused = (KeyspaceInfo.of(ring_pb2.RingKeyspace.FromString(each)) for each in self._unused.values())
+        return sorted([*unused, *(route.info for route in self._routes.values())], key=lambda info: info.name)
 
     def set_leader(self, group: int, node: str) -> bool:
         """Record the leader of a group. Returns whether it has changed."""
@@ -230,6 +301,7 @@ class ClusterMap:
         if known is None or known.leader == node or known.preference_order:
             return False
         known.leader = node
+        self._hinted.add(group)
         return True
 
     def clear_leader(self, group: int, node: str) -> None:
@@ -237,6 +309,7 @@ class ClusterMap:
         known = self._groups.get(group)
         if known is not None and known.leader == node:
             known.leader = ""
+            self._hinted.add(group)
 
     def leader_of(self, group: int) -> str:
         """Return the leader of a group; empty if unknown."""
@@ -272,6 +345,7 @@ class ClusterMap:
 
     def partitions(self, name: str) -> list[Partition]:
         """Return the partitions of a keyspace. Raises UnknownKeyspace."""
+        groups = self.route(name).groups
         return [
             Partition(
                 keyspace=name,
@@ -280,7 +354,7 @@ class ClusterMap:
                 replicas=self._groups[group].replicas,
                 leader=self._groups[group].leader or None,
             )
-            for number, group in enumerate(self.route(name).groups)
+            for number, group in enumerate(groups)
         ]
 
     def where(self, name: str, key: bytes) -> KeyLocation:

@@ -40,7 +40,7 @@ from kvstore.node.leader.log_retention import writes_after
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import Receipt
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 
 _WRITTEN = Status.WRITTEN.value

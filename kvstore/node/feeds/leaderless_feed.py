@@ -17,7 +17,7 @@ from kvstore.node.feeds.leader_feed import DecodedEntries
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.requests import Receipt
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 
 ACTOR_KEY, SENT_KEY = COMMANDS_OF_NEXT, COMMANDS_OF_NEXT + 1
 """Two entries of a position: the actor of the replica whose log it refers to, which changes with each start; and how

@@ -21,7 +21,7 @@ from kvstore.core.session_token import LOG
 from kvstore.node.feeds.leader_feed import DecodedEntries
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests import Receipt
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 from kvstore.replication.multileader.change_sets import Change, decode_commit
 from kvstore.replication.multileader.conflict_policies import SIBLINGS, build_versions, encode_record
 from kvstore.replication.multileader.log import Step

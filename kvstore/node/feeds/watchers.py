@@ -28,7 +28,7 @@ from kvstore.node.replica_factory import AnyPartition
 from kvstore.node.replicas import Replicas
 from kvstore.node.requests import Failure, FeedFound, FeedRequest, Receipt
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 
 EXAMINED_MAX = 2_000
 """Writes that are examined for one answer, which takes some 10 ms."""

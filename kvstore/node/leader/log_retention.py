@@ -50,10 +50,10 @@ class LogUsage:
         self._shares += shares
         self._bytes += sizes
 
-    def before_cut(self, start: Index, cut: Index, partitions: Counter[int]) -> tuple[set[int], bool]:
+    def before_cut(self, start: Index, cut: Index, partitions: Callable[[int], int]) -> tuple[set[int], bool]:
         """Return the keyspaces that keep enough of the log after the cut, and whether any other has entries before it.
 
-        `partitions` has the number of partitions of each keyspace in the group.
+        `partitions` returns the number of partitions of each keyspace in the group.
         """
         while self._flushes and self._counted_after < cut:
             self._counted_after, shares, sizes = self._flushes.popleft()
@@ -63,7 +63,8 @@ class LogUsage:
         while self._being_cut and self._being_cut[0][0] <= start:
             self._being_cut.popleft()
         cut_from = {keyspace for _, keyspaces in self._being_cut for keyspace in keyspaces}
-        busy = {keyspace for keyspace in self._shares if self._keeps_enough(keyspace, partitions[keyspace])}
+        large = (keyspace for keyspace in self._shares if self._keeps_enough(keyspace, 1))
+        busy = {keyspace for keyspace in large if self._keeps_enough(keyspace, partitions(keyspace))}
         return busy, start < self._unknown_until or not cut_from <= busy
 
     def _keeps_enough(self, keyspace: int, partitions: int) -> bool:

@@ -33,7 +33,7 @@ from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.requests import Acks, Receipt
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import partition_settings
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 from kvstore.txn.locks import TransactionId
 
 if TYPE_CHECKING:

@@ -173,10 +173,6 @@ class PartitionGroup(RaftGroup):
         found = state.with_open_transactions() if isinstance(state, SharedState) else [self.group]
         return [each for each in found if (own := self.state_of(each)) is not None and own.open]
 
-    def has_opened(self, partition: GroupId) -> bool:
-        """Whether the log has opened the partition, so that clients should use its leader."""
-        return True
-
     def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
         """Whether this leader, which has applied its log, may propose writes for a partition with this `state_of`."""
         if partition == self._sealing and self._has_unapplied_changes:

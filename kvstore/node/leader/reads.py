@@ -37,7 +37,7 @@ from kvstore.node.requests import (
     Receipt,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.ring import Place
+from kvstore.placement.keyspace_table import Place
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.txn.locks import LockResult as LockAnswer

@@ -5,7 +5,6 @@ adopt the missing partitions and drop the others; a new leader continues. Writes
 The leader's metadata may be older than its log, so it drops only what its metadata knows to have left.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from kvstore.core.errors import Corruption, KvError, TransactionConflict
@@ -15,11 +14,12 @@ from kvstore.core.group_entries import (
     GroupEntry,
     OpenPartitions,
     PartitionChange,
+    PartitionSettings,
     Share,
     encode_entry,
 )
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import GroupId, Index, KeyspaceId, Millis
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.node.leader.joint_commit import JointCommit
@@ -32,7 +32,8 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import KEY_IS_LOCKED
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import PARTITION_KEY_BYTES
-from kvstore.placement.hand_over import Stage
+from kvstore.placement.hand_over import MetadataView, Stage, partition_settings
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch, Engine
@@ -63,8 +64,10 @@ class SharedGroup(PartitionGroup):
     ) -> None:
         """`rows` are those of the group's partitions on disk."""
         self._rows, self._sealed_rows = rows, sealed_rows
-        self.partitions: dict[GroupId, LeaderPartition] = {}
-        """The partitions that the metadata assigns to the group."""
+        self.size = 0
+        """The number of partitions that the metadata assigns to the group."""
+        self._unsettled: set[GroupId] | None = None
+        """At a leader: the partitions in which the log may differ from the metadata. None: any of them."""
         self._received: dict[GroupId, PartitionRow] = {}
         """The partitions of the snapshot that is being received."""
         self._opening: set[GroupId] = set()
@@ -94,12 +97,10 @@ class SharedGroup(PartitionGroup):
     @property
     def waits_for_first_partition(self) -> bool:
         """Whether the metadata assigns partitions to the group, and its log has not opened any yet."""
-        return bool(self.partitions) and not self._rows and self._metadata.hand_over is None
+        return bool(self.size) and not self._rows and self._metadata.hand_over is None
 
     def has_row(self, partition: GroupId) -> bool:
         return partition in self._rows
-
-    has_opened = has_row
 
     def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
         """A new partition accepts writes as soon as the entry that opens it is proposed, an adopted one when its entry
@@ -117,31 +118,48 @@ class SharedGroup(PartitionGroup):
         return Index(max(self.raft.log_start.index, self._rows[partition].adopted_at - 1))
 
     def _owns(self, partition: GroupId) -> bool:
-        return partition in self.partitions
+        return self._metadata.keyspaces.carrier_of(partition) == self.group
 
     def data_of(self, partition: GroupId) -> int | None:
         row = self._rows.get(partition)
         return None if row is None or self._state is None else row.data or None
 
+    def follow(self, metadata: MetadataView) -> None:
+        if self._unsettled is not None:
+            changes = metadata.keyspaces.changes_since(self._metadata.keyspaces)
+            self._unsettled.update(self._carried(version for change in changes for version in change if version))
+        super().follow(metadata)
+
+    def _carried(self, keyspaces: Iterable[Keyspace]) -> set[GroupId]:
+        return {each.group for keyspace in keyspaces for each in keyspace.partitions if each.carrier == self.group}
+
     def _missing_changes(self, out: StepOutput) -> list[PartitionChange]:
         """Return the changes that give the log the partitions of the metadata."""
         state, hand_over = self.shared_state, self._metadata.hand_over
         assert state is not None, "the leader has applied its log"
+        if self._unsettled is None:
+            self._unsettled = self._carried(self._metadata.keyspaces) ^ self._rows.keys()
+        unsettled = self._unsettled = {each for each in self._unsettled if self._owns(each) != (each in self._rows)}
         arriving = hand_over.partition if hand_over is not None and hand_over.target == self.group else None
-        self._opening = {each for each in self.partitions if each > state.opened and each != arriving}
-        new = _ranges(sorted(self._opening), lambda each: self.partitions[each].settings)
-        gone = sorted(each for each, row in self._rows.items() if self._has_left(each, row))
+        self._opening = {each for each in unsettled if self._owns(each) and each > state.opened and each != arriving}
+        new = _ranges(sorted(self._opening), self._settings_of)
+        gone = sorted(each for each in unsettled if each in self._rows and self._has_left(each, self._rows[each]))
         return [
-            *(OpenPartitions(first, count, self.partitions[GroupId(first)].settings) for first, count in new),
+            *(OpenPartitions(first, count, self._settings_of(GroupId(first))) for first, count in new),
             *(DropPartitions(first, count) for first, count in _ranges(gone)),
             *super()._missing_changes(out),
             *self._missing_adoption(out, state),
         ]
 
+    def _settings_of(self, partition: GroupId) -> PartitionSettings:
+        place = self._metadata.keyspaces.place_of(partition)
+        assert place is not None, "the metadata assigns the partition to this group"
+        return partition_settings(place.keyspace)
+
     def _has_left(self, partition: GroupId, row: PartitionRow) -> bool:
         """Whether a partition that the log has is known to be dropped, or to be safe in another group."""
         metadata, hand_over = self._metadata, self._metadata.hand_over
-        if partition in self.partitions or row.dropped_at or partition >= metadata.next_group:
+        if self._owns(partition) or row.dropped_at or partition >= metadata.next_group:
             return False
         is_leaving = hand_over is not None and (hand_over.partition, hand_over.source) == (partition, self.group)
         return not is_leaving and metadata.is_over(row.hand_over)
@@ -177,6 +195,7 @@ class SharedGroup(PartitionGroup):
 
     def _on_role_changed(self, out: StepOutput) -> None:
         super()._on_role_changed(out)
+        self._unsettled = None
         if not self.raft.is_leader:
             self._refuse(out, [joint.writes[0] for joint in (*self._joints, *self._blocked_joints)])
             self._joints, self._blocked_joints = [], []
@@ -291,6 +310,8 @@ class SharedGroup(PartitionGroup):
             put_partition(out.batch, partition, row)
             if not row.dropped_at and not row.adopted_at:
                 self.archive.add(out.batch, partition, 0, 0)
+        if self._unsettled is not None:
+            self._unsettled.update(state.changed_rows)
         state.adoptions, state.changed_rows = [], {}
         out.effects.ring_changed = True  # clients learn that the partitions have a leader
 
@@ -337,18 +358,26 @@ class SharedGroup(PartitionGroup):
         if state.logged:
             self._usage.add(state.applied.index, state.logged)
             state.logged.clear()
-        rows = {each: row for each, row in self._rows.items() if row.data != NO_DATA}
-        keyspaces = Counter(row.settings.keyspace for row in rows.values())
-        busy, has_quiet = (set(keyspaces), False) if whole else self._usage.before_cut(start, cut, keyspaces)
-        if has_quiet:
-            entries = next_piece(self.raft.log.between(start, cut))
-            if entries[-1].index < cut:
-                cut, self._cut_wanted = entries[-1].index, cut
-            self._archive_quiet(out.batch, entries, busy)
-        for partition, row in rows.items():
-            if row.settings.keyspace in busy:
-                self.archive.discard(out.batch, partition, unless_upto=None if whole else cut + row.offset)
+        if whole:
+            unarchived = [each for each, row in self._rows.items() if row.data != NO_DATA]
+        else:
+            busy, has_quiet = self._usage.before_cut(start, cut, lambda keyspace: len(self._stored_of(keyspace)))
+            unarchived = [each for keyspace in sorted(busy) for each in self._stored_of(keyspace)]
+            if has_quiet:
+                entries = next_piece(self.raft.log.between(start, cut))
+                if entries[-1].index < cut:
+                    cut, self._cut_wanted = entries[-1].index, cut
+                self._archive_quiet(out.batch, entries, busy)
+        for partition in unarchived:
+            self.archive.discard(out.batch, partition, unless_upto=None if whole else cut + self.offset_of(partition))
         super()._cut_log(out, cut)
+
+    def _stored_of(self, keyspace: int) -> list[GroupId]:
+        """Return the partitions of a keyspace whose rows this group has."""
+        known = self._metadata.keyspaces.by_id(KeyspaceId(keyspace))
+        numbers = self._rows if known is None else [each.group for each in known.partitions]
+        rows = ((each, self._rows.get(each)) for each in numbers)
+        return [each for each, row in rows if row and row.data != NO_DATA and row.settings.keyspace == keyspace]
 
     def _archive_quiet(self, batch: Batch, entries: list[Entry], busy: set[int]) -> None:
         def position_of(partition: GroupId, index: Index) -> int | None:

@@ -1,6 +1,6 @@
 """One leaderless replica inside a node: its log and rows on disk, and the requests of its clients.
 
-Writes are collected as in leader mode (`Replicas.finish`): the writes of a step, or those of several steps while the
+Writes are collected as in leader mode (`WriteGathering`): the writes of a step, or those of several steps while the
 disk is busy, become one log entry and one message to each other replica. So many clients cost little more than one.
 """
 
@@ -48,8 +48,8 @@ from kvstore.node.requests import (
 )
 from kvstore.node.requests import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import majority_of
-from kvstore.placement.ring import Place
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome
 from kvstore.replication.leaderless.effects import (

@@ -31,14 +31,14 @@ from kvstore.node.metadata.state import (
     ForgetLeader,
     FormCluster,
     Metadata,
-    MetadataState,
     RaiseLevel,
     check_partition_limits,
     encode_change,
-    level_of_row,
     plan_in_groups,
+    plan_own_replicas,
     with_defaults,
 )
+from kvstore.node.metadata.stored_state import MetadataState, level_of_row
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import (
     AdminResult,
@@ -54,7 +54,6 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.ring_plan import NodeLoad, plan_rows
 from kvstore.replication.raft.effects import Effects, Propose, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -188,15 +187,11 @@ class MetadataGroup(RaftGroup):
         if isinstance(request, ChangeHomeRequest):
             return ChangeHome(request.keyspace, request.home)
         settings = with_defaults(request.settings, now.nodes)
-        if request.home is None and all(keyspace.name != settings.name for keyspace in now.keyspaces):
+        if request.home is None and now.keyspaces.get(settings.name) is None:
             check_partition_limits(settings, now, self._partition_limits)
         if now.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:
             return plan_in_groups(now, settings, if_absent=request.if_absent)
-        rows = [row for keyspace in now.keyspaces for row in keyspace.rows()]
-        plan = plan_rows(
-            now.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=NodeLoad(rows)
-        )
-        return CreateKeyspace(settings, plan.rows, request.if_absent, request.home)
+        return CreateKeyspace(settings, plan_own_replicas(now, settings), request.if_absent, request.home)
 
     @property
     def _has_settled_level(self) -> bool:
@@ -253,7 +248,7 @@ class MetadataGroup(RaftGroup):
             self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
 
     def on_damage(self, out: StepOutput, error: Corruption) -> None:
-        """Handle a damaged row. The state has only this one, and its content is in memory: it is written again."""
+        """Handle a damaged row. The whole state is in memory: it is written again."""
         out.damaged.append((self.group, str(error)))
         if self._state is not None:
             self._state.rewrite()

@@ -16,7 +16,7 @@ from kvstore.node.metadata.state import AdvanceHandOver, BeginHandOver, CancelHa
 from kvstore.node.requests import HandOverReport, HandOverRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
-from kvstore.placement.shared_groups import choose_target, plan_groups, single_partitions
+from kvstore.placement.shared_groups import choose_target, groups_on, plan_groups, single_partitions
 
 STAGE_MS_MAX: Final = {Stage.PREPARING: 60_000, Stage.SEALING: 2_000}
 """A hand-over is cancelled if a stage takes longer. After the decision it waits for every replica."""
@@ -46,8 +46,7 @@ class HandOverCoordinator:
         if place is None or place.keyspace.settings.mode != "leader":
             raise InvalidRequest(f"there is no partition {request.partition} in leader mode")
         replicas = place.partition.replicas
-        fitting = (each for each in metadata.groups if set(each.replicas) == set(replicas))
-        target = next((each for each in fitting if each.replicas[0] == request.to), None)
+        target = next((each for each in groups_on(metadata.groups, replicas) if each.replicas[0] == request.to), None)
         if target is None:
             raise InvalidRequest(f"{request.to} leads no group on the nodes {', '.join(replicas)}")
         if metadata.hand_over is not None:
@@ -93,7 +92,7 @@ class HandOverCoordinator:
         if self._finished_epoch == metadata.epoch:
             return None
         is_finished = True
-        for keyspace, partition in single_partitions(metadata.keyspaces, metadata.groups):
+        for keyspace, partition in single_partitions(metadata.keyspaces):
             replicas = partition.replicas
             if all(len(group.replicas) != len(replicas) for group in metadata.groups):
                 return CreateGroups(plan_groups(metadata.nodes, len(replicas)))

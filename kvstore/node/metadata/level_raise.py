@@ -93,7 +93,7 @@ class LevelRaise:
     @property
     def status(self) -> LevelStatus:
         metadata = self._groups.metadata
-        singles = single_partitions(metadata.keyspaces, metadata.groups) if metadata.level >= GROUPS_LEVEL else ()
+        singles = single_partitions(metadata.keyspaces) if metadata.level >= GROUPS_LEVEL else ()
         return LevelStatus(
             metadata.level,
             format_levels.NEWEST_LEVEL,

@@ -1,34 +1,31 @@
 """Metadata of the cluster, replicated by group 0: nodes, keyspaces, and the replicas of their partitions.
 
-The whole state is one small immutable value. Every change is a command in group 0's log, has the same effect on every
+The whole state is one immutable value. Every change is a command in group 0's log, has the same effect on every
 node, and increments the ring's epoch. Group ids are never used twice.
 """
 
-from collections.abc import Collection
-from struct import Struct
+from collections import Counter
+from collections.abc import Collection, Iterable
 
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import seal, unseal
-from kvstore.core.errors import InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace, VersionSkew, WrongMode
+from kvstore.core.errors import InvalidRequest, KeyspaceExists, UnknownKeyspace, VersionSkew, WrongMode
 from kvstore.core.group_entries import GROUPS_LEVEL, Seal
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.core.text_format import quoted
+from kvstore.core.text_format import quoted, some_of
 from kvstore.node.config import LimitsConfig
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
+from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.offline_leaders import JOIN_FROM_EMPTY_FOLDER, REJOIN, Home, OfflineLeader, with_session
 from kvstore.placement.ring import Ring
+from kvstore.placement.ring_plan import NodeLoad, plan_rows
 from kvstore.placement.shared_groups import CarrierGroup, choose_groups, plan_groups
-from kvstore.storage.engine import Batch, Engine
-from kvstore.storage.keys import meta_key
 
 DEFAULT_KEYSPACE = "default"
-_META = Struct(">QQ")
 
 
 class Metadata(msgspec.Struct, frozen=True):
@@ -38,7 +35,7 @@ class Metadata(msgspec.Struct, frozen=True):
     cluster: ClusterId = ClusterId("")
     timeline: TimelineId = TimelineId(0)
     nodes: tuple[NodeInfo, ...] = ()
-    keyspaces: tuple[Keyspace, ...] = ()
+    keyspaces: KeyspaceTable = NO_KEYSPACES
     next_group: int = 1
     next_keyspace: int = 1
     level: int = format_levels.FIRST_LEVEL
@@ -49,7 +46,7 @@ class Metadata(msgspec.Struct, frozen=True):
     next_hand_over: int = 1
 
     def view(self) -> MetadataView:
-        return MetadataView(self.hand_over, self.next_hand_over, self.next_group)
+        return MetadataView(self.hand_over, self.next_hand_over, self.next_group, self.keyspaces)
 
     def ring(self) -> Ring:
         """Return the same as a ring, which routes requests."""
@@ -60,6 +57,8 @@ class Metadata(msgspec.Struct, frozen=True):
             nodes=self.nodes,
             keyspaces=self.keyspaces,
             level=self.level,
+            groups=self.groups,
+            next_keyspace=self.next_keyspace,
         )
 
 
@@ -158,7 +157,6 @@ Change = (
 )
 _ENCODER = msgspec.msgpack.Encoder()
 _CHANGES: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
-_STATES = msgspec.msgpack.Decoder(Metadata)
 
 
 def encode_change(change: Change) -> bytes:
@@ -168,7 +166,7 @@ def encode_change(change: Change) -> bytes:
     return format_levels.mark(change.level, body) if isinstance(change, RaiseLevel) else body
 
 
-def _decoded(payload: bytes) -> Change:
+def decode_change(payload: bytes) -> Change:
     """Decode a change. Raises VersionSkew, because a node that skipped a change would differ from the others."""
     try:
         return _CHANGES.decode(format_levels.unmark(payload)[1])
@@ -229,13 +227,19 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
             "limits.keyspace_partitions_max and limits.partitions_max on every node",
             limit=most,
         )
-    existing, most = sum(len(keyspace.partitions) for keyspace in state.keyspaces) - shared, limits.partitions_max
+    existing, most = len(_own_rows(state)), limits.partitions_max
     if existing + wanted > most:
         raise InvalidRequest(
             f"{wanted} partitions: the keyspaces of this cluster have {existing} already, and may have {most} "
             "together; choose fewer, drop a keyspace, or raise limits.partitions_max on every node",
             limit=most,
         )
+
+
+def _own_rows(state: Metadata) -> list[tuple[NodeId, ...]]:
+    """Return the nodes of each partition that has replicas of its own."""
+    keyspaces = state.keyspaces.with_own_replicas
+    return [each.replicas for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
 
 
 def apply_change(state: Metadata, change: Change) -> Metadata:
@@ -273,16 +277,6 @@ def apply_change(state: Metadata, change: Change) -> Metadata:
             return msgspec.structs.replace(state, epoch=state.epoch + 1, level=level)
 
 
-def _encode_state(state: Metadata) -> bytes:
-    body = _ENCODER.encode(state)
-    return body if state.level == format_levels.FIRST_LEVEL else format_levels.mark(state.level, body)
-
-
-def level_of_row(record: bytes) -> int:
-    """Return the format level of a metadata row. Raises VersionSkew if this version does not read it, or Corruption."""
-    return format_levels.unmark(unseal(record, "metadata")[_META.size :])[0]
-
-
 def _formed(change: FormCluster) -> Metadata:
     return Metadata(epoch=1, cluster=change.cluster, timeline=change.timeline, nodes=change.nodes)
 
@@ -290,14 +284,25 @@ def _formed(change: FormCluster) -> Metadata:
 def _is_known(state: Metadata, change: CreateKeyspace | CreateInGroups) -> bool:
     """Whether the keyspace exists and that is no error. Raises KeyspaceExists if it is one."""
     name = change.settings.name
-    exists = any(keyspace.name == name for keyspace in state.keyspaces)
+    exists = state.keyspaces.get(name) is not None
     if exists and not change.if_absent:
         raise KeyspaceExists(f"keyspace {quoted(name)} exists already", keyspace=name)
     return exists
 
 
 def _with_keyspace(state: Metadata, change: CreateKeyspace) -> Metadata:
-    return state if _is_known(state, change) else _add_keyspace(state, change.settings, change.plan, change.home)
+    if _is_known(state, change):
+        return state
+    partitions = (Partition(GroupId(number), nodes) for number, nodes in enumerate(change.plan, state.next_group))
+    return _add_keyspace(state, change.settings, tuple(partitions), change.home)
+
+
+def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId, ...], ...]:
+    """Plan the partitions of a keyspace that no shared group carries."""
+    load = NodeLoad(_own_rows(state))
+    for group in state.groups:
+        load.add_group(group.replicas, group.size)
+    return plan_rows(state.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=load).rows
 
 
 def plan_in_groups(state: Metadata, settings: Settings, *, if_absent: bool) -> CreateInGroups:
@@ -321,21 +326,20 @@ def _with_groups(state: Metadata, plan: tuple[tuple[NodeId, ...], ...]) -> Metad
 def _with_carried_keyspace(state: Metadata, change: CreateInGroups) -> Metadata:
     if _is_known(state, change):
         return state
-    first = state.next_group
-    new = _new_groups(first + change.settings.partitions, change.new_groups)
-    groups = {group.id: group for group in (*state.groups, *new)}
-    plan: list[tuple[NodeId, ...]] = []
-    for group, count in change.shares:
-        groups[group] = groups[group].with_partitions(first + len(plan), count)
-        plan += [groups[group].replicas] * count
-    state = _add_keyspace(state, change.settings, tuple(plan), None)
-    return msgspec.structs.replace(state, next_group=state.next_group + len(new), groups=tuple(groups.values()))
+    first = state.next_group  # the partitions get their numbers before the new groups
+    grown = _with_groups(
+        msgspec.structs.replace(state, next_group=first + change.settings.partitions), change.new_groups
+    )
+    nodes = {group.id: group.replicas for group in grown.groups}
+    carriers = [group for group, count in change.shares for _ in range(count)]
+    partitions = (Partition(GroupId(number), nodes[group], group) for number, group in enumerate(carriers, first))
+    return _add_keyspace(grown, change.settings, tuple(partitions), None)
 
 
 def _with_hand_over(state: Metadata, change: BeginHandOver) -> Metadata:
     partition, place = change.partition, state.ring().place_of(change.partition)
     assert place is not None and state.hand_over is None, "a change is planned from the state that it changes"
-    source = next((group.id for group in state.groups if group.carries(partition)), partition)
+    source = place.partition.carrier or partition
     if source == change.target:
         return state
     number, settings = state.next_hand_over, partition_settings(place.keyspace)
@@ -358,45 +362,41 @@ def _with_next_stage(state: Metadata, change: AdvanceHandOver) -> Metadata:
 
 def _with_partition_in(state: Metadata, partition: GroupId, target: GroupId) -> Metadata:
     """Return the state in which another group carries a partition. Its preferred leader is that of the group."""
-    groups = {group.id: group.without(partition, 1) for group in state.groups}
-    groups[target] = groups[target].with_partitions(partition, 1)
-    place = state.ring().place_of(partition)
+    place = state.keyspaces.place_of(partition)
     assert place is not None, "dropping the keyspace cancels the hand-over"
     partitions = list(place.keyspace.partitions)
-    partitions[place.number] = Partition(partition, groups[target].replicas)
+    nodes = next(group.replicas for group in state.groups if group.id == target)
+    partitions[place.number] = Partition(partition, nodes, target)
     state = _replace_keyspace(state, msgspec.structs.replace(place.keyspace, partitions=tuple(partitions)))
-    return msgspec.structs.replace(state, groups=tuple(groups.values()))
+    return msgspec.structs.replace(state, groups=_resized(state, [partitions[place.number]], [place.partition]))
+
+
+def _resized(state: Metadata, added: Iterable[Partition], removed: Iterable[Partition]) -> tuple[CarrierGroup, ...]:
+    """Return the shared groups with their sizes after a change of partitions."""
+    more = Counter(partition.carrier for partition in added)
+    more.subtract(partition.carrier for partition in removed)
+    return tuple(msgspec.structs.replace(group, size=group.size + more[group.id]) for group in state.groups)
 
 
 def _add_keyspace(
-    state: Metadata, settings: Settings, plan: tuple[tuple[NodeId, ...], ...], home: Home | None
+    state: Metadata, settings: Settings, partitions: tuple[Partition, ...], home: Home | None
 ) -> Metadata:
-    keyspace = Keyspace(
-        id=KeyspaceId(state.next_keyspace),
-        settings=settings,
-        partitions=tuple(
-            Partition(GroupId(state.next_group + number), replicas) for number, replicas in enumerate(plan)
-        ),
-        home=home,
-    )
+    keyspace = Keyspace(KeyspaceId(state.next_keyspace), settings, partitions, home=home)
     return msgspec.structs.replace(
-        state,
-        epoch=state.epoch + 1,
-        keyspaces=(*state.keyspaces, keyspace),
-        next_group=state.next_group + len(plan),
+        _replace_keyspace(state, keyspace),
+        groups=_resized(state, partitions, ()),
+        next_group=max(state.next_group, partitions[-1].group + 1),
         next_keyspace=state.next_keyspace + 1,
     )
 
 
 def _without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
-    rest = tuple(keyspace for keyspace in state.keyspaces if keyspace.name != change.name)
-    if len(rest) == len(state.keyspaces):
+    keyspace, hand_over = state.keyspaces.get(change.name), state.hand_over
+    if keyspace is None:
         raise UnknownKeyspace(f"there is no keyspace {quoted(change.name)}", keyspace=change.name)
-    dropped = next(keyspace.partitions for keyspace in state.keyspaces if keyspace.name == change.name)
-    first, count, hand_over = dropped[0].group, len(dropped), state.hand_over
-    if hand_over is not None and hand_over.stage != Stage.ADOPTING and first <= hand_over.partition < first + count:
+    if hand_over is not None and hand_over.stage != Stage.ADOPTING and hand_over.settings.keyspace == keyspace.id:
         hand_over = None
-    groups = tuple(group.without(first, count) for group in state.groups)
+    rest, groups = state.keyspaces.without(keyspace), _resized(state, (), keyspace.partitions)
     return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=rest, groups=groups, hand_over=hand_over)
 
 
@@ -406,7 +406,12 @@ def _with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
         raise WrongMode(
             f"keyspace {keyspace.name!r} cannot have offline leaders: only multileader keyspaces of a cluster can"
         )
-    others = {leader.name for each in state.keyspaces if each is not keyspace for leader in each.offline_leaders}
+    others = {
+        leader.name
+        for each in state.keyspaces.with_own_replicas
+        if each is not keyspace
+        for leader in each.offline_leaders
+    }
     if change.leader.name in others:
         raise InvalidRequest(f"{change.leader.name} is an offline leader of another keyspace: choose another name")
     advice = JOIN_FROM_EMPTY_FOLDER if keyspace.settings.conflicts == "lww" else REJOIN
@@ -419,86 +424,15 @@ def _with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
 
 
 def _without_leader(state: Metadata, name: NodeId) -> Metadata:
-    for keyspace in state.keyspaces:
+    keyspaces = state.keyspaces.with_own_replicas
+    for keyspace in keyspaces:
         rest = tuple(leader for leader in keyspace.offline_leaders if leader.name != name)
         if rest != keyspace.offline_leaders:
             return _replace_keyspace(state, msgspec.structs.replace(keyspace, offline_leaders=rest))
-    known = (
-        ", ".join(sorted(leader.name for keyspace in state.keyspaces for leader in keyspace.offline_leaders)) or "none"
-    )
+    known = some_of(leader.name for keyspace in keyspaces for leader in keyspace.offline_leaders)
     raise InvalidRequest(f"there is no offline leader {quoted(name)}; known: {known}", node=name)
 
 
 def _replace_keyspace(state: Metadata, keyspace: Keyspace) -> Metadata:
-    """Return the state with another version of a keyspace."""
-    keyspaces = tuple(keyspace if each.id == keyspace.id else each for each in state.keyspaces)
-    return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=keyspaces)
-
-
-class MetadataState:
-    """The state machine of group 0, with the same interface as a partition's."""
-
-    def __init__(self, engine: Engine, data: int) -> None:
-        self.data = data
-        self.now = Metadata()
-        self.applied = LOG_START
-        record = engine.get(meta_key(data))
-        if record is not None:
-            body = unseal(record, "metadata")
-            term, index = _META.unpack_from(body)
-            self.applied = LogPosition(term, index)
-            self.now = _STATES.decode(format_levels.unmark(body[_META.size :])[1])
-        self.flushed = self.applied
-        self._flushing_end: LogPosition | None = None
-        self.has_slices = False
-        """Whether a flush has begun whose only row was not returned yet."""
-        self._is_damaged = False
-
-    def apply(self, entry: Entry) -> KvError | None:
-        """Apply the next committed entry. Return the error if its change is invalid, on every node alike."""
-        assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
-        self.applied = LogPosition(entry.term, entry.index)
-        if entry.payload:
-            change = _decoded(entry.payload)
-            try:
-                self.now = apply_change(self.now, change)
-            except KvError as error:
-                return error
-        return None
-
-    @property
-    def is_flushing(self) -> bool:
-        return self._flushing_end is not None
-
-    @property
-    def needs_flush(self) -> bool:
-        return (self.applied != self.flushed or self._is_damaged) and not self.is_flushing
-
-    def rewrite(self) -> None:
-        """Let the next flush write the row, which is damaged, even if nothing was applied."""
-        self._is_damaged = True
-
-    def begin_flush(self) -> None:
-        assert not self.is_flushing, "one flush at a time"
-        self._is_damaged = False
-        self._flushing_end = self.applied
-        self.has_slices = True
-
-    @property
-    def flush_end(self) -> LogPosition:
-        """The log position that the next slice records as applied."""
-        return self.applied
-
-    def flush_slice(self, batch: Batch, rows_max: int) -> int:
-        """Put the whole state, which is one row: the first slice is the last."""
-        assert self._flushing_end is not None, "no flush is in progress"
-        self._flushing_end = self.applied
-        self.has_slices = False
-        body = _META.pack(self.applied.term, self.applied.index) + _encode_state(self.now)
-        batch.put(meta_key(self.data), seal(body))
-        return 1
-
-    def end_slice(self) -> bool:
-        assert self._flushing_end is not None, "no flush is in progress"
-        self.flushed, self._flushing_end = self._flushing_end, None
-        return True
+    """Return the state with a new keyspace, or with another version of one."""
+    return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=state.keyspaces.with_keyspace(keyspace))

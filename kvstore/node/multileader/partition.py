@@ -1,6 +1,6 @@
 """One leader of a multileader partition inside a node: its log and rows on disk, and the requests of its clients.
 
-Writes are collected as in the other modes (`Replicas.finish`): the writes of a step, or those of several steps while
+Writes are collected as in the other modes (`WriteGathering`): the writes of a step, or those of several steps while
 the disk is busy, become one commit. So many clients cost little more than one.
 
 A request of a client that has seen more (`core/session_token.py`) than is applied here waits for those writes. After a
@@ -55,8 +55,8 @@ from kvstore.node.requests import (
 )
 from kvstore.node.requests import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, majority_of
-from kvstore.placement.ring import Place
 from kvstore.replication.events import Received
 from kvstore.replication.multileader.effects import (
     Answer,

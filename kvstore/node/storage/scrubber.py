@@ -6,7 +6,7 @@ leaderless replica requests the key from others, one in leader mode gets a snaps
 are read as they are when it gets there. Rows that are only in memory or in the log are not read.
 """
 
-from collections import deque
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 import msgspec
@@ -14,8 +14,7 @@ import msgspec
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Instant, Millis
 from kvstore.node.config import StorageConfig
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.replica_factory import AnyPartition
+from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.replicas import Replicas
 from kvstore.node.requests import AdminResult, Scrubbed
 from kvstore.node.step_output import StepOutput
@@ -26,6 +25,8 @@ from kvstore.storage.keys import STATE_TABLES, table_range
 SLICE_ROWS: Final = 256
 SLICE_BYTES: Final = 256 << 10
 """A slice ends with the row that exceeds this size. It takes about a millisecond."""
+TABLE_ROWS: Final = 2
+"""Finding a table takes as long as reading this many rows. A slice goes through many empty ones."""
 
 
 class ScrubStatus(msgspec.Struct, frozen=True):
@@ -45,8 +46,9 @@ class ScrubStatus(msgspec.Struct, frozen=True):
 class _Pass:
     """One pass through all partitions."""
 
-    def __init__(self, groups: list[GroupId], began: Millis) -> None:
-        self.todo = deque(groups)
+    def __init__(self, groups: Iterator[GroupId], began: Millis) -> None:
+        self.todo = groups
+        self.is_complete = False
         self.began = began
         self.at: _Position | None = None
         self.rows = self.bytes = self.damaged = self.mending = 0
@@ -95,24 +97,35 @@ class Scrubber:
         if self._pass is None:
             if not self._waiting and (self._due is None or now < self._due):
                 return
-            self._pass = _Pass([partition.group for partition in groups.partitions()], now)
+            partitions = (each.group for keyspace in groups.metadata.keyspaces for each in keyspace.partitions)
+            self._pass = _Pass(partitions, now)
         elif now < self._free_at:
             return
         size = self._slice(out, groups, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
-        if self._pass.at is None and not self._pass.todo:
+        if self._pass.is_complete:
             self._end(out, self._pass)
 
     def _slice(self, out: StepOutput, groups: Replicas, run: _Pass) -> int:
         """Read some rows. Return their size."""
-        at = run.at or self._next_group(groups, run)
-        if at is None or _data_of(groups.partition(at.group)) != at.data:
-            run.at = None  # dropped, or its state was replaced, or is being replaced
-            return 0
+        bytes_before, rows_left = run.bytes, SLICE_ROWS
+        while rows_left > 0 and run.bytes - bytes_before < SLICE_BYTES and not run.is_complete:
+            if run.at is None:
+                self._next_group(groups, run)
+            elif _data_of(groups, run.at.group) != run.at.data:
+                run.at = None  # dropped, or its state was replaced, or is being replaced
+            else:
+                rows_left -= self._read(out, groups, run, run.at, rows_left)
+            rows_left -= TABLE_ROWS
+        return run.bytes - bytes_before
+
+    def _read(self, out: StepOutput, groups: Replicas, run: _Pass, at: _Position, rows_max: int) -> int:
+        """Read the next rows of a table. Return their number."""
         _, end = table_range(STATE_TABLES[at.table], at.data)
         rows = size = 0
         for key, row in self._engine.scan(at.start, end):
-            if rows >= SLICE_ROWS or size >= SLICE_BYTES:
+            if rows >= rows_max or size >= SLICE_BYTES:
+                run.at = at
                 break
             rows += 1
             size += len(key) + len(row)
@@ -124,21 +137,18 @@ class Scrubber:
                 self._damaged += 1
                 run.mending += _repair_row(out, groups, at.group, key, error)
         else:
-            at = self._next_table(at)
-        run.at = at
+            run.at = self._next_table(at)
         run.rows += rows
         run.bytes += size
         self._rows += rows
-        return size
+        return rows
 
     @staticmethod
-    def _next_group(groups: Replicas, run: _Pass) -> _Position | None:
-        while run.todo:
-            group = run.todo.popleft()
-            data = _data_of(groups.partition(group))
-            if data is not None:
-                return _Position(group, data, 0, table_range(STATE_TABLES[0], data)[0])
-        return None
+    def _next_group(groups: Replicas, run: _Pass) -> None:
+        group = next(run.todo, None)
+        run.is_complete = group is None
+        if group is not None and (data := _data_of(groups, group)) is not None:
+            run.at = _Position(group, data, 0, table_range(STATE_TABLES[0], data)[0])
 
     @staticmethod
     def _next_table(at: _Position) -> _Position | None:
@@ -159,11 +169,12 @@ class Scrubber:
             out.reply(handle, AdminResult(msgspec.json.encode(result)))
 
 
-def _data_of(partition: AnyPartition | None) -> int | None:
-    """Return the data id of a partition's rows; None if it was dropped, or while its state is being replaced."""
-    if partition is None:
-        return None
-    return partition.data if isinstance(partition, LeaderPartition) else partition.group_metadata.data
+def _data_of(groups: Replicas, partition: GroupId) -> int | None:
+    """Return the data id of a partition's rows; None if it is not here, or while its state is being replaced."""
+    host = groups.log_host(partition)
+    if isinstance(host, PartitionGroup):
+        return host.data_of(partition)
+    return None if host is None else host.group_metadata.data
 
 
 def _repair_row(out: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:

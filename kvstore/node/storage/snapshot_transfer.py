@@ -44,6 +44,8 @@ from kvstore.storage.partition_rows import PartitionRow, encode_row, load_partit
 
 DATA_ID_BYTES = 4
 PARTITION_KEY_BYTES = 5
+PARTITIONS_PER_PART = 500
+"""Even an empty partition takes some 20 µs to read, and a group may have tens of thousands."""
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
@@ -136,11 +138,11 @@ class SnapshotStore:
     ) -> Part | None:
         snapshot = self._engine.snapshot()
         try:
-            mark, found = load_applied(snapshot, data), load_partitions(snapshot) if with_partitions else ()
+            mark, found = load_applied(snapshot, data), load_partitions(snapshot, group) if with_partitions else ()
             partitions = [
                 (number, row)
                 for number, row in found
-                if row.group == group and not 0 < row.dropped_at <= mark.index  # later entries may need those
+                if not 0 < row.dropped_at <= mark.index  # later entries may need those
             ]
             stamp, number = (load_meta(snapshot, data).stamp, self._number()) if with_partitions else (0, b"")
             outgoing = _OutgoingSnapshot(mark, snapshot, data, partitions, stamp, number)
@@ -156,16 +158,17 @@ class SnapshotStore:
 
     def _part(self, outgoing: _OutgoingSnapshot, cursor: bytes) -> Part:
         rows: list[tuple[bytes, bytes]] = []
-        size = 0
+        size = partitions = 0
         after = cursor[len(outgoing.number) :]
         is_new = not cursor.startswith(outgoing.number)
         for row, value in self._rows_after(outgoing, after, repeat_partition=is_new):
-            if size >= self._chunk_bytes:
+            if size >= self._chunk_bytes or partitions >= PARTITIONS_PER_PART:
                 return Part(
                     outgoing.mark, cursor, msgspec.msgpack.encode(rows), outgoing.number + rows[-1][0], done=False
                 )
             rows.append((row, value))
             size += len(row) + len(value)
+            partitions += len(row) == PARTITION_KEY_BYTES and row[:1] == PARTITION
         end = outgoing.number + rows[-1][0] if rows else cursor
         return Part(outgoing.mark, cursor, msgspec.msgpack.encode(rows), end, done=True)
 

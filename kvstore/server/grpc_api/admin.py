@@ -39,7 +39,7 @@ from kvstore.server.grpc_api.maintenance import hold_level, repair, scrub, why_n
 from kvstore.server.grpc_api.node_handle import NodeHandle
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import ring_pb2
-from kvstore.wire.rings import encode_keyspace, encode_ring
+from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring
 
 ELECTION_MS_MAX = 3_000
 """Milliseconds to wait for the leaders of a new keyspace before `create_keyspace` returns."""
@@ -62,14 +62,12 @@ class AdminApi:
                 raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
             epoch = int(await self._submit(RingRequest(leader, LEADERS_EPOCH), deadline_ms) or 0)
             await self.wait_for_ring(lambda ring: ring.epoch >= epoch, deadline_ms)
-        return encode_ring(self._ring(), self._host.node.leader_of)
+        return (encode_compact if request.compact else encode_ring)(self._ring(), self._host.node.leader_of)
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         settings = _decode_settings(request, founders_of(self._host.config))
         await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)
-        await self.wait_for_ring(
-            lambda ring: any(keyspace.name == settings.name for keyspace in ring.keyspaces), deadline_ms
-        )
+        await self.wait_for_ring(lambda ring: ring.keyspaces.get(settings.name) is not None, deadline_ms)
         await self._wait_for_all_nodes(deadline_ms)
         with contextlib.suppress(DeadlineExceeded):  # the keyspace exists even without leaders
             await self.wait_for_ring(
@@ -79,9 +77,7 @@ class AdminApi:
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
         await self._submit(DropKeyspaceRequest(request.name), deadline_ms)
-        await self.wait_for_ring(
-            lambda ring: all(keyspace.name != request.name for keyspace in ring.keyspaces), deadline_ms
-        )
+        await self.wait_for_ring(lambda ring: ring.keyspaces.get(request.name) is None, deadline_ms)
         await self._wait_for_all_nodes(deadline_ms)
 
     async def transfer_leader(self, request: pb.TransferLeaderRequest, deadline_ms: int) -> None:
@@ -149,13 +145,9 @@ class AdminApi:
 
     def _has_leaders(self, ring: Ring, name: str) -> bool:
         """Return whether each partition of a keyspace that has a replica on this node has a leader."""
-        node = self._host.node
-        partitions = [keyspace.partitions for keyspace in ring.keyspaces if keyspace.name == name]
-        return all(
-            node.groups.raft_group(part.group) is None or node.leader_of(part.group)
-            for parts in partitions
-            for part in parts
-        )
+        node, keyspace = self._host.node, ring.keyspaces.get(name)
+        partitions = () if keyspace is None else keyspace.partitions
+        return all(node.groups.raft_group(part.group) is None or node.leader_of(part.group) for part in partitions)
 
     async def wait_for_ring(self, is_reached: Callable[[Ring], bool], deadline_ms: int) -> None:
         """Wait until this node's ring satisfies `is_reached`. The leader of group 0 has applied the change before.
@@ -238,7 +230,7 @@ class InProcessAdmin(ABC):
         ...
 
     async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
-        request = pb.GetRingRequest(latest=latest)
+        request = pb.GetRingRequest(latest=latest, compact=True)
         return await self._run_admin(lambda node, left_ms: node.get_ring(request, left_ms), timeout_s)
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, timeout_s: float) -> ring_pb2.RingKeyspace:

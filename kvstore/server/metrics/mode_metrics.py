@@ -8,11 +8,12 @@ from typing import Final, Protocol, TypeVar
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas import Replicas
-from kvstore.node.status import ConflictsStatus, TransactionsStatus
+from kvstore.node.status import ConflictsStatus, TransactionsStatus, listed_partitions
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import Hedged
 
@@ -154,10 +155,17 @@ def group_metrics(replicas: Replicas) -> Iterator[Metric]:
     groups = GaugeMetricFamily(
         "kvstore_partition_group", "1 for the Raft group that carries a partition.", labels=["partition", "group"]
     )
-    for partition in replicas.leader_partitions():
-        groups.add_metric([str(partition.group), str(partition.carrier.group)], 1)
-    yield groups
+    sizes = GaugeMetricFamily("kvstore_group_partitions", "Partitions that a shared group carries.", labels=["group"])
     metadata = replicas.metadata
+    listed = listed_partitions(metadata)
+    for host in replicas.raft_groups():
+        if isinstance(host, SharedGroup):
+            sizes.add_metric([str(host.group)], host.size)
+            for place in listed[host.group]:
+                groups.add_metric([str(place.partition.group), str(host.group)], 1)
+        elif host.group != METADATA_GROUP:
+            groups.add_metric([str(host.group)] * 2, 1)
+    yield from (groups, sizes)
     yield CounterMetricFamily(
         "kvstore_hand_overs", "Hand-overs of partitions that the cluster has begun.", value=metadata.next_hand_over - 1
     )

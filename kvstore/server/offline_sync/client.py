@@ -72,7 +72,11 @@ class HomeClusterClient:
     def _update_tasks(self) -> None:
         """Start connecting for keyspaces that have a home cluster, and stop for those that were removed."""
         ring = self._runtime.node.ring
-        joined = {each.name for each in ring.keyspaces if each.home is not None} if ring is not None else set()
+        joined = (
+            {each.name for each in ring.keyspaces.with_own_replicas if each.home is not None}
+            if ring is not None
+            else set()
+        )
         if self._is_offline:
             joined = set()
         for name in joined - self._tasks.keys():

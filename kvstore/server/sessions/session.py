@@ -31,7 +31,7 @@ from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound
 from kvstore.placement.ring import Ring
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_failure, put_reply, reply_size
-from kvstore.wire.rings import encode_ring
+from kvstore.wire.rings import RingFeed
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
@@ -47,6 +47,8 @@ UNREAD_BYTES_MAX = 64 << 20
 """Above this limit of unread replies, reads of the client are answered with Overloaded."""
 RING_INTERVAL_S = 0.05
 """Minimum seconds between two rings sent to a client, as leaders may change in bursts."""
+KEYSPACES_PER_INTERVAL = 100
+"""A client that gets whole rings waits one more interval for this many keyspaces, which take 3 ms to encode."""
 
 
 class SessionStream(Protocol):
@@ -105,6 +107,7 @@ class Session:
         self._is_welcomed = False
         self._welcome: pb.SessionWelcome | None = None
         """The welcome, until it is sent."""
+        self._rings = RingFeed(wants_deltas=False)
         self._must_send_ring = False
         self._ring_timer: TimerHandle | None = None
         self._refusal: KvError | None = None
@@ -146,6 +149,7 @@ class Session:
         if offer is not None:
             welcome.framed.CopyFrom(offer)
             self._ticket = offer.ticket
+        self._rings.wants_deltas = request.hello.wants_ring_deltas
         self._is_welcomed, self._welcome, self._must_send_ring = True, welcome, True
         self.flush()
 
@@ -209,12 +213,18 @@ class Session:
         self._runtime.unread_bytes += size
 
     def _on_ring(self) -> None:
-        if self._is_welcomed and self._ring_timer is None:
-            self._ring_timer = self._runtime.loop.call_later(RING_INTERVAL_S, self._on_ring_timer)
-        self._must_send_ring = self._is_welcomed
+        if not self._is_welcomed:
+            return
+        keyspaces = 0 if self._rings.wants_deltas else len(self._runtime.node.groups.metadata.keyspaces)
+        extra_intervals = keyspaces // KEYSPACES_PER_INTERVAL
+        self._must_send_ring |= not extra_intervals  # it goes with the next reply
+        if self._ring_timer is None:
+            delay_s = RING_INTERVAL_S * (1 + extra_intervals)
+            self._ring_timer = self._runtime.loop.call_later(delay_s, self._on_ring_timer, bool(extra_intervals))
 
-    def _on_ring_timer(self) -> None:
+    def _on_ring_timer(self, was_held_back: bool) -> None:
         self._ring_timer = None
+        self._must_send_ring |= was_held_back
         self.flush()
 
     def flush(self) -> None:
@@ -246,7 +256,7 @@ class Session:
             self._welcome = None
         if ring is not None:
             self._must_send_ring = False
-            message.ring.CopyFrom(encode_ring(ring, self._runtime.node.leader_of))
+            message.ring.CopyFrom(self._rings.encode(ring, self._runtime.node.leader_of))
         self._take_replies(message)
         return message
 

@@ -137,7 +137,8 @@ def test_created_and_dropped_keyspaces_count_at_once() -> None:
     directory = known(cluster)
     made = cluster.add_keyspace("carts")
     made.partitions[0].leader = "n3"
-    assert directory.add_keyspace(made) is directory.route("carts")
+    directory.add_keyspace(made)
+    assert directory.route("carts").info.partitions == 4
     assert directory.leader_of(made.partitions[0].group) == "n3"
     assert directory.remove_keyspace("carts") is not None and directory.remove_keyspace("carts") is None
 

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core import format_levels
+from kvstore.core.checksummed import seal
 from kvstore.core.errors import (
     Corruption,
     InvalidRequest,
@@ -26,7 +27,6 @@ from kvstore.node.metadata.state import (
     ForgetLeader,
     FormCluster,
     Metadata,
-    MetadataState,
     RaiseLevel,
     apply_change,
     check_partition_limits,
@@ -35,6 +35,7 @@ from kvstore.node.metadata.state import (
     plan_in_groups,
     with_defaults,
 )
+from kvstore.node.metadata.stored_state import MetadataState
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.offline_leaders import OfflineLeader
@@ -111,7 +112,7 @@ def test_numbers_are_never_given_twice_and_every_change_raises_the_epoch(steps: 
             continue
         assert state.epoch == before.epoch + 1
         if creates:
-            new = state.keyspaces[-1]
+            new = state.keyspaces.get(name)
             assert new.id not in ids and not groups & {partition.group for partition in new.partitions}
             assert 0 not in {partition.group for partition in new.partitions}, "group 0 is taken for ever"
             ids.add(new.id)
@@ -233,10 +234,6 @@ def test_damage_is_noticed() -> None:
         MetadataState(engine, 5)
 
 
-def test_the_whole_state_travels_as_json_for_people() -> None:
-    assert msgspec.json.decode(msgspec.json.encode(apply_change(FORMED, create("a"))))["epoch"] == 2
-
-
 # ── leaders outside ──
 
 
@@ -262,10 +259,12 @@ def test_a_leader_outside_is_known_by_one_name_in_one_keyspace_until_it_is_forgo
 
 
 def test_a_state_from_before_there_were_leaders_outside_is_read() -> None:
-    state = apply_change(FORMED, create("carts"))
-    plain = msgspec.msgpack.decode(msgspec.msgpack.encode(state))
+    state, engine, batch = apply_change(FORMED, create("carts")), MemoryEngine(), Batch()
+    plain = msgspec.to_builtins(state, enc_hook=list)
     plain["keyspaces"] = [keyspace[:3] for keyspace in plain["keyspaces"]]
-    assert msgspec.msgpack.decode(msgspec.msgpack.encode(plain), type=Metadata) == state
+    batch.put(meta_key(5), seal(bytes(16) + msgspec.msgpack.encode(plain)))
+    engine.commit(batch)
+    assert MetadataState(engine, 5).now == state
 
 
 def test_a_raised_level_is_in_the_ring_and_only_versions_that_know_it_read_the_row(
@@ -293,11 +292,11 @@ def test_a_raised_level_is_in_the_ring_and_only_versions_that_know_it_read_the_r
 
 def test_partitions_in_shared_groups_have_a_limit_of_their_own() -> None:
     limits, state = LimitsConfig(), apply_change(FORMED, RaiseLevel(2))
-    for number in range(4):
+    for number in range(32):
         settings = Settings(f"large{number}", partitions=4096)
         check_partition_limits(settings, state, limits)
         state = apply_change(state, plan_in_groups(state, settings, if_absent=False))
-    with pytest.raises(InvalidRequest, match="have 16384 already, and may have 16384 together"):
+    with pytest.raises(InvalidRequest, match="have 131072 already, and may have 131072 together"):
         check_partition_limits(Settings("more", partitions=1), state, limits)
     check_partition_limits(Settings("carts", "leaderless", partitions=256), state, limits)
 

@@ -237,7 +237,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
     doomed, batch = host.group_metadata.data, Batch()
-    nodes.nodes[N1].groups._snapshots.schedule_deletion(batch, doomed)  # as when an image takes its place
+    nodes.nodes[N1].groups.snapshots.schedule_deletion(batch, doomed)  # as when an image takes its place
     nodes.engines[N1].commit(batch)
     host.carrier._drop_state()
     nodes.now += 1_000  # a heartbeat, with which doomed states are removed

@@ -113,7 +113,7 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_resto
         return answers[0]
 
     assert cluster.ring is not None
-    groups = [partition.group for partition in cluster.ring.keyspaces[0].partitions]
+    groups = [partition.group for partition in cluster.ring.keyspace("default").partitions]
     keys = {next(k for k in (b"%d" % i for i in range(999)) if cluster.ring.partition_of("default", k).group == g): g
             for g in groups}  # fmt: skip
     cluster.inject(Crash((N3,)))

@@ -1,0 +1,292 @@
+"""Opens the replicas of a node from its disk, follows the ring, and deletes the rows of those that are gone."""
+
+from collections import deque
+from collections.abc import Iterable
+
+from kvstore.core.errors import KvError, NoLeader, UnknownKeyspace
+from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
+from kvstore.node.config import NodeConfig
+from kvstore.node.leader.partition_group import PartitionGroup
+from kvstore.node.leader.sealed_rows import SealedRows
+from kvstore.node.leader.shared_group import SharedGroup
+from kvstore.node.leaderless.hint_stores import HINTS_ONLY
+from kvstore.node.metadata.group import load_floor, put_floor
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replica_factory import (
+    Host,
+    check_founders,
+)
+from kvstore.node.replicas import Replicas
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import NO_KEYSPACES
+from kvstore.placement.keyspaces import Keyspace, Partition
+from kvstore.placement.ring import Ring
+from kvstore.placement.shared_groups import single_partitions
+from kvstore.replication.raft.effects import VoterStatus
+from kvstore.storage import entry_log
+from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.group_metadata import (
+    EMPTIED,
+    KEPT,
+    KEPT_BIT,
+    GroupMetadata,
+    delete_metadata,
+    load_all_metadata,
+    load_metadata,
+    put_metadata,
+)
+from kvstore.storage.keys import hard_state_key
+
+DROPPED = "the keyspace was dropped"
+MOVED = "the partition has moved to another group"
+
+
+class ReplicaLifecycle:
+    """Adds to `replicas` what the metadata assigns to this node, and removes the rest."""
+
+    def __init__(self, config: NodeConfig, me: NodeId, engine: Engine, replicas: Replicas) -> None:
+        self._config, self._me, self._engine, self._replicas = config, me, engine, replicas
+        self._snapshots, self._factory = replicas.snapshots, replicas.factory
+        self._dropped: deque[tuple[Index, GroupId, GroupMetadata]] = deque()
+        """Dropped groups, with the index in group 0's log that dropped them. Their rows are deleted when that is
+        flushed.
+        """
+        self._sealed_rows = SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
+        self._floor: Index | None = None
+        self._kept: dict[GroupId, GroupMetadata] = {}
+        """Data of replicas from an older disk, kept until they have recovered (`storage/rollback.py`)."""
+        self._reclaimed = 0
+
+    # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def open(self, now: Instant, *, wiped: bool, batch: Batch) -> None:
+        """Open group 0 and every partition on the disk. Necessary changes of the disk go into the batch.
+
+        Raises Corruption if group 0 cannot be read, ConfigError if the cluster was founded with other nodes.
+        """
+        found = dict(load_all_metadata(self._engine))
+        hint_stores = {
+            group: found.pop(group)
+            for group, group_metadata in list(found.items())
+            if int(group_metadata.voter_status) == HINTS_ONLY
+        }
+        self._kept = {
+            group: found.pop(group)
+            for group, group_metadata in list(found.items())
+            if group_metadata.voter_status == KEPT
+        }
+        for group in [group for group, group_metadata in found.items() if group_metadata.voter_status == EMPTIED]:
+            self._sealed_rows.emptied[group] = found.pop(group).data
+        self._floor = load_floor(self._engine)
+        for group, group_metadata in found.items():
+            if group_metadata.staging:  # the replica restarts an interrupted snapshot
+                self._snapshots.schedule_deletion(batch, group_metadata.staging)
+                found[group] = group_metadata.with_staging(0)
+                put_metadata(batch, group, found[group])
+        if METADATA_GROUP not in found:
+            voter_status = VoterStatus.RECOVERING if wiped else VoterStatus.VOTER
+            found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
+        host = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
+        self._replicas.add(host, host.raft.voters)
+        if host.metadata.epoch:
+            check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
+            self._replicas.ring = ring = host.metadata.ring()
+            wanted = self._groups_here(host.metadata, ring.keyspaces.with_own_replicas)
+            for group in [group for group in found if group not in wanted and group < host.metadata.next_group]:
+                if self._was_emptied(host.metadata, group):
+                    self._sealed_rows.add_emptied(batch, group, found[group], is_complete=True)
+                elif group != METADATA_GROUP:
+                    self._remove_rows(batch, group, found[group])
+            for group, replicas in wanted.items():
+                if group not in found:  # crashed after a snapshot that has the group, before the group's own rows
+                    found[group] = self._factory.create_metadata(batch, group, self._initial_voter_status(None))
+                self._create(batch, group, found[group], replicas, now, ring)
+            self._notify_groups(host.metadata)
+        self._replicas.hint_stores.open(batch, hint_stores, self._replicas.ring)
+        for hint_store in self._replicas.hint_stores:
+            self._replicas.touch_hint_store(hint_store.group)
+
+    def _groups_here(self, metadata: Metadata, keyspaces: Iterable[Keyspace]) -> dict[GroupId, tuple[NodeId, ...]]:
+        """Return the shared groups on this node, and its own replicas of these keyspaces, with all their nodes."""
+        found = {
+            each.group: each.replicas
+            for keyspace in keyspaces
+            for each in keyspace.partitions
+            if not each.carrier and self._me in each.replicas and each.group not in self._sealed_rows.emptied
+        }
+        return found | {group.id: group.replicas for group in metadata.groups if self._me in group.replicas}
+
+    def _create(
+        self,
+        batch: Batch,
+        group: GroupId,
+        group_metadata: GroupMetadata,
+        replicas: tuple[NodeId, ...],
+        now: Instant,
+        ring: Ring,
+    ) -> None:
+        where = ring.place_of(group)
+        if where is None:
+            shared = self._factory.create_shared_group(batch, group, group_metadata, replicas, now, self._sealed_rows)
+            self._replicas.add(shared, replicas)
+        else:
+            host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
+            self._replicas.add(host, replicas, where)
+
+    def _partition_group(self, group: GroupId) -> PartitionGroup | None:
+        host = self._replicas.host(group)
+        return host if isinstance(host, PartitionGroup) else None
+
+    def _notify_groups(self, metadata: Metadata) -> None:
+        """Pass the metadata to the Raft groups. Those that may have to change their logs get a step."""
+        hand_over, view, replicas = metadata.hand_over, metadata.view(), self._replicas
+        replicas.hand_over = hand_over if hand_over is not None and self._me in hand_over.replicas else None
+        for group in metadata.groups:
+            if isinstance(shared := replicas.touch(group.id), SharedGroup):
+                shared.size = group.size
+        for host in replicas.all() if metadata.groups else ():
+            if isinstance(host, PartitionGroup):
+                host.follow(view)
+                if host.seals() or (hand_over is not None and hand_over.source == host.group):
+                    replicas.touch(host.group)
+
+    # ── changes of the ring ───────────────────────────────────────────────────────────────────────────────────────────
+
+    def _follow_ring(self, out: StepOutput, notified_up_to: Index) -> None:
+        """Open the partitions that came to this node, and drop those that were removed, by changes after that index."""
+        metadata = self._replicas.metadata
+        if metadata.epoch == 0:
+            return
+        older = self._replicas.ring
+        changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
+        self._replicas.ring = ring = metadata.ring()
+        for group, replicas in self._groups_here(metadata, (after for _, after in changes if after)).items():
+            if (known := self._replicas.host(group)) is None:
+                group_metadata = load_metadata(self._engine, group)
+                if group_metadata is None:
+                    group_metadata = self._factory.create_metadata(
+                        out.batch, group, self._initial_voter_status(notified_up_to)
+                    )
+                self._create(out.batch, group, group_metadata, replicas, out.now, ring)
+            elif isinstance(known, MultileaderPartition):
+                where = ring.place_of(group)
+                assert where is not None, "the ring names the partition"
+                known.update_offline_leaders(where)
+        for before, after in changes:
+            for number, partition in enumerate(before.partitions if before else ()):
+                if after is None or after.partitions[number].carrier != partition.carrier:
+                    self._remove_partition(out, partition, NoLeader(MOVED) if after else UnknownKeyspace(DROPPED))
+        self._notify_groups(metadata)
+        self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
+
+    def _remove_partition(self, out: StepOutput, partition: Partition, error: KvError) -> None:
+        """Handle that a partition was dropped, or has left its group."""
+        host, state = self._replicas.host(partition.group), self._replicas.metadata_group.state
+        assert state is not None, "the ring was just read from it"
+        if host is None:
+            self._replicas.remove_carried(out, partition.group, error)
+        elif isinstance(host, PartitionGroup) and self._was_emptied(self._replicas.metadata, host.group):
+            self._close_emptied(out, host)
+        else:
+            self._close(out, host, error)
+            self._dropped.append((state.applied.index, host.group, host.group_metadata))
+
+    def _initial_voter_status(self, notified_up_to: Index | None) -> VoterStatus:
+        """Return how a replica starts that the node learns of from a change after this index (None: unknown).
+
+        If the disk was lost, the replica may have been on it, unless its group is certainly younger.
+        """
+        recovering = int(self._replicas.metadata_group.group_metadata.voter_status) == VoterStatus.RECOVERING
+        may_be_old = self._floor is not None and (notified_up_to is None or notified_up_to < self._floor)
+        return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
+
+    def _has_recovered(self, group: GroupId) -> bool:
+        """Whether the replica of this group has recovered, or does not exist any more."""
+        host = self._replicas.host(group)
+        if host is not None:
+            return not host.group_metadata.voter_status
+        return (
+            not self._replicas.metadata_group.group_metadata.voter_status
+            and self._replicas.ring is not None
+            and self._replicas.ring.place_of(group) is None
+        )
+
+    def _close(self, out: StepOutput, host: Host, error: KvError) -> None:
+        """Close a replica, and answer its open requests with this error."""
+        self._replicas.remove(out, host, error)
+        self._snapshots.close_all(host.group)
+
+    @staticmethod
+    def _was_emptied(metadata: Metadata, group: GroupId) -> bool:
+        """Whether a group that the metadata no longer has lost its partition in a hand-over."""
+        if metadata.hand_over is not None and metadata.hand_over.source == group:
+            return True
+        return metadata.keyspaces.carrier_of(group) is not None
+
+    def _close_emptied(self, out: StepOutput, host: PartitionGroup) -> None:
+        is_complete = host.flushed_seal(host.group) is not None
+        self._close(out, host, NoLeader(MOVED))
+        self._sealed_rows.add_emptied(out.batch, host.group, host.group_metadata, is_complete=is_complete)
+
+    def _remove_emptied(self, out: StepOutput) -> None:
+        """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
+        state, ring = self._replicas.metadata_group.state, self._replicas.ring
+        if state is None or state.flushed != state.applied or ring is None:
+            return
+        metadata = state.now
+        needed = {each.group for _, each in single_partitions(metadata.keyspaces)}
+        needed |= {group for group in self._sealed_rows.emptied if group >= metadata.next_group}
+        if metadata.hand_over is not None:
+            needed.add(metadata.hand_over.source)
+        for group in [group for group in self._sealed_rows.emptied if group not in needed]:
+            self._sealed_rows.remove_emptied(out.batch, group)
+            self._factory.archive_of(group).discard(out.batch, group)
+
+    def _remove_dropped(self, out: StepOutput) -> None:
+        """Delete the rows of dropped groups, once the ring on disk is without them. Otherwise a restart would open
+        them again, without their votes.
+        """
+        state = self._replicas.metadata_group.state
+        while self._dropped and state is not None and self._dropped[0][0] <= state.flushed.index:
+            _, group, group_metadata = self._dropped.popleft()
+            self._remove_rows(out.batch, group, group_metadata)
+
+    def _remove_rows(self, batch: Batch, group: GroupId, group_metadata: GroupMetadata) -> None:
+        self._snapshots.schedule_deletion(batch, group_metadata.data)
+        if group_metadata.staging:
+            self._snapshots.schedule_deletion(batch, group_metadata.staging)
+        entry_log.reset(batch, group)
+        batch.delete(hard_state_key(group))
+        self._factory.archive_of(group).discard(batch, group)
+        delete_metadata(batch, group)
+
+    # ── at the end of a step ─────────────────────────────────────────────────────────────────────────────────────
+
+    def finish(self, out: StepOutput) -> None:
+        """Handle that group 0 has recovered, or was flushed."""
+        host = self._replicas.metadata_group
+        if host.has_recovered:  # its last index is the recovery floor (`metadata/group.py`)
+            host.has_recovered = False
+            self._floor = host.raft.last.index
+            put_floor(out.batch, self._floor)
+        if self._dropped:
+            self._remove_dropped(out)
+
+    def reclaim(self, out: StepOutput, *, full: bool) -> None:
+        """Remove old versions of one group, or of all while the disk is full, and a slice of the data to be deleted."""
+        hosts = list(self._replicas.all())
+        self._reclaimed = (self._reclaimed + 1) % len(hosts)
+        for each in hosts if full else hosts[self._reclaimed : self._reclaimed + 1]:
+            each.reclaim(out, full=full)
+        if self._snapshots.has_deletions:
+            self._snapshots.delete_some(out.rows)
+        for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ KEPT_BIT))]:
+            host = self._replicas.touch(GroupId(group ^ KEPT_BIT))
+            begins_after = self._kept[group].log_start.index
+            if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(out, group, begins_after)):
+                self._remove_rows(out.batch, group, self._kept.pop(group))
+        if self._sealed_rows.emptied:
+            self._remove_emptied(out)
+        self._replicas.hint_stores.update_disk_full()
+        self._replicas.untouch(self._replicas.hint_stores.remove_done(out.batch))

@@ -1,0 +1,168 @@
+"""The keyspaces of a cluster, as an immutable table whose versions share what has not changed.
+
+Keyspaces are kept in pages of neighbouring ids. A change copies one page and the list of pages, and a comparison of two
+versions skips the pages that they share. So neither reads all keyspaces.
+
+Ids and partition numbers both rise with each new keyspace, and the partitions of a keyspace have consecutive numbers.
+So a binary search finds a partition, and the table needs no entry for each.
+"""
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Iterable, Iterator
+from copy import copy
+from dataclasses import dataclass
+from itertools import chain, groupby
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from kvstore.core.ids import GroupId, KeyspaceId, PartitionId
+from kvstore.placement.keyspaces import Keyspace, Partition
+
+PAGE_IDS: Final = 128
+NAME_BUCKETS: Final = 256
+_ID, _NUMBER, _FIRST_PARTITION = attrgetter("id"), attrgetter("number"), attrgetter("first_partition")
+
+
+class Place(NamedTuple):
+    """A partition found by its group: its keyspace, its number there, and its row of the table."""
+
+    keyspace: Keyspace
+    number: PartitionId
+    partition: Partition
+
+
+class KeyspaceChange(NamedTuple):
+    """Two versions of a keyspace. `before` is None if it was created, `after` if it was dropped."""
+
+    before: Keyspace | None
+    after: Keyspace | None
+
+
+@dataclass(frozen=True, eq=False)
+class Page:
+    """The keyspaces of one range of ids, in their order; at least one."""
+
+    number: int
+    keyspaces: tuple[Keyspace, ...]
+
+    @property
+    def first_partition(self) -> GroupId:
+        return self.keyspaces[0].first_partition
+
+
+class KeyspaceTable:
+    """Keyspaces in the order of their ids."""
+
+    __slots__ = ("_by_name", "_count", "_places", "pages", "with_own_replicas")
+
+    def __init__(self, keyspaces: Iterable[Keyspace] = ()) -> None:
+        ordered = sorted(keyspaces, key=_ID)
+        self.pages = tuple(Page(number, tuple(page)) for number, page in groupby(ordered, lambda k: k.id // PAGE_IDS))
+        self.with_own_replicas = tuple(keyspace for keyspace in ordered if keyspace.has_own_replicas)
+        """The keyspaces with a partition that no shared group carries. Settings keep their number small."""
+        self._count = len(ordered)
+        self._places: dict[GroupId, Place] = {}
+        """The partitions that were looked up."""
+        self._by_name: dict[int, dict[str, Keyspace]] = {}
+        next_partition = 0
+        for keyspace in ordered:
+            assert self.get(keyspace.name) is None, "two keyspaces have the same name"
+            assert self.by_id(keyspace.id) is keyspace, "two keyspaces have the same id"
+            assert keyspace.first_partition >= next_partition, "two partitions share a group"
+            self._by_name.setdefault(hash(keyspace.name) % NAME_BUCKETS, {})[keyspace.name] = keyspace
+            next_partition = keyspace.partitions[-1].group + 1
+
+    def __iter__(self) -> Iterator[Keyspace]:
+        return chain.from_iterable(page.keyspaces for page in self.pages)
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, KeyspaceTable) and list(self) == list(other)
+
+    def __hash__(self) -> int:
+        return self._count
+
+    def get(self, name: str) -> Keyspace | None:
+        bucket = self._by_name.get(hash(name) % NAME_BUCKETS)
+        return None if bucket is None else bucket.get(name)
+
+    def by_id(self, keyspace: KeyspaceId) -> Keyspace | None:
+        page = self._page(keyspace // PAGE_IDS)[1]
+        index = bisect_left(page, keyspace, key=_ID)
+        return page[index] if index < len(page) and page[index].id == keyspace else None
+
+    def place_of(self, partition: GroupId) -> Place | None:
+        """Return the partition with this number; None if no keyspace has it."""
+        return self._places.get(partition) or self._search(partition)
+
+    def _search(self, partition: GroupId) -> Place | None:
+        index = bisect_right(self.pages, partition, key=_FIRST_PARTITION)
+        if not index:
+            return None
+        page = self.pages[index - 1].keyspaces
+        keyspace = page[bisect_right(page, partition, key=_FIRST_PARTITION) - 1]
+        number = PartitionId(partition - keyspace.first_partition)
+        if number >= len(keyspace.partitions):
+            return None
+        place = self._places[partition] = Place(keyspace, number, keyspace.partitions[number])
+        return place
+
+    def carrier_of(self, partition: GroupId) -> GroupId | None:
+        """Return the shared group that carries a partition; None if it has replicas of its own, or does not exist."""
+        place = self.place_of(partition)
+        return place and (place.partition.carrier or None)
+
+    def _page(self, number: int) -> tuple[int, tuple[Keyspace, ...]]:
+        """Return the index of a page and its keyspaces. A missing page has none, and the index that it would get."""
+        index = bisect_left(self.pages, number, key=_NUMBER)
+        is_there = index < len(self.pages) and self.pages[index].number == number
+        return index, self.pages[index].keyspaces if is_there else ()
+
+    # ── versions ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def with_keyspace(self, keyspace: Keyspace) -> "KeyspaceTable":
+        """Return the table with a new keyspace, or with another version of one."""
+        return self._with(keyspace, (keyspace,))
+
+    def without(self, keyspace: Keyspace) -> "KeyspaceTable":
+        return self._with(keyspace, ())
+
+    def _with(self, keyspace: Keyspace, versions: tuple[Keyspace, ...]) -> "KeyspaceTable":
+        """Return the table that has one version of a keyspace, or none."""
+        table, number, bucket = copy(self), keyspace.id // PAGE_IDS, hash(keyspace.name) % NAME_BUCKETS
+        index, before = self._page(number)
+        after = _replaced(before, keyspace.id, versions)
+        page = (Page(number, after),) if after else ()
+        table.pages = self.pages[:index] + page + self.pages[index + bool(before) :]
+        own = tuple(each for each in versions if each.has_own_replicas)
+        table.with_own_replicas = _replaced(self.with_own_replicas, keyspace.id, own)
+        table._count, table._places = self._count + len(after) - len(before), {}
+        names = dict(self._by_name.get(bucket, ()))
+        names.pop(keyspace.name, None)
+        table._by_name = {**self._by_name, bucket: names | {each.name: each for each in versions}}
+        return table
+
+    def changes_since(self, older: "KeyspaceTable") -> list[KeyspaceChange]:
+        """Return the keyspaces that were created, dropped or replaced, in the order of their ids.
+
+        A keyspace that was changed and changed back counts, too: a reader may have the version in between.
+        """
+        ours, theirs = set(self.pages), set(older.pages)
+        before = {keyspace.id: keyspace for page in theirs - ours for keyspace in page.keyspaces}
+        after = {keyspace.id: keyspace for page in ours - theirs for keyspace in page.keyspaces}
+        changed = [each for each, keyspace in after.items() if before.get(each) is not keyspace]
+        changed += before.keys() - after.keys()
+        return [KeyspaceChange(before.get(each), after.get(each)) for each in sorted(changed)]
+
+
+NO_KEYSPACES: Final = KeyspaceTable()
+
+
+def _replaced(
+    keyspaces: tuple[Keyspace, ...], keyspace: KeyspaceId, versions: tuple[Keyspace, ...]
+) -> tuple[Keyspace, ...]:
+    """Return sorted keyspaces with `versions` in the place of an id."""
+    start, end = bisect_left(keyspaces, keyspace, key=_ID), bisect_right(keyspaces, keyspace, key=_ID)
+    return keyspaces[:start] + versions + keyspaces[end:]
