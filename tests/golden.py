@@ -14,10 +14,10 @@ from typing import Protocol
 
 SCRIPTS = Path(__file__).parent / "scripts"
 STAGES = {"raft": "tests.replication.raft.script_runner", "multileader": "tests.replication.multileader.script_runner"}
-"""Which module's `Stage` plays the scripts of a folder."""
+"""Which module's `ScriptRunner` plays the scripts of a folder."""
 
 
-class Stage(Protocol):
+class ScriptRunner(Protocol):
     """What a script talks to."""
 
     def remedy(self, command: str) -> list[str]:
@@ -25,31 +25,31 @@ class Stage(Protocol):
         ...
 
 
-def play(script: str, stage: Stage) -> str:
+def play(script: str, runner: ScriptRunner) -> str:
     """The script with what the stage says today."""
-    return "\n".join(_played(script.splitlines(), stage)) + "\n"
+    return "\n".join(_played(script.splitlines(), runner)) + "\n"
 
 
-def _played(lines: list[str], stage: Stage) -> Iterator[str]:
-    said: list[str] = []
+def _played(lines: list[str], runner: ScriptRunner) -> Iterator[str]:
+    output: list[str] = []
     rest = iter(lines)
     for line in rest:
         if line == "---":
             yield line
-            yield from said or ["(nothing happens)"]
-            said = []
+            yield from output or ["(nothing happens)"]
+            output = []
             for _ in takewhile(bool, rest):
                 pass  # what it said when the script was written
             yield ""
             continue
         if line.startswith("> "):
-            said += stage.remedy(line[2:])
+            output += runner.remedy(line[2:])
         yield line
-    assert not said, "commands at the end of a script need a `---` below them"
+    assert not output, "commands at the end of a script need a `---` below them"
 
 
-def stage_for(path: Path) -> Callable[[], Stage]:
-    made: Callable[[], Stage] = importlib.import_module(STAGES[path.parent.name]).Stage
+def runner_for(path: Path) -> Callable[[], ScriptRunner]:
+    made: Callable[[], ScriptRunner] = importlib.import_module(STAGES[path.parent.name]).ScriptRunner
     return made
 
 
@@ -58,7 +58,7 @@ def scripts(folder: str) -> list[Path]:
 
 
 def played(path: Path) -> str:
-    return play(path.read_text(encoding="utf-8"), stage_for(path)()).rstrip() + "\n"
+    return play(path.read_text(encoding="utf-8"), runner_for(path)()).rstrip() + "\n"
 
 
 def main(arguments: list[str]) -> None:

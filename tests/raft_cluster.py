@@ -36,16 +36,16 @@ CHUNK_ROWS = 2
 _encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(tuple[Entry, ...]).decode
 
 
-class Watch:
+class Observer:
     """Sees everything and may object. This one never does."""
 
-    def stepped(self, lab: "Lab", node: "Node", event: Event, effects: Effects) -> None: ...
+    def stepped(self, cluster: "RaftCluster", node: "Node", event: Event, effects: Effects) -> None: ...
 
-    def left(self, lab: "Lab", sender: NodeId, to: NodeId, message: Message) -> None: ...
+    def left(self, cluster: "RaftCluster", sender: NodeId, to: NodeId, message: Message) -> None: ...
 
 
 @dataclass(slots=True)
-class Letter:
+class Envelope:
     """A message under way."""
 
     sender: NodeId
@@ -57,7 +57,7 @@ class Letter:
 class Disk:
     """What survives a crash, and what has been written but not synced."""
 
-    ballot: HardState = INITIAL_HARD_STATE
+    hard_state: HardState = INITIAL_HARD_STATE
     voter_status: VoterStatus = VoterStatus.VOTER
     log_start: LogPosition = LOG_START
     entries: list[Entry] = field(default_factory=list)
@@ -70,12 +70,12 @@ class Disk:
         """Make the oldest writes durable."""
         for _ in range(len(self.queue) if count is None else min(count, len(self.queue))):
             effects = self.queue.pop(0)
-            self._carry_out(effects)
+            self._execute_effects(effects)
             self.synced.append(effects)
 
-    def _carry_out(self, effects: Effects) -> None:
+    def _execute_effects(self, effects: Effects) -> None:
         if effects.hard_state is not None:
-            self.ballot = effects.hard_state
+            self.hard_state = effects.hard_state
         if effects.voter_status is not None:
             self.voter_status = effects.voter_status
         if effects.truncate_from is not None:
@@ -117,7 +117,7 @@ class Node:
         self.disk = Disk()
         self.replica: RaftReplica | None = None
         self.applied: list[Entry] = []  # the state machine: simply all entries
-        self.images: dict[NodeId, tuple[LogPosition, Rows]] = {}  # opened for followers
+        self.snapshots: dict[NodeId, tuple[LogPosition, Rows]] = {}  # opened for followers
         self.clock_rate = 1.0
         self.clock_offset = 0
         self.holds_disk = False  # syncs only when told to
@@ -131,7 +131,7 @@ class Node:
         return self.replica
 
 
-class Lab:
+class RaftCluster:
     """A cluster in a box."""
 
     def __init__(
@@ -141,15 +141,15 @@ class Lab:
         settings: RaftSettings | None = None,
         seed: int = 0,
         preferred: str | None = None,
-        watch: Watch | None = None,
+        watch: Observer | None = None,
     ) -> None:
         self.names = tuple(NodeId(name) for name in names)
         self.settings = settings or RaftSettings()
         self.preferred = NodeId(preferred) if preferred else None
         self.rng = Random(f"lab {seed}")
-        self.watch = watch or Watch()
+        self.observer = watch or Observer()
         self.now = 1_000
-        self.mail: list[Letter] = []
+        self.in_flight: list[Envelope] = []
         self.cuts: set[tuple[NodeId, NodeId]] = set()  # (from, to): what is delivered there is lost
         self.nodes = {name: Node(name) for name in self.names}
         for name in self.names:
@@ -170,7 +170,7 @@ class Lab:
             group=GroupId(1),
             voters=self.names,
             settings=self.settings,
-            hard_state=disk.ballot,
+            hard_state=disk.hard_state,
             log_start=disk.log_start,
             entries=list(disk.entries),
             voter_status=disk.voter_status,
@@ -185,7 +185,7 @@ class Lab:
         """The process ends; writes that were not synced are gone."""
         node = self.nodes[NodeId(name)]
         node.replica = None
-        node.images.clear()
+        node.snapshots.clear()
         node.reads.clear()
         node.disk.queue.clear()
         node.disk.synced.clear()
@@ -230,13 +230,13 @@ class Lab:
         """One event, and everything its effects ask for that need not wait."""
         node = self.nodes[NodeId(name)]
         effects = node.alive.step(self.clock(node), event)
-        self.watch.stepped(self, node, event, effects)
-        self._carry_out(node, effects)
+        self.observer.stepped(self, node, event, effects)
+        self._execute_effects(node, effects)
         return effects
 
-    def _carry_out(self, node: Node, effects: Effects) -> None:
+    def _execute_effects(self, node: Node, effects: Effects) -> None:
         for to, message in effects.send:
-            self.post(node.name, to, message)
+            self.enqueue(node.name, to, message)
         writes = effects.hard_state, effects.voter_status, effects.truncate_from, effects.store_chunk, effects.install
         if effects.append or effects.send_after_fsync or any(write is not None for write in writes):
             node.disk.queue.append(effects)
@@ -248,7 +248,7 @@ class Lab:
         node.failed += effects.reads_failed
         self._answer_reads(node)
         for peer in effects.snapshots_done:
-            node.images.pop(peer, None)
+            node.snapshots.pop(peer, None)
         for wanted in effects.chunks_wanted:
             self.read_chunk(node, wanted)
         if not node.holds_disk:
@@ -274,7 +274,7 @@ class Lab:
         end = None
         for effects in synced:
             for to, message in effects.send_after_fsync:
-                self.post(node.name, to, message)
+                self.enqueue(node.name, to, message)
             if effects.install is not None:
                 node.applied = list(node.disk.state)
                 end = effects.install
@@ -285,14 +285,14 @@ class Lab:
 
     def read_chunk(self, node: Node, wanted: SnapshotChunkRequest) -> None:
         """The node reads its own durable state for a follower."""
-        if wanted.mark is None or wanted.peer not in node.images:
+        if wanted.mark is None or wanted.peer not in node.snapshots:
             if not node.disk.queue and not node.disk.synced:
                 node.disk.state = tuple(node.applied)  # what follows from the log may be written once the log is
             state = node.disk.state
             if not state or len(state) < wanted.mark_min:
                 return
-            node.images[wanted.peer] = LogPosition(state[-1].term, state[-1].index), state
-        mark, rows = node.images[wanted.peer]
+            node.snapshots[wanted.peer] = LogPosition(state[-1].term, state[-1].index), state
+        mark, rows = node.snapshots[wanted.peer]
         first = int(wanted.cursor or b"0") if mark == wanted.mark else 0
         stop = min(first + CHUNK_ROWS, len(rows))
         cursor = str(first).encode() if first else b""
@@ -314,13 +314,13 @@ class Lab:
 
     # --- mail ---
 
-    def post(self, sender: NodeId, to: NodeId, message: Message) -> None:
-        self.watch.left(self, sender, to, message)
-        self.mail.append(Letter(sender, to, message))
+    def enqueue(self, sender: NodeId, to: NodeId, message: Message) -> None:
+        self.observer.left(self, sender, to, message)
+        self.in_flight.append(Envelope(sender, to, message))
 
-    def deliver(self, letter: Letter) -> bool:
+    def deliver(self, letter: Envelope) -> bool:
         """Hand over one letter. False if it was lost: the way is cut or the node is down."""
-        self.mail.remove(letter)
+        self.in_flight.remove(letter)
         if (letter.sender, letter.to) in self.cuts or self.nodes[letter.to].replica is None:
             return False
         self.step(letter.to, Received(letter.sender, letter.message))
@@ -341,8 +341,8 @@ class Lab:
 
     def settle(self, rounds: int = 20_000) -> None:
         """Deliver everything until nobody has anything to say."""
-        while self.mail:
-            self.deliver(self.mail[0])
+        while self.in_flight:
+            self.deliver(self.in_flight[0])
             rounds -= 1
             assert rounds, "they never stop talking"
 

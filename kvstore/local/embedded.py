@@ -35,7 +35,7 @@ EMBEDDED_ADDRESS = "embedded:1"
 URL = f"kv://{EMBEDDED_ADDRESS}/"
 
 
-class EmbeddedLink(InProcessAdmin):
+class EmbeddedTransport(InProcessAdmin):
     """Transport to a node that runs on the client's event loop. See `kvstore.client.rpc.transport.Transport`."""
 
     def __init__(self, path: str | Path, merge_functions: Sequence[str] = ()) -> None:
@@ -215,17 +215,17 @@ class EmbeddedTransportFactory:
                 f"{path!r} is no folder: kvstore.open opens one, kvstore.connect connects to a cluster"
             )
         self._path, self._merge_functions = path, merge_functions
-        self._transport: EmbeddedLink | None = None
+        self._transport: EmbeddedTransport | None = None
         self._process = getpid()
 
-    def __call__(self, _address: str) -> EmbeddedLink:
+    def __call__(self, _address: str) -> EmbeddedTransport:
         """Create the transport. Raises ClientClosed."""
         self._check_process()
-        self._transport = EmbeddedLink(self._path, self._merge_functions)
+        self._transport = EmbeddedTransport(self._path, self._merge_functions)
         return self._transport
 
     @property
-    def transport(self) -> EmbeddedLink:
+    def transport(self) -> EmbeddedTransport:
         """The current transport. Raises Unavailable or ClientClosed."""
         self._check_process()
         if self._transport is None:

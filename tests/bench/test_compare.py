@@ -16,7 +16,7 @@ from bench.store import BenchError, Store
 from bench.workload import LoadResult
 
 
-class Pretended:
+class FakeStore:
     """A store with a speed of its own that gets faster each time it is measured."""
 
     generator = "none"
@@ -34,7 +34,7 @@ class Pretended:
     def settle(self) -> None:
         raise AssertionError("not measured here")
 
-    def __enter__(self) -> "Pretended":
+    def __enter__(self) -> "FakeStore":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -42,9 +42,9 @@ class Pretended:
 
 
 @pytest.fixture
-def pretended(monkeypatch: pytest.MonkeyPatch) -> None:
-    def measured(store: Store, ask: Measurement) -> Row:
-        assert isinstance(store, Pretended)
+def fake(monkeypatch: pytest.MonkeyPatch) -> None:
+    def measured(store: Store, measurement: Measurement) -> Row:
+        assert isinstance(store, FakeStore)
         ops = store.speed
         result = LoadResult(
             ops=ops,
@@ -58,33 +58,35 @@ def pretended(monkeypatch: pytest.MonkeyPatch) -> None:
             node_cpu_seconds=1.0,
             other_cpu_share=0.0,
         )
-        return row_of(store.name, ask.op, ask.outstanding, result)
+        return row_of(store.name, measurement.op, measurement.outstanding, result)
 
     monkeypatch.setattr(compare_module, "measure", measured)
 
 
-def ask(op: str, outstanding: int) -> Measurement:
+def measurement(op: str, outstanding: int) -> Measurement:
     return Measurement(op=op, outstanding=outstanding, seconds=1.0, warmup_s=0.0, key_count=100)
 
 
-@pytest.mark.usefixtures("pretended")
+@pytest.mark.usefixtures("fake")
 def test_stores_take_turns_and_odd_rounds_go_backwards() -> None:
-    told: list[str] = []
+    reported: list[str] = []
     ours, theirs = iter((300, 100, 200)), iter((100, 100, 100))
-    starters = [lambda: Pretended("kvstore", ours), lambda: Pretended("etcd", theirs)]
-    rows = compare(starters, [ask("put", 64)], rounds=3, against="etcd", report=lambda row: told.append(row.store))
-    assert told == ["kvstore", "etcd", "etcd", "kvstore", "kvstore", "etcd"]
+    starters = [lambda: FakeStore("kvstore", ours), lambda: FakeStore("etcd", theirs)]
+    rows = compare(
+        starters, [measurement("put", 64)], rounds=3, against="etcd", report=lambda row: reported.append(row.store)
+    )
+    assert reported == ["kvstore", "etcd", "etcd", "kvstore", "kvstore", "etcd"]
     assert [(row.store, row.ops_per_s, row.ops_per_s_ratio) for row in rows] == [
         ("kvstore", 200.0, 2.0),
         ("etcd", 100.0, 1.0),
     ]
 
 
-@pytest.mark.usefixtures("pretended")
+@pytest.mark.usefixtures("fake")
 def test_rows_stand_side_by_side_in_the_order_asked() -> None:
     ours, theirs = iter(range(1, 9)), iter(range(1, 9))
-    starters = [lambda: Pretended("etcd", theirs), lambda: Pretended("kvstore", ours)]
-    asks = [ask("put", 64), ask("put", 1), ask("get", 64)]
+    starters = [lambda: FakeStore("etcd", theirs), lambda: FakeStore("kvstore", ours)]
+    asks = [measurement("put", 64), measurement("put", 1), measurement("get", 64)]
     rows = compare(starters, asks, rounds=1, against="etcd", report=lambda _: None)
     assert [(row.store, row.op, row.outstanding) for row in rows] == [
         (store, wanted.op, wanted.outstanding) for wanted in asks for store in ("kvstore", "etcd")
@@ -125,23 +127,23 @@ def test_wrong_usage_is_status_2(words: tuple[str, ...]) -> None:
     assert "Invalid value" in err
 
 
-class FakeEtcd(Pretended):
+class FakeEtcd(FakeStore):
     def __init__(self, nodes: int = 3, folder: Path | None = None) -> None:
         super().__init__("etcd", iter((100,)))
 
 
-class FakeKvstore(Pretended):
+class FakeKvstore(FakeStore):
     def __init__(self, nodes: int = 3, folder: Path | None = None) -> None:
         super().__init__("kvstore", iter((250,)))
 
 
 @pytest.fixture
-def both_pretended(pretended: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def both_fake(fake: None, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("bench.etcd_peer.EtcdCluster", FakeEtcd)
     monkeypatch.setattr("bench.kvstore_cluster.KvstoreCluster", FakeKvstore)
 
 
-@pytest.mark.usefixtures("both_pretended")
+@pytest.mark.usefixtures("both_fake")
 def test_the_command_in_json() -> None:
     status, out, err = run("compare", "--op", "put,get", "--outstanding", "1,64", "-o", "json")
     assert status == 0
@@ -155,7 +157,7 @@ def test_the_command_in_json() -> None:
     assert len(err.splitlines()) == 9, "a line for each measurement, and the machine"
 
 
-@pytest.mark.usefixtures("both_pretended")
+@pytest.mark.usefixtures("both_fake")
 def test_the_command_for_people() -> None:
     status, out, _ = run("compare")
     assert status == 0
@@ -166,9 +168,9 @@ def test_the_command_for_people() -> None:
     assert "etcd 1" in facts
 
 
-@pytest.mark.usefixtures("both_pretended")
+@pytest.mark.usefixtures("both_fake")
 def test_a_failed_measurement_is_status_1(monkeypatch: pytest.MonkeyPatch) -> None:
-    def failing(store: Store, ask: Measurement) -> Row:
+    def failing(store: Store, measurement: Measurement) -> Row:
         raise BenchError("it broke")
 
     monkeypatch.setattr(compare_module, "measure", failing)

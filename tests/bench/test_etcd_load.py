@@ -124,14 +124,14 @@ class Script:
                     self._converse(connection)
 
     def _converse(self, connection: socket.socket) -> None:
-        heard, done = b"", 0
+        received, done = b"", 0
         while data := connection.recv(65_536):
-            heard += data
-            asked = [stream for kind, flags, stream in frames(heard[PREFACE_BYTES:]) if kind == DATA and flags]
-            for stream in asked[done : self._answered]:
+            received += data
+            requested = [stream for kind, flags, stream in frames(received[PREFACE_BYTES:]) if kind == DATA and flags]
+            for stream in requested[done : self._answered]:
                 connection.sendall(ok(stream))
-            done = min(len(asked), self._answered)
-            if len(asked) > self._answered:
+            done = min(len(requested), self._answered)
+            if len(requested) > self._answered:
                 connection.sendall(self._then)
                 return
 

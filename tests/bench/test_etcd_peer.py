@@ -31,9 +31,9 @@ def test_members_start_settle_and_leave_no_trace(tmp_path: Path) -> None:
 
 def test_an_absent_etcd_is_named_with_its_remedy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(StoreAbsent, match="apt-get install etcd-server") as told:
+    with pytest.raises(StoreAbsent, match="apt-get install etcd-server") as reported:
         EtcdCluster()
-    assert told.value.exit_code == 2
+    assert reported.value.exit_code == 2
 
 
 def test_a_member_that_ends_is_an_error_with_its_last_words(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

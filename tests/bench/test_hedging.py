@@ -30,7 +30,9 @@ def test_the_command(output: str) -> None:
     done = CliRunner().invoke(main, ["hedging", "--reads", "100", "-o", output])
     assert done.exit_code == 0
     if output == "json":
-        assert [line["scene"] for line in json.loads(done.stdout)] == [scene for scene in SCENARIOS for _ in (0, 1)]
+        assert [line["scene"] for line in json.loads(done.stdout)] == [
+            scenario for scenario in SCENARIOS for _ in (0, 1)
+        ]
     else:
         head, *lines, _facts = done.stdout.splitlines()
         assert head.split()[:2] == ["scene", "budget"] and len(lines) == 2 * len(SCENARIOS)

@@ -12,14 +12,14 @@ from kvstore.core.errors import NotReady
 from kvstore.local.topology import Topology
 
 
-class PretendedCluster:
+class FakeLocalCluster:
     """What LocalCluster shows of itself; `alive` of its nodes run."""
 
     def __init__(self, topology: Topology, folder: str, alive: int) -> None:
-        nodes = [SimpleNamespace(client=f"127.0.0.1:{7_400 + i}") for i, _ in enumerate(topology.places, 1)]
+        nodes = [SimpleNamespace(client=f"127.0.0.1:{7_400 + i}") for i, _ in enumerate(topology.nodes, 1)]
         self.record = SimpleNamespace(nodes=nodes, alive=[SimpleNamespace(pid=100 + i) for i in range(alive)])
         self.folder = Path(folder)
-        self.nodes = [f"n{i}" for i, _ in enumerate(topology.places, 1)]
+        self.nodes = [f"n{i}" for i, _ in enumerate(topology.nodes, 1)]
 
     def kill(self, node: str) -> None:
         del self.record.alive[self.nodes.index(node)]
@@ -28,15 +28,15 @@ class PretendedCluster:
         self.folder.rmdir()
 
 
-def pretend(monkeypatch: pytest.MonkeyPatch, alive: int) -> None:
-    def create(topology: Topology, *, folder: str) -> PretendedCluster:
-        return PretendedCluster(topology, folder, alive)
+def fake_cluster(monkeypatch: pytest.MonkeyPatch, alive: int) -> None:
+    def create(topology: Topology, *, folder: str) -> FakeLocalCluster:
+        return FakeLocalCluster(topology, folder, alive)
 
     monkeypatch.setattr(kvstore_cluster.LocalCluster, "create", create)
 
 
 def test_a_cluster_is_started_named_and_stopped(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    pretend(monkeypatch, alive=3)
+    fake_cluster(monkeypatch, alive=3)
     with KvstoreCluster(nodes=3, folder=tmp_path) as cluster:
         assert cluster.pids == (100, 101, 102)
         assert cluster.endpoints == ("127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403")
@@ -48,13 +48,13 @@ def test_a_cluster_is_started_named_and_stopped(monkeypatch: pytest.MonkeyPatch,
 
 
 def test_a_node_that_ended_spoils_the_measurement(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    pretend(monkeypatch, alive=2)
+    fake_cluster(monkeypatch, alive=2)
     with KvstoreCluster(nodes=3, folder=tmp_path) as cluster, pytest.raises(StoreFailed, match="1 of 3"):
         _ = cluster.pids
 
 
 def test_a_node_that_is_to_die_dies_once_and_is_not_missed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    pretend(monkeypatch, alive=3)
+    fake_cluster(monkeypatch, alive=3)
     with KvstoreCluster(nodes=3, folder=tmp_path, dead_node=True) as cluster:
         assert cluster.loads_first
         assert cluster.pids == (100, 101, 102)
@@ -65,7 +65,7 @@ def test_a_node_that_is_to_die_dies_once_and_is_not_missed(monkeypatch: pytest.M
 
 
 def test_a_cluster_that_does_not_start_leaves_nothing(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    def create(_topology: Topology, *, folder: str) -> PretendedCluster:
+    def create(_topology: Topology, *, folder: str) -> FakeLocalCluster:
         (Path(folder) / "n1.log").write_text("no")
         raise NotReady("node n1 ended before it was ready")
 

@@ -55,7 +55,7 @@ class Silent(Memory):
 
 
 def plan(op: str = "put", **changed: object) -> LoadPlan:
-    told: dict[str, object] = {
+    reported: dict[str, object] = {
         "endpoints": ("127.0.0.1:1",),
         "op": op,
         "outstanding": 5,
@@ -63,7 +63,7 @@ def plan(op: str = "put", **changed: object) -> LoadPlan:
         "warmup_s": 0.02,
         "key_count": 200,
     }
-    return LoadPlan(**{**told, **changed})  # type: ignore[arg-type]
+    return LoadPlan(**{**reported, **changed})  # type: ignore[arg-type]
 
 
 def workload(op: str = "put") -> Workload:
@@ -130,12 +130,12 @@ async def test_other_errors_are_not_taken_for_refusals() -> None:
         async def _take_part(self) -> None:
             raise ZeroDivisionError
 
-    with pytest.raises(BaseExceptionGroup) as told:
+    with pytest.raises(BaseExceptionGroup) as reported:
         await drive(calls_of(Broken(), workload(), "put", Window(plan())), 1, Tally())
-    assert told.group_contains(ZeroDivisionError)
+    assert reported.group_contains(ZeroDivisionError)
 
 
-class Remembering(Memory):
+class VersionedMemory(Memory):
     """A leaderless keyspace: each put has a version, and may come with the one that it replaces."""
 
     def __init__(self) -> None:
@@ -156,7 +156,7 @@ class Remembering(Memory):
 
 
 async def test_a_put_replaces_what_its_client_put_last() -> None:
-    db = Remembering()
+    db = VersionedMemory()
     replacing = Replacing(db)
     await replacing.put(b"new", b"1")
     await replacing.put(b"new", b"2")
@@ -167,7 +167,7 @@ async def test_a_put_replaces_what_its_client_put_last() -> None:
 
 
 async def test_what_another_client_has_loaded_is_replaced_too() -> None:
-    db = Remembering()
+    db = VersionedMemory()
     replacing, load = Replacing(db), workload()
     await replacing.load_versions(load)
     await replacing.put(load.key(), b"1")

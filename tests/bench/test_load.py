@@ -30,7 +30,7 @@ RESULT = LoadResult(
 )
 
 
-class Noted:
+class RecordingStore:
     """A store that writes down what is done with it, and changes its pids when it settles."""
 
     name = "noted"
@@ -52,7 +52,7 @@ class Noted:
         self.story.append("settle")
         self.pids = (3, 4)
 
-    def __enter__(self) -> "Noted":
+    def __enter__(self) -> "RecordingStore":
         self.story.append("start")
         return self
 
@@ -60,13 +60,13 @@ class Noted:
         self.story.append("stop")
 
 
-def ask(op: str) -> Measurement:
+def measurement(op: str) -> Measurement:
     return Measurement(op=op, outstanding=8, seconds=1.0, warmup_s=0.5, key_count=100)
 
 
 @pytest.fixture
-def noted(monkeypatch: pytest.MonkeyPatch) -> Noted:
-    store = Noted()
+def noted(monkeypatch: pytest.MonkeyPatch) -> RecordingStore:
+    store = RecordingStore()
 
     def generator(_module: str, plan: LoadPlan) -> LoadResult | None:
         store.story.append(f"{'load keys, ' * plan.preload}{plan.seconds:g} s, pids {plan.node_pids}")
@@ -76,29 +76,29 @@ def noted(monkeypatch: pytest.MonkeyPatch) -> Noted:
     return store
 
 
-def test_puts_are_measured_in_one_go(noted: Noted) -> None:
-    assert measure(noted, ask("put")).ops_per_s == 1_000.0
+def test_puts_are_measured_in_one_go(noted: RecordingStore) -> None:
+    assert measure(noted, measurement("put")).ops_per_s == 1_000.0
     assert noted.story == ["start", "load keys, 1 s, pids (1, 2)", "stop"]
 
 
-def test_a_store_settles_between_loading_and_reading(noted: Noted) -> None:
-    measure(noted, ask("get"))
+def test_a_store_settles_between_loading_and_reading(noted: RecordingStore) -> None:
+    measure(noted, measurement("get"))
     assert noted.story == ["start", "load keys, 0 s, pids (1, 2)", "settle", "1 s, pids (3, 4)", "stop"]
 
 
-def test_a_store_that_wants_it_settles_before_puts_too(noted: Noted) -> None:
+def test_a_store_that_wants_it_settles_before_puts_too(noted: RecordingStore) -> None:
     noted.loads_first = True
-    measure(noted, ask("put"))
+    measure(noted, measurement("put"))
     assert noted.story == ["start", "load keys, 0 s, pids (1, 2)", "settle", "1 s, pids (3, 4)", "stop"]
 
 
-def test_the_store_stops_when_the_generator_fails(noted: Noted, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_store_stops_when_the_generator_fails(noted: RecordingStore, monkeypatch: pytest.MonkeyPatch) -> None:
     def failing(_module: str, _plan: LoadPlan) -> None:
         raise BenchError("no")
 
     monkeypatch.setattr(load_module, "run_generator", failing)
     with pytest.raises(BenchError):
-        measure(noted, ask("put"))
+        measure(noted, measurement("put"))
     assert noted.story == ["start", "stop"]
 
 
@@ -122,23 +122,33 @@ def shown(monkeypatch: pytest.MonkeyPatch, *words: str, errors: int = 0) -> tupl
     """What `bench load` says of a measurement that is only pretended."""
     from bench.report import row_of
 
-    def pretended(_store: Store, asked: Measurement) -> Row:
+    def fake(_store: Store, requested: Measurement) -> Row:
         result = replace(RESULT, errors=errors, first_error="refused" if errors else "")
-        return row_of("kvstore", asked.op, asked.outstanding, result)
+        return row_of("kvstore", requested.op, requested.outstanding, result)
 
-    monkeypatch.setattr(load_module, "measure", pretended)
+    monkeypatch.setattr(load_module, "measure", fake)
     done = CliRunner().invoke(main, ["load", *words])
     return done.exit_code, done.output
 
 
 def test_the_command_in_json(monkeypatch: pytest.MonkeyPatch) -> None:
     status, out = shown(monkeypatch, "--nodes", "5", "--op", "mixed", "--outstanding", "512", "-o", "json")
-    told = json.loads(out)
+    reported = json.loads(out)
     assert status == 0
-    assert (told["store"], told["nodes"], told["op"], told["outstanding"]) == ("kvstore", 5, "mixed", 512)
-    assert (told["ops_per_s"], told["p50_ms"], told["p99_ms"], told["p999_ms"]) == (1_000.0, 1.0, 2.0, 3.0)
-    assert (told["node_cpu_us_per_op"], told["client_cpu_us_per_op"]) == (100.0, 10.0)
-    assert told["machine"]["cores"].isdigit()
+    assert (reported["store"], reported["nodes"], reported["op"], reported["outstanding"]) == (
+        "kvstore",
+        5,
+        "mixed",
+        512,
+    )
+    assert (reported["ops_per_s"], reported["p50_ms"], reported["p99_ms"], reported["p999_ms"]) == (
+        1_000.0,
+        1.0,
+        2.0,
+        3.0,
+    )
+    assert (reported["node_cpu_us_per_op"], reported["client_cpu_us_per_op"]) == (100.0, 10.0)
+    assert reported["machine"]["cores"].isdigit()
 
 
 def test_the_command_for_people(monkeypatch: pytest.MonkeyPatch) -> None:

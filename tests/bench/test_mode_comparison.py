@@ -34,21 +34,21 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> list[KvstoreCluster]:
     """The clusters that were to be measured, with results that are only pretended."""
     clusters: list[KvstoreCluster] = []
 
-    def pretended(store: Store, ask: Measurement) -> Row:
+    def fake(store: Store, measurement: Measurement) -> Row:
         assert isinstance(store, KvstoreCluster)
         clusters.append(store)
-        return row(store.name, ask.op)
+        return row(store.name, measurement.op)
 
-    monkeypatch.setattr(compare_module, "measure", pretended)
+    monkeypatch.setattr(compare_module, "measure", fake)
     return clusters
 
 
-def ask(op: str = "put") -> Measurement:
+def measurement(op: str = "put") -> Measurement:
     return Measurement(op=op, outstanding=64, seconds=1.0, warmup_s=0.0, key_count=100)
 
 
 def test_leader_mode_is_measured_in_the_same_run(measured: list[KvstoreCluster]) -> None:
-    rows = measure_with_leader_mode(W2, ask(), 1, None, lambda _: None)
+    rows = measure_with_leader_mode(W2, measurement(), 1, None, lambda _: None)
     assert [row.store for row in rows] == [HEALTHY, LEADER]
     ours, leader = measured
     assert (ours.settings, ours.loads_first) == (
@@ -60,7 +60,7 @@ def test_leader_mode_is_measured_in_the_same_run(measured: list[KvstoreCluster])
 
 
 def test_a_dead_node_is_measured_beside_the_living(measured: list[KvstoreCluster]) -> None:
-    rows = measure_with_leader_mode(replace(W2, dead_node=True), ask(), 2, None, lambda _: None)
+    rows = measure_with_leader_mode(replace(W2, dead_node=True), measurement(), 2, None, lambda _: None)
     assert [row.store for row in rows] == [HEALTHY, DEAD, LEADER]
     assert [store.name for store in measured] == [HEALTHY, DEAD, LEADER, LEADER, DEAD, HEALTHY]
     assert [store.loads_first for store in measured[:3]] == [False, True, False]
@@ -85,10 +85,10 @@ def test_the_command_in_json(measured: list[KvstoreCluster]) -> None:
     words = ["load", "--mode", "leaderless", "--op", "mixed", "--read-quorum", "2", "--dead-node", "-o", "json"]
     done = CliRunner().invoke(main, words)
     assert done.exit_code == 0
-    told = json.loads(done.stdout)
-    assert [line["store"] for line in told["rows"]] == [HEALTHY, DEAD, LEADER]
-    assert told["settings"]["read_quorum"] == 2
-    assert len(told["ratios"]) == 2
+    reported = json.loads(done.stdout)
+    assert [line["store"] for line in reported["rows"]] == [HEALTHY, DEAD, LEADER]
+    assert reported["settings"]["read_quorum"] == 2
+    assert len(reported["ratios"]) == 2
 
 
 def test_the_command_for_people(measured: list[KvstoreCluster]) -> None:

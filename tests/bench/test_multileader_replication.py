@@ -24,8 +24,8 @@ RING = Spread(row=row_of("ring", "put", 64, RESULT, LAGS), wire_bytes_per_op=330
 
 @pytest.mark.cluster
 def test_lags_and_bytes_of_all_topologies(tmp_path: Path) -> None:
-    ask = Measurement(op="put", outstanding=8, seconds=0.5, warmup_s=0.1, key_count=100)
-    spreads = measure_topologies({"mode": "multileader", "replicas": 3}, ask, 3, tmp_path)
+    measurement = Measurement(op="put", outstanding=8, seconds=0.5, warmup_s=0.1, key_count=100)
+    spreads = measure_topologies({"mode": "multileader", "replicas": 3}, measurement, 3, tmp_path)
     assert [spread.row.store for spread in spreads] == ["all-to-all", "ring", "star"]
     for spread in spreads:
         assert spread.row.ops_per_s > 0 and 0 < (spread.row.lag_p50_ms or 0) <= (spread.row.lag_p99_ms or 0)
@@ -48,21 +48,24 @@ def test_what_is_said() -> None:
 
 
 @pytest.fixture
-def pretended(monkeypatch: pytest.MonkeyPatch) -> None:
-    def rows(wanted: mode_comparison.Quorums, ask: Measurement, *_: object) -> list[Row]:
-        return [row_of(store, ask.op, ask.outstanding, RESULT) for store in (wanted.mode, mode_comparison.LEADER)]
+def fake(monkeypatch: pytest.MonkeyPatch) -> None:
+    def rows(wanted: mode_comparison.Quorums, measurement: Measurement, *_: object) -> list[Row]:
+        return [
+            row_of(store, measurement.op, measurement.outstanding, RESULT)
+            for store in (wanted.mode, mode_comparison.LEADER)
+        ]
 
     monkeypatch.setattr(mode_comparison, "measure_with_leader_mode", rows)
     monkeypatch.setattr(multileader_replication, "measure_topologies", lambda *_: [RING])
     monkeypatch.setattr(multileader_replication, "measure_catch_up", lambda ops, *_: CaughtUp(ops=ops, seconds=2.0))
 
 
-@pytest.mark.usefixtures("pretended")
+@pytest.mark.usefixtures("fake")
 def test_the_command_tells_it_of_puts_to_leaders() -> None:
     done = CliRunner().invoke(main, ["load", "--mode", "multileader", "--keys", "1000"])
     assert done.exit_code == 0 and "writer's leader" in done.stdout
     assert "caught up with 1,000 writes in 2.00 s: 500 a second, wanted 20,000" in done.stdout
-    told = json.loads(CliRunner().invoke(main, ["load", "--mode", "multileader", "-o", "json"]).stdout)
-    assert told["topologies"][0]["row"]["store"] == "ring"
+    reported = json.loads(CliRunner().invoke(main, ["load", "--mode", "multileader", "-o", "json"]).stdout)
+    assert reported["topologies"][0]["row"]["store"] == "ring"
     gets = CliRunner().invoke(main, ["load", "--mode", "multileader", "--op", "get"])
     assert gets.exit_code == 0 and "caught up" not in gets.stdout

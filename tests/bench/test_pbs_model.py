@@ -40,10 +40,10 @@ ways = st.sampled_from([of_paper, of_ours])
 def test_where_quorums_overlap_every_read_is_consistent(
     trial: Trial, read: int, write: int, way: Any, seed: int
 ) -> None:
-    told = way(trial, read, write, Random(seed))
-    assert told.visible_ms >= 0 and told.write_ms >= 0 and told.read_ms >= 0
+    reported = way(trial, read, write, Random(seed))
+    assert reported.visible_ms >= 0 and reported.write_ms >= 0 and reported.read_ms >= 0
     if read + write > REPLICAS:
-        assert told.visible_ms == 0
+        assert reported.visible_ms == 0
 
 
 @given(trials, levels, st.integers(1, REPLICAS - 1), ways, st.integers(0, 99))
@@ -77,10 +77,10 @@ def test_a_read_is_consistent_from_the_instant_that_is_told(trial: Trial, write:
 
 def test_our_coordinators_are_replicas() -> None:
     trial = Trial([1.0] * 3, [1.0] * 3, [1.0] * 3, [1.0] * 3)
-    told = [of_ours(trial, 1, 1, Random(seed)) for seed in range(300)]
-    assert {(one.write_ms, one.read_ms) for one in told} == {(0.0, 0.0)}, "nobody else is waited for"
-    assert {one.visible_ms for one in told} == {0.0, 1.0}
-    at_once = sum(one.visible_ms == 0 for one in told)
+    reported = [of_ours(trial, 1, 1, Random(seed)) for seed in range(300)]
+    assert {(one.write_ms, one.read_ms) for one in reported} == {(0.0, 0.0)}, "nobody else is waited for"
+    assert {one.visible_ms for one in reported} == {0.0, 1.0}
+    at_once = sum(one.visible_ms == 0 for one in reported)
     assert 70 < at_once < 130, "every third reader asks the one that took the write"
 
 
@@ -106,17 +106,17 @@ def test_distant_replicas_are_slower() -> None:
     for there, back in ((trial.w, trial.a), (trial.r, trial.s)):
         assert sorted(there) == [1.0, 76.0, 76.0] and there == back
     assert trial.local == (trial.w.index(1.0), trial.r.index(1.0))
-    told = of_ours(trial, 1, 1, Random(0))
-    assert (told.write_ms, told.read_ms) == (0.0, 0.0), "our coordinators are the local replicas"
+    reported = of_ours(trial, 1, 1, Random(0))
+    assert (reported.write_ms, reported.read_ms) == (0.0, 0.0), "our coordinators are the local replicas"
 
 
 def test_a_prediction_is_of_its_seed_and_never_falls() -> None:
     model = MODELS["LNKD-DISK"]
     one, again, other = (Prediction(model, 1, 1, trials=2_000, seed=seed) for seed in (1, 1, 2))
-    told = [one.consistent_at(after / 2) for after in range(200)]
-    assert told == [again.consistent_at(after / 2) for after in range(200)]
-    assert told != [other.consistent_at(after / 2) for after in range(200)]
-    assert told == sorted(told)
+    reported = [one.consistent_at(after / 2) for after in range(200)]
+    assert reported == [again.consistent_at(after / 2) for after in range(200)]
+    assert reported != [other.consistent_at(after / 2) for after in range(200)]
+    assert reported == sorted(reported)
     assert one.consistent_at(one.visible_ms(0.99)) >= 0.99 > one.consistent_at(one.visible_ms(0.99) - 0.001)
 
 
@@ -128,11 +128,11 @@ def predicted(name: str, read: int, write: int) -> Prediction:
 @needs_shared
 def test_the_figures_of_the_paper() -> None:
     for line in json.loads((SHARED / "expected.json").read_text())["from_the_paper"]:
-        told = predicted(line["config"], line["R"], line["W"])
+        reported = predicted(line["config"], line["R"], line["W"])
         if line["quantity"] == "p_consistent_t0":
-            assert told.consistent_at(0.0) == pytest.approx(line["value"], abs=0.01), line
+            assert reported.consistent_at(0.0) == pytest.approx(line["value"], abs=0.01), line
         else:
-            assert told.visible_ms(0.999) == pytest.approx(line["value"], rel=0.15), line
+            assert reported.visible_ms(0.999) == pytest.approx(line["value"], rel=0.15), line
 
 
 @needs_shared
@@ -142,12 +142,12 @@ def test_the_figures_of_another_program(name: str) -> None:
     wanted = [row for row in rows if row["config"] == name and (row["R"], row["W"]) != (2, 2)]
     assert wanted
     for row in wanted:
-        told = predicted(name, row["R"], row["W"])
+        reported = predicted(name, row["R"], row["W"])
         for after_ms, column in ((0.0, "p_consistent_t0"), (10.0, "p_consistent_t10ms")):
-            assert told.consistent_at(after_ms) == pytest.approx(row[column], abs=0.01), row
-        assert told.visible_ms(0.999) == pytest.approx(row["t_999_ms"], rel=0.15), row
-        assert told.read_ms(0.999) == pytest.approx(row["Lr_999_ms"], rel=0.03), row
-        assert told.write_ms(0.999) == pytest.approx(row["Lw_999_ms"], rel=0.03), row
+            assert reported.consistent_at(after_ms) == pytest.approx(row[column], abs=0.01), row
+        assert reported.visible_ms(0.999) == pytest.approx(row["t_999_ms"], rel=0.15), row
+        assert reported.read_ms(0.999) == pytest.approx(row["Lr_999_ms"], rel=0.03), row
+        assert reported.write_ms(0.999) == pytest.approx(row["Lw_999_ms"], rel=0.03), row
 
 
 @needs_shared

@@ -29,8 +29,8 @@ class Revisions:
     async def put(self, request: web.Request) -> web.Response:
         if self.is_full:
             return web.json_response({"error": "full"}, status=500)
-        told = self.write(request.match_info["name"], await request.json())
-        return web.json_response(told, status=201 if "rev" in told else 409)
+        reported = self.write(request.match_info["name"], await request.json())
+        return web.json_response(reported, status=201 if "rev" in reported else 409)
 
     async def get(self, request: web.Request) -> web.Response:
         name = request.match_info["name"]
@@ -45,7 +45,7 @@ class Revisions:
         return web.json_response([self.write(one.pop("_id"), one) for one in documents])
 
 
-def against(server: Revisions, scene: Callable[[Documents, Documents], Awaitable[None]]) -> None:
+def against(server: Revisions, scenario: Callable[[Documents, Documents], Awaitable[None]]) -> None:
     """Two clients of one server."""
 
     async def play() -> None:
@@ -59,13 +59,13 @@ def against(server: Revisions, scene: Callable[[Documents, Documents], Awaitable
         )
         async with TestServer(app) as running, ClientSession() as http:
             url = str(running.make_url("/bench"))
-            await scene(Documents(http, url), Documents(http, url))
+            await scenario(Documents(http, url), Documents(http, url))
 
     asyncio.run(play())
 
 
 def test_who_was_overtaken_writes_again() -> None:
-    async def scene(one: Documents, other: Documents) -> None:
+    async def scenario(one: Documents, other: Documents) -> None:
         assert await one.get(b"a") is None
         assert await one.put(b"a", b"\x00\xff") == "1-x" and await one.put(b"a", b"2") == "2-x"
         assert await other.put(b"a", b"3") == "3-x" and await one.get(b"a") == b"3"
@@ -74,15 +74,15 @@ def test_who_was_overtaken_writes_again() -> None:
         await other.load_revisions()
         assert await other.put(b"b", b"6") == "2-x"
 
-    against(Revisions(), scene)
+    against(Revisions(), scenario)
 
 
 def test_an_error_is_none_of_the_load() -> None:
     server = Revisions()
 
-    async def scene(one: Documents, _: Documents) -> None:
+    async def scenario(one: Documents, _: Documents) -> None:
         server.is_full = True
         with pytest.raises(LoadFailed, match="PouchDB responded to a put with status 500"):
             await one.put(b"a", b"1")
 
-    against(server, scene)
+    against(server, scenario)

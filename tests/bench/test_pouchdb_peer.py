@@ -18,8 +18,8 @@ needs_pouchdb = pytest.mark.skipif(
 @pytest.mark.cluster
 def test_what_is_written_at_one_comes_to_the_other(tmp_path: Path) -> None:
     with pouchdb(tmp_path) as program:
-        ask = Measurement(op="put", outstanding=4, seconds=0.5, warmup_s=0.0, key_count=100)
-        row = measure(PouchdbPair(program, tmp_path), ask)
+        measurement = Measurement(op="put", outstanding=4, seconds=0.5, warmup_s=0.0, key_count=100)
+        row = measure(PouchdbPair(program, tmp_path), measurement)
     assert (row.store, row.errors, row.ops > 0) == ("pouchdb", 0, True)
     assert row.lag_p50_ms and row.lag_p99_ms and row.lag_p50_ms <= row.lag_p99_ms
     assert list(tmp_path.iterdir()) == []
@@ -33,9 +33,9 @@ def program(folder: Path, name: str, text: str) -> None:
 
 def test_without_node_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(StoreAbsent, match=r"needs node and npm.*apt-get install npm") as told, pouchdb(None):
+    with pytest.raises(StoreAbsent, match=r"needs node and npm.*apt-get install npm") as reported, pouchdb(None):
         raise AssertionError("there is none")
-    assert told.value.exit_code == 2
+    assert reported.value.exit_code == 2
 
 
 def test_a_registry_out_of_reach_is_an_error_with_its_words(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -11,7 +11,9 @@ import pytest
 
 from bench.processes import ProcessGone, cpu_seconds, free_ports, last_lines, machine_cpu, spawn, stop
 
-DEAF = "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); print('deaf', flush=True); signal.pause()"
+IGNORES_SIGTERM = (
+    "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); print('deaf', flush=True); signal.pause()"
+)
 
 
 def burn(seconds: float) -> None:
@@ -48,7 +50,7 @@ def test_a_process_that_is_gone_is_an_error() -> None:
 
 def test_a_deaf_process_is_killed(tmp_path: Path) -> None:
     log = tmp_path / "log"
-    process = spawn([sys.executable, "-c", DEAF], log)
+    process = spawn([sys.executable, "-c", IGNORES_SIGTERM], log)
     while "deaf" not in last_lines(log):
         assert process.poll() is None, last_lines(log)
     stop([process], grace_s=0.1)

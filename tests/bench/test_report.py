@@ -76,10 +76,10 @@ def test_a_peer_that_did_nothing_gives_no_ratio() -> None:
 
 
 def test_json_is_a_list_of_rows() -> None:
-    told = json.loads(as_json([row("kvstore", 1.0), row("etcd", 2.0)]))
+    reported = json.loads(as_json([row("kvstore", 1.0), row("etcd", 2.0)]))
     promised = {"store", "op", "outstanding", "ops_per_s", "p50_ms", "p99_ms"}
-    assert [line["store"] for line in told] == ["kvstore", "etcd"]
-    assert promised | {"node_cpu_us_per_op", "client_cpu_us_per_op"} <= set(told[0])
+    assert [line["store"] for line in reported] == ["kvstore", "etcd"]
+    assert promised | {"node_cpu_us_per_op", "client_cpu_us_per_op"} <= set(reported[0])
 
 
 def test_a_plain_table_is_aligned() -> None:

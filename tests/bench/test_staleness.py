@@ -57,10 +57,10 @@ def test_each_kind_of_message_has_its_own_delay() -> None:
 
 
 def test_the_same_seed_measures_the_same() -> None:
-    def told(seed: int) -> list[Point]:
+    def reported(seed: int) -> list[Point]:
         return list(measure(MODELS["LNKD-SSD"], 1, 1, reads=100, trials=1_000, seed=seed))
 
-    assert told(1) == told(1) != told(2)
+    assert reported(1) == reported(1) != reported(2)
 
 
 def test_reads_that_are_never_answered_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,8 +73,8 @@ def test_the_command() -> None:
     words = ["staleness", "--model", "LNKD-SSD", "--write-quorum", "1", "--reads", "100", "--trials", "1000"]
     done = CliRunner().invoke(main, [*words, "--read-quorum", "1", "-o", "json"])
     assert done.exit_code == 0
-    told = json.loads(done.stdout)
-    assert [(line["read"], line["write"], line["reads"]) for line in told] == [(1, 1, 100)] * 4
+    reported = json.loads(done.stdout)
+    assert [(line["read"], line["write"], line["reads"]) for line in reported] == [(1, 1, 100)] * 4
     done = CliRunner().invoke(main, words)
     head, *lines, _facts = done.stdout.splitlines()
     assert head.split()[:3] == ["model", "R", "W"] and lines[0].split()[:3] == ["LNKD-SSD", "2", "1"]

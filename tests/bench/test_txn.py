@@ -21,15 +21,15 @@ RESULT = LoadResult(
     node_cpu_seconds=0.1, other_cpu_share=0.0,
 )  # fmt: skip
 ASK = Measurement(op="put", outstanding=8, seconds=0.2, warmup_s=0.1, key_count=1_000, partitions=8)
-SCENES = (*COSTS, *CONTENTION)
+SCENARIOS = (*COSTS, *CONTENTION)
 
 
-class Pretended(SimpleNamespace):
+class FakeStore(SimpleNamespace):
     """A cluster that is never started."""
 
     generator, endpoints, pids, settings = "none", ("127.0.0.1:1",), (), dict[str, str | int]()
 
-    def __enter__(self) -> "Pretended":
+    def __enter__(self) -> "FakeStore":
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -37,50 +37,50 @@ class Pretended(SimpleNamespace):
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch) -> list[LoadPlan]:
+def requested(monkeypatch: pytest.MonkeyPatch) -> list[LoadPlan]:
     """What the generators were told. Transfers have half the throughput of puts, between partitions a fifth."""
     plans: list[LoadPlan] = []
     ops = {"transfer": 500, "transfer-apart": 200}
 
-    def pretended(_module: str, plan: LoadPlan) -> LoadResult | None:
+    def fake(_module: str, plan: LoadPlan) -> LoadResult | None:
         plans.append(plan)
         return replace(RESULT, ops=ops.get(plan.op, 1_000), conflicts=250) if plan.seconds else None
 
-    monkeypatch.setattr(txn, "run_generator", pretended)
-    monkeypatch.setattr(txn, "KvstoreCluster", lambda *_: Pretended())
+    monkeypatch.setattr(txn, "run_generator", fake)
+    monkeypatch.setattr(txn, "KvstoreCluster", lambda *_: FakeStore())
     return plans
 
 
 @pytest.mark.cluster
 def test_every_scene_on_real_processes(tmp_path: Path) -> None:
-    rows = measure_scenarios(SCENES, ASK, 1, tmp_path, lambda _: None)
-    assert list(rows) == [scene.name for scene in SCENES]
+    rows = measure_scenarios(SCENARIOS, ASK, 1, tmp_path, lambda _: None)
+    assert list(rows) == [scenario.name for scenario in SCENARIOS]
     for row in rows.values():
         assert (row.errors, row.first_error) == (0, "")
         assert row.ops > 0
     assert list(tmp_path.iterdir()) == []
 
 
-def test_keys_are_loaded_once_and_odd_rounds_go_backwards(asked: list[LoadPlan]) -> None:
-    told: list[str] = []
-    measure_scenarios(COSTS, ASK, 2, None, lambda row: told.append(row.store))
-    names = [scene.name for scene in COSTS]
-    assert told == names + names[::-1]
-    assert [plan.preload for plan in asked] == [True] + [False] * 2 * len(COSTS)
-    assert {plan.partitions for plan in asked} == {8}
+def test_keys_are_loaded_once_and_odd_rounds_go_backwards(requested: list[LoadPlan]) -> None:
+    reported: list[str] = []
+    measure_scenarios(COSTS, ASK, 2, None, lambda row: reported.append(row.store))
+    names = [scenario.name for scenario in COSTS]
+    assert reported == names + names[::-1]
+    assert [plan.preload for plan in requested] == [True] + [False] * 2 * len(COSTS)
+    assert {plan.partitions for plan in requested} == {8}
 
 
-def test_hot_keys_are_some_of_those_that_were_loaded(asked: list[LoadPlan]) -> None:
+def test_hot_keys_are_some_of_those_that_were_loaded(requested: list[LoadPlan]) -> None:
     measure_scenarios((PUT, *CONTENTION), ASK, 1, None, lambda _: None)
-    assert [(plan.strategy, plan.key_count, plan.skew) for plan in asked[2:]] == [
+    assert [(plan.strategy, plan.key_count, plan.skew) for plan in requested[2:]] == [
         (strategy, keys, skew)
         for keys, skew in ((1_000, 0.0), (1_000, 0.99), (10, 0.99))
         for strategy in ("optimistic", "pessimistic")
     ]
 
 
-def test_ratios_are_told_with_what_is_wanted(asked: list[LoadPlan]) -> None:
-    rows = measure_scenarios(SCENES, ASK, 1, None, lambda _: None)
+def test_ratios_are_told_with_what_is_wanted(requested: list[LoadPlan]) -> None:
+    rows = measure_scenarios(SCENARIOS, ASK, 1, None, lambda _: None)
     head, cells = cost_table(rows)
     assert head[-2:] == ["÷ put", "wanted"]
     assert [line[-2:] for line in cells] == [
@@ -92,22 +92,22 @@ def test_ratios_are_told_with_what_is_wanted(asked: list[LoadPlan]) -> None:
 
 
 def test_nothing_is_divided_by_nothing() -> None:
-    rows = {scene.name: row_of(scene.name, scene.op, 8, replace(RESULT, ops=0)) for scene in SCENES}
+    rows = {scenario.name: row_of(scenario.name, scenario.op, 8, replace(RESULT, ops=0)) for scenario in SCENARIOS}
     assert cost_table(rows)[1][1][-2:] == ["–", "–"]
     assert contention_table(rows)[1][0][-1] == "–"
     assert distribution({SAME.name: rows[SAME.name], APART.name: rows[APART.name]}).startswith("a transfer between two")
 
 
-@pytest.mark.usefixtures("asked")
+@pytest.mark.usefixtures("requested")
 def test_the_command() -> None:
     done = CliRunner().invoke(main, ["txn", "--rounds", "2"])
     assert done.exit_code == 0
     lines = done.stdout.splitlines()
     assert lines[0].split()[:2] == ["what", "committed/s"]
     assert lines[-1].endswith("partitions 8")
-    told = json.loads(CliRunner().invoke(main, ["txn", "-o", "json"]).stdout)
-    assert [row["name"] for row in told["rows"]] == [scene.name for scene in SCENES]
-    assert (told["rows"][1]["wanted"], told["rows"][1]["ops_per_s_ratio"]) == (0.6, 1.0)
+    reported = json.loads(CliRunner().invoke(main, ["txn", "-o", "json"]).stdout)
+    assert [row["name"] for row in reported["rows"]] == [scenario.name for scenario in SCENARIOS]
+    assert (reported["rows"][1]["wanted"], reported["rows"][1]["ops_per_s_ratio"]) == (0.6, 1.0)
 
 
 def test_a_failure_is_status_1(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,8 +16,8 @@ def plan(**changed: object) -> LoadPlan:
 
 
 def test_a_plan_survives_the_command_line() -> None:
-    told = plan(endpoints=("a:1", "b:2"), node_pids=(3, 4), preload=False, settings={"mode": "leaderless"})
-    assert LoadPlan.from_json(told.to_json()) == told
+    reported = plan(endpoints=("a:1", "b:2"), node_pids=(3, 4), preload=False, settings={"mode": "leaderless"})
+    assert LoadPlan.from_json(reported.to_json()) == reported
 
 
 @pytest.mark.parametrize(
@@ -46,10 +46,10 @@ def test_keys_and_values_have_the_sizes_promised() -> None:
 
 
 def test_the_same_seed_asks_the_same() -> None:
-    def asked(seed: int) -> list[object]:
+    def requested(seed: int) -> list[object]:
         return list(itertools.islice(Workload("mixed", 500, seed).operations(), 50))
 
-    assert asked(1) == asked(1) != asked(2)
+    assert requested(1) == requested(1) != requested(2)
 
 
 def test_mixed_is_half_puts() -> None:

@@ -56,7 +56,7 @@ class Store:
     error: KvError | None = None
     """Raised by every call while it is set."""
     reports: list[dict[str, Any]] = field(default_factory=list)
-    asked: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
+    requested: list[tuple[str, dict[str, Any]]] = field(default_factory=list)
     """Options of views that were made."""
     expiries: dict[bytes, datetime | None] = field(default_factory=dict)
     outcomes: dict[str, Outcome] = field(default_factory=dict)
@@ -91,7 +91,7 @@ class FakeClient:
         return FakeClient(self.store, name)
 
     def with_options(self, **options: Any) -> "FakeClient":
-        self.store.asked.append((self.name, {k: v for k, v in options.items() if v is not None}))
+        self.store.requested.append((self.name, {k: v for k, v in options.items() if v is not None}))
         return self
 
     def space(self, codec: Any) -> "FakeClient":
@@ -216,7 +216,7 @@ class FakeClient:
         if name in self.store.keyspaces and not if_absent:
             raise KeyspaceExists(f"keyspace {name!r} exists already")
         self.store.keyspaces.setdefault(name, {})
-        self.store.asked.append((name, {k: v for k, v in limits.items() if v}))
+        self.store.requested.append((name, {k: v for k, v in limits.items() if v}))
         return self._info(self.keyspace(name), limits["replicas"] or 3, limits["partitions"] or 8)
 
     def explain(self, name: str) -> Explanation:
@@ -228,16 +228,16 @@ class FakeClient:
         self.store.keyspaces.pop(name, None)
 
     def repair(self, keyspace: str = "", **options: Any) -> list[RepairResult]:
-        self.store.asked.append((keyspace, options))
+        self.store.requested.append((keyspace, options))
         return self.store.comparisons
 
     def scrub(self, node: str = "", **options: Any) -> list[ScrubResult]:
-        self.store.asked.append((node, options))
+        self.store.requested.append((node, options))
         return self.store.scrubbings
 
     def nodes(self, *, timeout: float | None = None) -> list[NodeInfo]:
-        doors = {"n1": "127.0.0.1:1", "n2": "127.0.0.1:2"}
-        return [NodeInfo(NodeId(node), http_address=doors.get(node, "")) for node in NODES]
+        addresses = {"n1": "127.0.0.1:1", "n2": "127.0.0.1:2"}
+        return [NodeInfo(NodeId(node), http_address=addresses.get(node, "")) for node in NODES]
 
     def status(self, *, whole_cluster: bool = True, timeout: float | None = None) -> ClusterStatus:
         if self.store.error is not None:

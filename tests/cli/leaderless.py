@@ -20,10 +20,10 @@ def leaderless_line() -> Iterator[tuple[CommandLine, Client, LeaderlessCluster]]
 @contextmanager
 def line_on(cluster: FakeCluster) -> Iterator[tuple[CommandLine, Client]]:
     with Client(cluster.url, timeout=60, link=cluster.link) as db:
-        yield CommandLine(client=cast(FakeClient, _Lasting(db))), db
+        yield CommandLine(client=cast(FakeClient, _SharedClient(db))), db
 
 
-class _Lasting:
+class _SharedClient:
     """The client, which is not closed after every command."""
 
     def __init__(self, db: Client) -> None:

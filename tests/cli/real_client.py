@@ -6,7 +6,7 @@ import kvstore
 from tests.cli.fake_client import CommandLine
 
 
-class Lasting:
+class SharedClient:
     """A client that a command does not close."""
 
     def __init__(self, db: kvstore.Client) -> None:
@@ -20,4 +20,4 @@ class Lasting:
 
 
 def command_line_on(db: kvstore.Client) -> CommandLine:
-    return CommandLine(client=cast(Any, Lasting(db)))
+    return CommandLine(client=cast(Any, SharedClient(db)))

@@ -65,11 +65,11 @@ def test_what_an_exit_code_says(kvstore: CommandLine) -> None:
         (full_disk, ["export"], 1, b"No space left on device"),
         (full_disk, ["put", "c", "1"], 1, b"No space left on device. The command has succeeded"),
     )
-    for taken, words, code, said in cases:
+    for taken, words, code, output in cases:
         err = io.BytesIO()
         with taken() as out:
             assert run_program(words, Terminal(io.BytesIO(), out, err), kvstore.connect, {}) == code, words
-        assert said in err.getvalue() and bool(said) == bool(err.getvalue())
+        assert output in err.getvalue() and bool(output) == bool(err.getvalue())
     assert set(kvstore.client.rows) == {b"a", b"b", b"c"}
 
 

@@ -30,7 +30,7 @@ def test_views_take_keyspace_and_levels(client: FakeClient, here: Connection) ->
     assert cast(FakeClient, here.view(Settings())) is client
     assert cast(FakeClient, here.view(Settings(keyspace="carts"))).name == "carts"
     here.view(Settings(keyspace="carts", consistency="leader"))
-    assert client.store.asked == [("carts", {"consistency": "leader"})]
+    assert client.store.requested == [("carts", {"consistency": "leader"})]
 
 
 def test_names_are_asked_once(client: FakeClient, here: Connection) -> None:
@@ -76,13 +76,13 @@ def test_of_several_local_clusters_the_one_that_is_taken_is_named(monkeypatch: p
 
     found = [running("newer"), running("demo")]
     monkeypatch.setattr(discovery, "registered", lambda: found)
-    said = "2 local clusters are running; using the newest, newer; -c NAME selects another"
-    assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)) == said
+    output = "2 local clusters are running; using the newest, newer; -c NAME selects another"
+    assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)) == output
     assert describe_automatic_choice(Settings(), ("127.0.0.1:4",)) == "", "a profile chose"
     assert describe_automatic_choice(Settings(cluster="newer"), ("127.0.0.1:5",)) == ""
     found[1] = RunningCluster("demo", "kv://127.0.0.1:4", 0, "somewhere", 0.0)
-    said = "the local cluster demo is down; using newer; `kvstore local start -c demo` starts its nodes again, with"
-    assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)).startswith(said)
+    output = "the local cluster demo is down; using newer; `kvstore local start -c demo` starts its nodes again, with"
+    assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)).startswith(output)
     found.pop()
     assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)) == ""
 

@@ -45,7 +45,7 @@ def test_variables_are_options(kvstore: CommandLine) -> None:
         "KVSTORE_URL": "kv://h:1",
     }
     assert kvstore("get", "a").text.startswith('{"key":"a","value":"1"')
-    assert kvstore.client.store.asked[-1] == (
+    assert kvstore.client.store.requested[-1] == (
         "default",
         {"consistency": "follower", "acks": "all", "timeout": 0.25},
     )
@@ -91,13 +91,13 @@ USAGE = [
 ]
 
 
-@pytest.mark.parametrize(("words", "said"), USAGE, ids=[" ".join(words) for words, _ in USAGE])
-def test_wrong_usage_ends_with_2_and_says_what_is_right(kvstore: CommandLine, words: list[str], said: str) -> None:
+@pytest.mark.parametrize(("words", "output"), USAGE, ids=[" ".join(words) for words, _ in USAGE])
+def test_wrong_usage_ends_with_2_and_says_what_is_right(kvstore: CommandLine, words: list[str], output: str) -> None:
     run = kvstore(*words)
     assert run.code == 2
     assert run.out == b""
     assert run.err.startswith("error: ")
-    assert said in run.err
+    assert output in run.err
     assert not kvstore.client.store.writes
 
 
@@ -108,8 +108,8 @@ def test_every_error_ends_with_its_exit_code(kvstore: CommandLine, code: str) ->
     assert run.code == BY_CODE[code].exit_code
     assert run.out == b""
     assert run.err.startswith("error: something happened.")
-    fate = "Nothing was written." if BY_CODE[code].definite else "The write may have happened."
-    assert fate in run.err
+    fault_drawn = "Nothing was written." if BY_CODE[code].definite else "The write may have happened."
+    assert fault_drawn in run.err
     assert ("kvstore outcome c-1" in run.err) == (not BY_CODE[code].definite)
 
 

@@ -60,8 +60,8 @@ def test_a_command_may_know_better() -> None:
 
 
 def test_a_sentence_that_says_it_already_is_not_repeated() -> None:
-    said = "the node starts; nothing was written"
-    assert error_lines(NotReady(said), PUT)[0] == said
+    output = "the node starts; nothing was written"
+    assert error_lines(NotReady(output), PUT)[0] == output
 
 
 def test_doubt_is_said_with_the_question_that_settles_it() -> None:

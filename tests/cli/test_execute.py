@@ -11,7 +11,7 @@ from tests.cli.fake_client import CommandLine
 
 
 @pytest.mark.parametrize(
-    ("served", "said"),
+    ("served", "output"),
     [
         (None, "1.9 ms"),
         (ResponseInfo(), "1.9 ms"),
@@ -21,8 +21,8 @@ from tests.cli.fake_client import CommandLine
         (ResponseInfo(remarks=["from n2, at most 40 ms old"]), "1.9 ms (from n2, at most 40 ms old)"),
     ],
 )
-def test_time_line(served: ResponseInfo | None, said: str) -> None:
-    assert format_timing(served, 1.94) == said
+def test_time_line(served: ResponseInfo | None, output: str) -> None:
+    assert format_timing(served, 1.94) == output
 
 
 def test_an_error_in_the_middle_of_a_stream_ends_it_with_its_code(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -45,7 +45,7 @@ def test_stale_reads_say_where_they_come_from(monkeypatch: pytest.MonkeyPatch) -
 
     kvstore = CommandLine()
     kvstore("put", "a", "1")
-    for staleness, said in ((40, "from n2, at most 40 ms old"), ((1 << 32) - 1, "from n2, age unknown")):
+    for staleness, output in ((40, "from n2, at most 40 ms old"), ((1 << 32) - 1, "from n2, age unknown")):
         stale = replace(fake_client.READ, node="n2", staleness_ms=staleness)
         monkeypatch.setattr(fake_client, "READ", stale)
-        assert f"({said})" in kvstore("get", "a", "-v", is_terminal=True).text
+        assert f"({output})" in kvstore("get", "a", "-v", is_terminal=True).text

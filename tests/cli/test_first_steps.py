@@ -14,7 +14,7 @@ from kvstore.client.sync import client
 from kvstore.client.url import Target
 from kvstore.core.errors import ConfigError, NotConnected
 from tests.cli.fake_client import CommandLine
-from tests.cli.shell.fake_shell import Speaking
+from tests.cli.shell.fake_shell import ShellDriver
 
 HABITS = [
     (["set", "a", "1"], "to write a value: kvstore put a 1\n"),
@@ -58,11 +58,11 @@ def test_hints_name_commands_that_exist() -> None:
 
 
 def test_the_shell_has_the_same_hints_and_aliases() -> None:
-    shell = Speaking()
-    assert shell.say("incr 'my hits'").endswith('use: counter "my hits" add\n')
-    assert "to write a value: put a b\n" in shell.say("set a b")
-    shell.say("put a 1")
-    assert shell.say("rm a") == "1\n"
+    shell = ShellDriver()
+    assert shell.run_line("incr 'my hits'").endswith('use: counter "my hits" add\n')
+    assert "to write a value: put a b\n" in shell.run_line("set a b")
+    shell.run_line("put a 1")
+    assert shell.run_line("rm a") == "1\n"
 
 
 def test_aliases_are_the_same_command() -> None:
@@ -73,13 +73,13 @@ def test_aliases_are_the_same_command() -> None:
 
 
 def test_negative_numbers_are_values() -> None:
-    kvstore, shell = CommandLine(), Speaking()
+    kvstore, shell = CommandLine(), ShellDriver()
     assert kvstore("put", "temp", "-5").code == 0
     assert kvstore("put", "-1", "-.5e3", "-qo", "json").code == 0
     assert kvstore("get", "temp", "-1").text == "temp\t-5\n-1\t-.5e3\n"
     assert kvstore("put", "a", "--", "-x").code == 0
-    shell.say("put temp -5")
-    assert shell.say("get temp") == "-5\n"
+    shell.run_line("put temp -5")
+    assert shell.run_line("get temp") == "-5\n"
     assert "option '-o' requires an argument" in kvstore("get", "a", "-o").err
     assert kvstore("del", "-1", "--if-versoin", "x").code == 2, "a misspelled option is no key"
 

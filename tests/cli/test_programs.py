@@ -15,7 +15,7 @@ import pytest
 from kvstore.cli.programs import Program, run_line
 from kvstore.cli.supervisor import now
 
-PATIENCE_S = 30
+TIMEOUT_S = 30
 SCRIPT = """\
 sh -c 'echo $$ > child; exec sleep 60' &
 (setsid sh -c 'echo $$ > orphan; exec sleep 60' &)
@@ -33,7 +33,7 @@ with Program(["bash", "-c", sys.argv[1]]) as running:
 
 
 def until(holds: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + TIMEOUT_S
     while not holds():
         assert time.monotonic() < end
         time.sleep(0.01)
@@ -72,7 +72,7 @@ def test_a_signal_goes_to_all_programs(tmp_path: Path) -> None:
 
 def test_all_programs_have_ended_when_the_time_is_up(tmp_path: Path) -> None:
     script = SCRIPT.format(ignore='trap "" TERM')
-    with Program(["bash", "-c", f"cd {tmp_path}; {script}"], until=now() + PATIENCE_S) as running:
+    with Program(["bash", "-c", f"cd {tmp_path}; {script}"], until=now() + TIMEOUT_S) as running:
         pids = pids_in(tmp_path)
         end = now() + 1.5
         running.extend_deadline(end)

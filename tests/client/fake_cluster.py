@@ -120,7 +120,7 @@ class FakeNode:
         """Whether it hears everything and says nothing."""
         self.refusal: KvError | None = None
         """What it answers to a hello, if it refuses."""
-        self.links: list[FakeLink] = []
+        self.links: list[FakeTransport] = []
         self.requests: list[pb.SessionRequest] = []
         self.hellos: list[pb.SessionHello] = []
         self.before: list[Callable[[pb.Call], Answer | bool]] = []
@@ -208,7 +208,7 @@ class FakeCluster:
         for node in self.nodes.values():
             if node.up and not node.paused and (not names or node.name in names):
                 for link in list(node.links):
-                    link.say(pb.SessionReply(ring=self.ring()))
+                    link.push(pb.SessionReply(ring=self.ring()))
 
     def move_leader(self, group: int, to: str, publish: bool = True) -> None:
         self.groups[group].leader = to
@@ -221,9 +221,9 @@ class FakeCluster:
         for link in list(node.links):
             link.break_off(NotConnected(f"{node.address}: connection reset"))
 
-    def link(self, address: str) -> "FakeLink":
+    def link(self, address: str) -> "FakeTransport":
         self.dials.append(address)
-        return FakeLink(self, address)
+        return FakeTransport(self, address)
 
     def node_at(self, address: str) -> FakeNode | None:
         return next((node for node in self.nodes.values() if node.address == address), None)
@@ -279,18 +279,18 @@ def page_of(group: FakeGroup, page: pb.Page) -> pb.PageReply:
     return pb.PageReply(rows=msgspec.msgpack.encode(rows), more=len(rows) < len(keys))
 
 
-def history_of(group: FakeGroup, asked: pb.History) -> pb.PageReply:
+def history_of(group: FakeGroup, requested: pb.History) -> pb.PageReply:
     """Two versions a page."""
     past = [
         (stamp, value, 0)
         for stamp, key, value in reversed(group.log)
-        if key == asked.key and (not asked.before or stamp < asked.before)
+        if key == requested.key and (not requested.before or stamp < requested.before)
     ]
-    page = past[: min(2, asked.limit)]
+    page = past[: min(2, requested.limit)]
     return pb.PageReply(rows=msgspec.msgpack.encode(page), more=len(page) < len(past))
 
 
-class FakeLink:
+class FakeTransport:
     """A Link to a fake node: each way takes the node's latency, and one request at a time is on its way."""
 
     def __init__(self, cluster: FakeCluster, address: str) -> None:
@@ -316,14 +316,14 @@ class FakeLink:
         node.hellos.append(hello)
         node.links.append(self)
         if node.refusal is not None:
-            self.say(pb.SessionReply(refused=failure_of(node.refusal)))
+            self.push(pb.SessionReply(refused=failure_of(node.refusal)))
             return
         if node.paused:
             self._loop.call_later(2.0, self.break_off, NotConnected(f"{self.address}: no welcome"))
             return
         self._busy = False
         welcome = pb.SessionWelcome(node=node.name, cluster=self.cluster.cluster, timeline=self.cluster.timeline)
-        self.say(pb.SessionReply(welcome=welcome, ring=self.cluster.ring()))
+        self.push(pb.SessionReply(welcome=welcome, ring=self.cluster.ring()))
 
     def send(self, request: pb.SessionRequest) -> None:
         assert self.writable, "send only when writable"
@@ -353,14 +353,14 @@ class FakeLink:
                 reply.CopyFrom(answer)
                 reply.id = call.id
         if message.replies:
-            self.say(message)
+            self.push(message)
 
-    def say(self, message: pb.SessionReply) -> None:
+    def push(self, message: pb.SessionReply) -> None:
         """A message of the node, after its latency."""
         assert self.node is not None
-        self._loop.call_later(self.node.latency_s, self._heard, message)
+        self._loop.call_later(self.node.latency_s, self._deliver, message)
 
-    def _heard(self, message: pb.SessionReply) -> None:
+    def _deliver(self, message: pb.SessionReply) -> None:
         if self.listener is not None and self.node is not None and not self.node.paused:
             self.listener.on_reply(message)
 

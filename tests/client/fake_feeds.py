@@ -17,7 +17,7 @@ class FeedCluster(FakeCluster):
         self.begins = dict.fromkeys(self.groups, 0)
         """How much of its log is gone."""
         self.behind_ms = 0
-        self.told_at_once = 1_000
+        self.changes_per_reply = 1_000
         self._parked: list[tuple[FakeNode, pb.Call]] = []
 
     def write(self, *pairs: tuple[bytes, bytes | None]) -> None:
@@ -33,23 +33,23 @@ class FeedCluster(FakeCluster):
         self.logs[group.number].append(changes)
         parked, self._parked = self._parked, []
         for node, call in parked:
-            self._say(node, call)
+            self._send(node, call)
 
     def elect(self, group: int, to: str) -> None:
         """Another leader; the old one knows that it is none any more."""
         self.move_leader(group, to, publish=False)
         parked, self._parked = self._parked, []
         for node, call in parked:
-            self._say(node, call)
+            self._send(node, call)
 
-    def _say(self, node: FakeNode, call: pb.Call) -> None:
+    def _send(self, node: FakeNode, call: pb.Call) -> None:
         answer = self.serve(node, call)
         if isinstance(answer, pb.Reply):
             answer.id = call.id
         elif answer is not None:
             answer = pb.Reply(id=call.id, failure=failure_of(answer))
         for link in node.links if answer is not None else ():
-            link.say(pb.SessionReply(replies=[answer]))
+            link.push(pb.SessionReply(replies=[answer]))
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
         if not call.HasField("feed"):
@@ -60,20 +60,20 @@ class FeedCluster(FakeCluster):
         at = decode_context(call.feed.after).get(0, 0) if call.feed.after else len(log)
         if at < self.begins[call.group]:
             return FeedCompacted()
-        upto = min(len(log), at + self.told_at_once)
-        told = [
+        upto = min(len(log), at + self.changes_per_reply)
+        reported = [
             (
                 encode_context({0: nth}),
                 [encode_row(change) for change in changes if self._matters(call.feed, change.key)],
             )
             for nth, changes in enumerate(log[at:upto], at + 1)
         ]
-        told = [(position, rows) for position, rows in told if rows]
-        if call.feed.after and call.feed.wait_ms and not told:
+        reported = [(position, rows) for position, rows in reported if rows]
+        if call.feed.after and call.feed.wait_ms and not reported:
             self._parked.append((node, call))
             return None
         behind_ms = self.behind_ms if upto < len(log) else 0
-        feed = pb.FeedReply(feed=encode_feed(told), position=encode_context({0: upto}), behind_ms=behind_ms)
+        feed = pb.FeedReply(feed=encode_feed(reported), position=encode_context({0: upto}), behind_ms=behind_ms)
         return pb.Reply(feed=feed, receipt=pb.Receipt(mode="leader", group=call.group, node=node.name))
 
     @staticmethod
@@ -88,7 +88,7 @@ class ReplicaCluster(FakeCluster):
         super().__init__(nodes=3, partitions=1)
         self.keyspaces["default"].mode = "leaderless"
         self.logs: dict[str, list[tuple[bytes, Versions]]] = {name: [] for name in self.nodes}
-        self.lives = dict.fromkeys(self.nodes, 1)
+        self.starts = dict.fromkeys(self.nodes, 1)
         self._parked: list[tuple[FakeNode, pb.Call]] = []
 
     def learns(self, name: str, key: bytes, versions: Versions) -> None:
@@ -99,29 +99,29 @@ class ReplicaCluster(FakeCluster):
             answer = self.serve(node, call)
             for link in node.links if isinstance(answer, pb.Reply) else ():
                 answer.id = call.id
-                link.say(pb.SessionReply(replies=[answer]))
+                link.push(pb.SessionReply(replies=[answer]))
 
     def restart(self, name: str) -> None:
         """It forgets its log."""
         self.kill(name)
         self.nodes[name].up = True
-        self.lives[name] += 1
+        self.starts[name] += 1
         self.logs[name] = []
         self._parked = [(node, call) for node, call in self._parked if node.name != name]
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
         if not call.HasField("feed"):
             return super().serve(node, call)
-        log, life = self.logs[node.name], self.lives[node.name]
-        at = decode_context(call.feed.after) if call.feed.after else {0: len(log), 1: life}
-        if at[1] != life:
+        log, history = self.logs[node.name], self.starts[node.name]
+        at = decode_context(call.feed.after) if call.feed.after else {0: len(log), 1: history}
+        if at[1] != history:
             return FeedCompacted()
-        told = [
-            (encode_context({0: nth, 1: life}), [encode_row((key, encode(versions)))])
+        reported = [
+            (encode_context({0: nth, 1: history}), [encode_row((key, encode(versions)))])
             for nth, (key, versions) in enumerate(log[at[0] :], at[0] + 1)
         ]
-        if call.feed.after and call.feed.wait_ms and not told:
+        if call.feed.after and call.feed.wait_ms and not reported:
             self._parked.append((node, call))
             return None
-        feed = pb.FeedReply(feed=encode_feed(told), position=encode_context({0: len(log), 1: life}))
+        feed = pb.FeedReply(feed=encode_feed(reported), position=encode_context({0: len(log), 1: history}))
         return pb.Reply(feed=feed, receipt=pb.Receipt(mode="leaderless", group=call.group, node=node.name))

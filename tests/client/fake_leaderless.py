@@ -78,7 +78,7 @@ class LeaderlessGroup(FakeGroup):
 class LeaderlessCluster(FakeCluster):
     """Its `default` keyspace, and every other, is leaderless."""
 
-    lives = 0
+    starts = 0
     """How often the nodes were started again: each time they are new actors."""
 
     def __init__(self, conflicts: str = "siblings") -> None:
@@ -101,9 +101,9 @@ class LeaderlessCluster(FakeCluster):
 
     def coordinator_of(self, key: bytes) -> FakeNode:
         """Who is asked first by the client of the tests."""
-        return self.nodes[self.asked(key)[0]]
+        return self.nodes[self.requested(key)[0]]
 
-    def asked(self, key: bytes) -> tuple[str, ...]:
+    def requested(self, key: bytes) -> tuple[str, ...]:
         """The replicas of a key in the order in which that client asks them."""
         return preference_order(CLIENT, self.group(key).replicas)
 
@@ -141,7 +141,7 @@ class LeaderlessCluster(FakeCluster):
         return reply
 
     def _actor(self, node: FakeNode) -> int:
-        return int(node.name[1:]) + 100 * self.lives
+        return int(node.name[1:]) + 100 * self.starts
 
     def _policy(self, group: LeaderlessGroup) -> str:
         found = [

@@ -21,7 +21,7 @@ OPTIONS = [
 ]
 
 
-class Servant(kv_pb2_grpc.KvServicer, admin_pb2_grpc.AdminServicer):
+class FakeServicer(kv_pb2_grpc.KvServicer, admin_pb2_grpc.AdminServicer):
     """One node's services."""
 
     def __init__(self, cluster: FakeCluster, node: FakeNode) -> None:
@@ -29,7 +29,7 @@ class Servant(kv_pb2_grpc.KvServicer, admin_pb2_grpc.AdminServicer):
         self.sessions: list[grpc.aio.ServicerContext[Any, Any]] = []
         self.abort: KvError | None = None
         """What unary calls fail with."""
-        self.asked = asyncio.Event()
+        self.requested = asyncio.Event()
         """A unary call has arrived."""
 
     async def Session(self, requests: AsyncIterator[pb.SessionRequest], context: Any) -> AsyncIterator[pb.SessionReply]:
@@ -61,7 +61,7 @@ class Servant(kv_pb2_grpc.KvServicer, admin_pb2_grpc.AdminServicer):
                 yield message
 
     async def _answer(self, context: Any) -> None:
-        self.asked.set()
+        self.requested.set()
         if self.node.paused:
             await asyncio.Event().wait()
         if self.abort is not None:
@@ -88,22 +88,22 @@ class Servant(kv_pb2_grpc.KvServicer, admin_pb2_grpc.AdminServicer):
 
 
 @asynccontextmanager
-async def serving(cluster: FakeCluster, stay: str = "") -> AsyncIterator[dict[str, Servant]]:
+async def serving(cluster: FakeCluster, stay: str = "") -> AsyncIterator[dict[str, FakeServicer]]:
     """Serve every node of the cluster, on new ports, and put these into its ring; node `stay` keeps its address."""
     servers: list[grpc.aio.Server] = []
-    servants: dict[str, Servant] = {}
+    servicers: dict[str, FakeServicer] = {}
     cluster.epoch += 1
     for node in cluster.nodes.values():
         server = grpc.aio.server(options=OPTIONS)
-        servant = servants[node.name] = Servant(cluster, node)
-        kv_pb2_grpc.add_KvServicer_to_server(servant, server)
-        admin_pb2_grpc.add_AdminServicer_to_server(servant, server)
+        servicer = servicers[node.name] = FakeServicer(cluster, node)
+        kv_pb2_grpc.add_KvServicer_to_server(servicer, server)
+        admin_pb2_grpc.add_AdminServicer_to_server(servicer, server)
         wanted = node.address if node.name == stay else "127.0.0.1:0"
         node.address = f"127.0.0.1:{server.add_insecure_port(wanted)}"
         await server.start()
         servers.append(server)
     try:
-        yield servants
+        yield servicers
     finally:
         for server in servers:
             await server.stop(None)

@@ -31,7 +31,7 @@ def ring(nodes: int, partitions: int) -> ring_pb2.Ring:
     return ring
 
 
-class InstantLink:
+class InstantTransport:
     """Answers every request in the next turn of the loop."""
 
     served_s = 0.0
@@ -66,8 +66,8 @@ class InstantLink:
                 reply.results = encode(StampRun(batch.first, len(batch)))
             else:
                 reply.versions = msgspec.msgpack.encode([(1, VALUE)] * len(call.read.keys))
-        InstantLink.served_s += time.process_time() - began
-        InstantLink.messages += 1
+        InstantTransport.served_s += time.process_time() - began
+        InstantTransport.messages += 1
         assert self._listener is not None
         self._listener.on_reply(message)
 
@@ -76,7 +76,7 @@ class InstantLink:
 
 
 async def measure(name: str, outstanding: int, operate: Callable[[AsyncClient, bytes], Awaitable[object]]) -> None:
-    db = AsyncClient("kv://h0,h1,h2", link=InstantLink)  # type: ignore[arg-type]
+    db = AsyncClient("kv://h0,h1,h2", link=InstantTransport)  # type: ignore[arg-type]
     async with db:
         await db.put("warm", b"up")
         done, end = 0, time.monotonic() + SECONDS
@@ -87,11 +87,11 @@ async def measure(name: str, outstanding: int, operate: Callable[[AsyncClient, b
                 await operate(db, b"%016d" % (done + number))
                 done += 1
 
-        InstantLink.served_s, InstantLink.messages = 0.0, 0
+        InstantTransport.served_s, InstantTransport.messages = 0.0, 0
         began = time.process_time()
         await asyncio.gather(*(worker(number) for number in range(outstanding)))
-        spent = time.process_time() - began - InstantLink.served_s
-    each, together = spent / done * 1e6, done / InstantLink.messages
+        spent = time.process_time() - began - InstantTransport.served_s
+    each, together = spent / done * 1e6, done / InstantTransport.messages
     print(f"{name:4} {outstanding:4} outstanding: {each:5.1f} µs, {together:5.1f} a message")
 
 

@@ -73,7 +73,7 @@ async def test_a_cancelled_commit_keeps_no_locks(db: AsyncClient) -> None:
 
 
 def test_a_lock_whose_answer_came_too_late_is_given_back() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         group = cluster.group_of(b"lock")
         leader = cluster.nodes[group.leader]
@@ -85,7 +85,7 @@ def test_a_lock_whose_answer_came_too_late_is_given_back() -> None:
         async with client_of(cluster) as other, other.lock("lock", ttl=300, timeout=20):
             pass
 
-    play(scene)
+    play(scenario)
 
 
 async def test_who_is_cancelled_while_joining_a_group_does_not_keep_partitions(

@@ -27,7 +27,7 @@ def lost(number: int, key: bytes = b"user:1", value: bytes | None = b"old", **mo
 
 
 def test_the_newest_come_first_each_once_over_all_pages() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.lost = [lost(number) for number in range(9, 0, -1)] + [lost(7)]  # noted later by another node
         cluster.lost[-1].noted = stamp_at(Millis(WALL))
         cluster.lost_per_page = 2
@@ -39,11 +39,11 @@ def test_the_newest_come_first_each_once_over_all_pages() -> None:
         with pytest.raises(InvalidRequest):
             await db.conflicts.list(limit=-1)
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_space_sees_its_own_keys_through_its_codec() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.lost = [lost(1, b"user:1", b'{"a": 1}'), lost(2, b"cart:1")]
         cluster.lost[0].winner.value = b"[]"
         users = db.space("user:", codec=codecs.json)
@@ -55,11 +55,11 @@ def test_a_space_sees_its_own_keys_through_its_codec() -> None:
         assert (await users.conflicts.count()).total == 1
         assert (await db.conflicts.count()).reasons == {"lww": 2}
 
-    play(scene)
+    play(scenario)
 
 
 def test_nodes_that_say_nothing_are_named() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.lost, cluster.silent = [lost(1)], ["n2"]
         assert (await db.conflicts.list()).silent == (await db.conflicts.count()).silent == ("n2",)
         assert (await db.conflicts.show("7f3a-1")).value == b"old"
@@ -71,11 +71,11 @@ def test_nodes_that_say_nothing_are_named() -> None:
         with pytest.raises(InvalidRequest):
             await db.conflicts.show("nonsense")
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_restored_value_takes_the_place_of_all_siblings() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.lost = [lost(2, value=None), lost(1)]
         for value in (b"a", b"b"):
             await db.put("user:1", value)
@@ -84,11 +84,11 @@ def test_a_restored_value_takes_the_place_of_all_siblings() -> None:
         assert (await db.conflicts.restore("7f3a-2")).found
         assert await db.get("user:1") is None, "a delete was lost"
 
-    play(scene, LeaderlessCluster())
+    play(scenario, LeaderlessCluster())
 
 
 def test_where_there_is_a_leader_it_is_an_ordinary_put() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         soon = datetime.now(UTC) + timedelta(hours=1)
         cluster.lost = [
             lost(1, expires_ms=round(soon.timestamp() * 1000)),
@@ -101,4 +101,4 @@ def test_where_there_is_a_leader_it_is_an_ordinary_put() -> None:
         with pytest.raises(InvalidRequest, match="expired at 2023-11-14"):
             await db.conflicts.restore("7f3a-2")
 
-    play(scene)
+    play(scenario)

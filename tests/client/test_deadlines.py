@@ -33,14 +33,14 @@ def test_tasks_started_inside_have_it_and_others_do_not() -> None:
         await asyncio.sleep(0)
         return block_deadline.get()
 
-    async def scene() -> None:
+    async def scenario() -> None:
         outside = asyncio.create_task(seen())
         with timeout(100):
             inside = asyncio.create_task(seen())
             await asyncio.sleep(0)
         assert await outside == inf and await inside < inf
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("wrong", [0, -1, "soon"])

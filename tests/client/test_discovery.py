@@ -96,12 +96,12 @@ def call_on(cluster: FakeCluster, name: str, timeline: int) -> None:
     addresses = tuple(node.address for node in cluster.nodes.values())
     local = RunningCluster(name, f"kv://{','.join(addresses)}", 1, "d", 1.0, timeline)
 
-    async def scene() -> None:
+    async def scenario() -> None:
         db: AsyncClient
         async with client_of(cluster, Target(addresses, local=local)) as db:
             await db.put("a", b"1", timeout=2)
 
-    run(scene())
+    run(scenario())
 
 
 @pytest.mark.parametrize(("name", "timeline"), [("mine", TIMELINE), ("mine", 0), (CLUSTER, TIMELINE + 1)])

@@ -34,7 +34,7 @@ class SlowCodec:
 
 
 def test_a_deadline_passes_while_values_are_encoded() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         codec = SlowCodec()
         with pytest.raises(DeadlineExceeded, match="too many keys for its timeout") as caught:
@@ -44,11 +44,11 @@ def test_a_deadline_passes_while_values_are_encoded() -> None:
         assert len(failed) == MANY and len({id(error) for error in failed.values()}) == 1
         assert not any(group.rows for group in cluster.groups.values())
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_does_not_leave_before_the_deadline_is_not_sent() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         for node in cluster.nodes.values():
             node.always = lambda call: None
@@ -57,7 +57,7 @@ def test_what_does_not_leave_before_the_deadline_is_not_sent() -> None:
         assert len(caught.value.facts["failed"]) == MANY
         assert sum(error.key is not None for error in caught.value.facts["failed"].values()) < MANY // 2
 
-    play(scene)
+    play(scenario)
 
 
 def test_the_client_knows_the_limit_of_nodes() -> None:
@@ -65,7 +65,7 @@ def test_the_client_knows_the_limit_of_nodes() -> None:
 
 
 def test_an_atomic_batch_is_refused_when_it_grows_past_its_limits() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         batch = db.batch(atomic=True)
         for number in range(10_000):
             batch.put(f"{number}", b"x")
@@ -79,15 +79,15 @@ def test_an_atomic_batch_is_refused_when_it_grows_past_its_limits() -> None:
         with pytest.raises(RequestTooLarge, match="nothing was written"):
             large.put("15", b"x" * (1 << 20))
 
-    play(scene)
+    play(scenario)
 
 
 def test_other_calls_get_their_turn_while_a_large_one_is_made_ready() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         large = asyncio.create_task(db.put_many({f"{i}": b"x" for i in range(MANY)}, timeout=60))
         assert await db.get("a") == b"1" and not large.done()
         assert len(await large) == MANY
         assert len(await db.get_many([f"{i}" for i in range(MANY)])) == MANY
 
-    play(scene)
+    play(scenario)

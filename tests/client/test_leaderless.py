@@ -29,13 +29,13 @@ from tests.client import virtual_client
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_leaderless import SIBLINGS_MAX, LeaderlessCluster, LeaderlessGroup
 
-Scene = Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]]
+Scenario = Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]]
 
 
-def play(scene: Scene) -> None:
+def play(scenario: Scenario) -> None:
     async def with_cluster(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, LeaderlessCluster)
-        await scene(cluster, db)
+        await scenario(cluster, db)
 
     virtual_client.play(with_cluster, LeaderlessCluster())
 
@@ -43,7 +43,7 @@ def play(scene: Scene) -> None:
 async def two_siblings(cluster: LeaderlessCluster, db: AsyncClient, key: str = "cart:42") -> Record[bytes]:
     """Two writers who had not seen each other, and two actors who took their writes."""
     await db.put(key, b"milk")
-    cluster.lives += 1
+    cluster.starts += 1
     await db.put(key, b"tea")
     return await db.read(key)
 
@@ -52,18 +52,18 @@ async def two_siblings(cluster: LeaderlessCluster, db: AsyncClient, key: str = "
 
 
 def test_put_get_delete() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         assert await db.get("a") is None and await db.get("a", 7) == 7 and not await db.exists("a")
         version = await db.put("a", b"1")
         assert isinstance(version, CausalVersion) and await db.get("a") == b"1" and await db.exists("a")
         assert await db.delete("a") is True and await db.get("a") is None and not await db.exists("a")
         assert await db.delete("a") is False
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_record_tells_everything() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         record = await db.read("a")
         assert (record.exists, record.value, record.version) == (True, b"1", version)
@@ -71,11 +71,11 @@ def test_a_record_tells_everything() -> None:
         assert record.written is not None and record.written.timestamp() == version.wall / 1000
         assert record.receipt is not None and record.receipt.mode == "leaderless" and record.receipt.siblings == 1
 
-    play(scene)
+    play(scenario)
 
 
 def test_keys_that_are_not_there_have_a_context_too() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         never = await db.read("a")
         assert (never.exists, never.value, never.siblings, never.written) == (False, None, (), None)
         assert isinstance(never.version, CausalVersion) and never.version.seen == {}
@@ -86,11 +86,11 @@ def test_keys_that_are_not_there_have_a_context_too() -> None:
         await db.put("a", b"2", context=deleted)
         assert await db.get("a") == b"2" and len(cluster.group(b"a").known[b"a"].siblings) == 1
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_version_that_put_returned_is_a_context() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         first = await db.put("a", b"1")
         second = await db.put("a", b"2", context=first)
         third = await db.put("a", b"3", context=str(second))
@@ -99,27 +99,27 @@ def test_a_version_that_put_returned_is_a_context() -> None:
         assert written.version is not None and written.version > third and written.found
         assert await db.delete("a", context=written) and await db.get("a") is None
 
-    play(scene)
+    play(scenario)
 
 
 def test_siblings_are_told_never_chosen_from() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         assert [sibling.value for sibling in record.siblings] == [b"milk", b"tea"] and record.exists
         assert record.siblings[0].written <= record.siblings[1].written == record.written
         assert "with 2 siblings" in repr(record)
-        for ask in (lambda: db.get("cart:42"), lambda: db.get("cart:42", b"?"), lambda: db.get_many(["cart:42"])):
+        for request in (lambda: db.get("cart:42"), lambda: db.get("cart:42", b"?"), lambda: db.get_many(["cart:42"])):
             with pytest.raises(ConflictError) as caught:
-                await ask()  # type: ignore[no-untyped-call]
+                await request()  # type: ignore[no-untyped-call]
             assert caught.value.record == record and caught.value.key == b"cart:42" and caught.value.exit_code == 4
         with pytest.raises(ConflictError):
             _ = record.value
 
-    play(scene)
+    play(scenario)
 
 
 def test_resolving_replaces_exactly_what_was_read() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         await db.resolve(record, record.siblings[-1])
         assert await db.get("cart:42") == b"tea"
@@ -129,20 +129,20 @@ def test_resolving_replaces_exactly_what_was_read() -> None:
         left = await db.read("cart:42")
         assert sorted(sibling.value for sibling in left.siblings) == [b"both", b"late"]
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_sibling_s_version_replaces_that_one_alone() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         await db.put("cart:42", b"bread", context=record.siblings[0].version)
         assert [sibling.value for sibling in (await db.read("cart:42")).siblings] == [b"tea", b"bread"]
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_delete_takes_all_it_has_seen_and_nothing_else() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         await db.put("cart:42", b"late")
         assert await db.delete("cart:42", context=record)
@@ -151,11 +151,11 @@ def test_a_delete_takes_all_it_has_seen_and_nothing_else() -> None:
         nothing = await db.erase("cart:42")
         assert not nothing.found and (await db.outcome(nothing)).verdict is Verdict.NOT_SEEN
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_unbounded_heap_of_siblings_is_refused() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         for number in range(SIBLINGS_MAX):
             await db.put("a", b"%d" % number)
         with pytest.raises(SiblingsExceeded, match="5 unresolved siblings") as caught:
@@ -164,7 +164,7 @@ def test_an_unbounded_heap_of_siblings_is_refused() -> None:
         await db.put("a", b"one", context=await db.read("a"))
         assert await db.get("a") == b"one"
 
-    play(scene)
+    play(scenario)
 
 
 # ── resolvers ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -175,7 +175,7 @@ def test_a_resolver_makes_one_value_of_several() -> None:
         assert key == b"42"
         return sorted({item for value in values for item in value})
 
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         carts = db.space("cart:", codec=codecs.json)
         await carts.put("42", ["milk"])
         await carts.put("42", ["tea"])
@@ -189,11 +189,11 @@ def test_a_resolver_makes_one_value_of_several() -> None:
         with pytest.raises(ConflictError):
             await merging.with_options(resolver="raise").get("42")
 
-    play(scene)
+    play(scenario)
 
 
 def test_last_writer_wins_if_asked_for() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         newest = db.with_options(resolver="lww")
         assert await newest.get("cart:42") == b"tea" and await newest.exists("cart:42")
@@ -202,30 +202,30 @@ def test_last_writer_wins_if_asked_for() -> None:
         assert await newest.get("cart:42", b"?") == b"?" and not await newest.exists("cart:42")
         assert [pair async for pair in newest.scan()] == [] and await newest.get_many(["cart:42"]) == {}
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_keyspace_where_the_last_writer_wins_has_no_siblings() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         cluster.add_keyspace("newest", conflicts="lww")
         newest = db.keyspace("newest")
         await newest.put("a", b"1")
         await newest.put("a", b"2")
         assert await newest.get("a") == b"2" and (await newest.info()).conflicts == "lww"
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_is_no_resolver() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         with pytest.raises(InvalidRequest, match="'lww' or 'raise'"):
             await db.get("a", resolver="newest")
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_update_without_a_resolver_does_not_guess() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         counted = db.space(codec=codecs.json)
         assert await counted.update("n", lambda n: (n or 0) + 1) == 1
         assert await counted.update("n", lambda n: (n or 0) + 1) == 2
@@ -234,14 +234,14 @@ def test_an_update_without_a_resolver_does_not_guess() -> None:
             await counted.update("n", lambda n: (n or 0) + 1)
         assert await counted.update("n", lambda n: (n or 0) + 1, resolver=lambda _, values: max(values)) == 10
 
-    play(scene)
+    play(scenario)
 
 
 # ── wrong tokens and conditions ─────────────────────────────────────────────────────────────────────────────────────
 
 
 def test_a_context_of_something_else_is_refused() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         assert isinstance(version, CausalVersion)
         with pytest.raises(InvalidRequest, match="comes from another key"):
@@ -261,11 +261,11 @@ def test_a_context_of_something_else_is_refused() -> None:
             await db.put("a", b"2", context=7)  # type: ignore[arg-type]
         assert await db.get("a") == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_conditions_are_refused_and_the_way_out_is_named() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         asks: list[Callable[[], Awaitable[Any]]] = [
             lambda: db.put("a", b"2", if_absent=True),
@@ -274,9 +274,9 @@ def test_conditions_are_refused_and_the_way_out_is_named() -> None:
             lambda: db.delete("a", if_version=version),
             lambda: db.erase("a", if_version=version),
         ]
-        for ask in asks:
+        for request in asks:
             with pytest.raises(WrongMode, match="context=record"):
-                await ask()
+                await request()
         async with db.batch() as batch:
             batch.put("b", b"1")
         with pytest.raises(WrongMode):
@@ -284,11 +284,11 @@ def test_conditions_are_refused_and_the_way_out_is_named() -> None:
                 batch.put("b", b"2", if_absent=True)
         assert await db.get("b") == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_context_makes_no_sense_where_there_is_a_leader() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         with pytest.raises(WrongMode, match="use if_version"):
             await db.put("a", b"2", context=version)
@@ -298,7 +298,7 @@ def test_a_context_makes_no_sense_where_there_is_a_leader() -> None:
         with pytest.raises(InvalidRequest, match="a keyspace without a leader"):
             await db.put("a", b"2", if_version=causal)
 
-    virtual_client.play(scene)
+    virtual_client.play(scenario)
 
 
 # ── levels ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -311,7 +311,7 @@ def quorums_asked(cluster: LeaderlessCluster, kind: str) -> list[int]:
 
 @pytest.mark.parametrize(("level", "count"), [(None, 0), ("one", 1), ("quorum", 2), ("all", 3), (2, 2), ("3", 3)])
 def test_levels_become_numbers_of_replicas(level: Any, count: int) -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"1", write=level)
         await db.get("a", read=level)
         await db.with_options(read=level, write=level).put("a", b"1")
@@ -320,11 +320,11 @@ def test_levels_become_numbers_of_replicas(level: Any, count: int) -> None:
         assert quorums_asked(cluster, "write") == [count] * 2 and quorums_asked(cluster, "read") == [count] * 2
         assert set(quorums_asked(cluster, "page")) == {count}
 
-    play(scene)
+    play(scenario)
 
 
 def test_sloppiness_is_asked_for_or_forbidden() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         await db.put("a", b"1", sloppy=True)
         await db.with_options(sloppy=True).delete("a", sloppy=False)
@@ -333,33 +333,33 @@ def test_sloppiness_is_asked_for_or_forbidden() -> None:
         ]
         assert calls == [pb.SLOPPY_UNSPECIFIED, pb.SLOPPY_YES, pb.SLOPPY_NO]
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize("wrong", [0, -1, True, "most", "leader", 1.5])
 def test_levels_that_do_not_exist(wrong: Any) -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         with pytest.raises(ConsistencyNotSupported, match="one, quorum, all, or a number"):
             await db.get("a", read=wrong)
         with pytest.raises(ConsistencyNotSupported, match="one, quorum, all, or a number"):
             await db.put("a", b"1", write=wrong)
 
-    play(scene)
+    play(scenario)
 
 
 def test_more_replicas_than_there_are_is_refused_before_anything_is_sent() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         with pytest.raises(ConsistencyNotSupported, match=r"read=4: .* has 3 replicas .* from 1 to 3"):
             await db.get("a", read=4)
         with pytest.raises(ConsistencyNotSupported, match="write=4"):
             await db.erase("a", write=4)
         assert not any(cluster.calls(node) for node in cluster.nodes)
 
-    play(scene)
+    play(scenario)
 
 
 def test_levels_of_the_other_mode_are_refused_and_the_right_ones_named() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         for view in (db, db.with_options(consistency="leader")):
             with pytest.raises(
                 ConsistencyNotSupported, match=r"does not support consistency=leader; allowed: read=one\|quorum"
@@ -385,7 +385,7 @@ def test_levels_of_the_other_mode_are_refused_and_the_right_ones_named() -> None
         with pytest.raises(ConsistencyNotSupported, match="read=2"):
             assert [key async for key in db.scan(keys_only=True, read=2)]
 
-    play(scene)
+    play(scenario)
     virtual_client.play(with_leader)
 
 
@@ -393,7 +393,7 @@ def test_levels_of_the_other_mode_are_refused_and_the_right_ones_named() -> None
 
 
 def test_many_keys_at_once() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         items = {f"k{number}": b"%d" % number for number in range(50)}
         versions = await db.put_many(items, write="all")
         assert all(isinstance(version, CausalVersion) for version in versions.values())
@@ -403,11 +403,11 @@ def test_many_keys_at_once() -> None:
         assert not records["nobody"].exists and records["nobody"].version is not None
         assert set(quorums_asked(cluster, "write")) == {3}
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_batch_replaces_what_was_read_and_deletes_what_is_there() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put_many({"a": b"1", "b": b"1", "c": b"1"})
         record = await db.read("a")
         async with db.batch() as batch:
@@ -423,11 +423,11 @@ def test_a_batch_replaces_what_was_read_and_deletes_what_is_there() -> None:
                 batch.put("a", b"3", context=record)
                 batch.put("a", b"4")
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_scan_passes_over_what_is_deleted_and_stops_at_siblings() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put_many({f"k{number}": b"x" for number in range(40)})
         async with db.batch() as batch:
             for number in range(40):
@@ -444,21 +444,21 @@ def test_a_scan_passes_over_what_is_deleted_and_stops_at_siblings() -> None:
         (record,) = [record async for record in db.scan_records()]
         assert [sibling.value for sibling in record.siblings] == [b"x", b"y"]
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_outcome_is_told_with_the_version_if_the_key_is_known() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         assert (await db.outcome(written)).verdict is Verdict.WRITTEN
         outcome = await db.outcome(str(written.operation), key="a")
         assert outcome.verdict is Verdict.WRITTEN and outcome.version == written.version
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_outcome_is_asked_of_every_replica() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         first, second, third = (cluster.nodes[name] for name in cluster.group(b"a").replicas)
         knows_nothing = cluster.execute(first, LeaderlessGroup(1, [], ""), pb.Call(outcome=pb.OutcomeQuery(client=1)))
@@ -471,65 +471,65 @@ def test_an_outcome_is_asked_of_every_replica() -> None:
         third.up, second.always = True, None
         assert (await db.outcome(str(written.operation), key="a")).verdict is Verdict.WRITTEN, "the first is down"
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_a_keyspace_says_of_itself() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         info = await db.info()
         assert (info.is_leaderless, info.read_quorum, info.write_quorum, info.sloppy) == (True, 2, 2, False)
         assert str(info) == "default mode=leaderless n=3 r=2 w=2 conflicts=siblings partitions=4"
 
-    play(scene)
+    play(scenario)
 
 
 # ── whom to ask ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 def test_the_replica_that_a_client_likes_best_coordinates_all_partitions() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         keys = [f"k{number}" for number in range(60)]
         await db.put_many(dict.fromkeys(keys, b"1"))
-        first, second, _ = cluster.asked(b"k0")
+        first, second, _ = cluster.requested(b"k0")
         assert {(await db.read(key)).receipt.node for key in keys[:10]} == {first}  # type: ignore[union-attr]
         assert [node for node in cluster.nodes if cluster.calls(node)] == [first]
         cluster.kill(first)
         assert {(await db.read(key)).receipt.node for key in keys[:10]} == {second}  # type: ignore[union-attr]
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize(
     "error", [NotReady("recovering"), QuorumUnreachable(needed=2, got=1), QuorumNotMet(needed=2, got=1)]
 )
 def test_another_replica_is_asked_when_one_cannot(error: Exception) -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
-        group, (first, second, _) = cluster.group(b"a"), cluster.asked(b"a")
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+        group, (first, second, _) = cluster.group(b"a"), cluster.requested(b"a")
         cluster.nodes[first].always = lambda call: error  # type: ignore[assignment, return-value]
         written = await db.write("a", b"1")
         assert written.receipt.node == second and len(group.executed) == 1
         assert await db.get("a") == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_nobody_is_asked_twice_who_lacks_the_merge_function() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
-        asked = cluster.asked(b"a")
-        for name in asked[:2]:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+        requested = cluster.requested(b"a")
+        for name in requested[:2]:
             cluster.nodes[name].always = lambda call: MergeFunctionMissing("cart@1")
         written = await db.write("a", b"1")
-        assert written.receipt.node == asked[2]
-        assert [len(cluster.calls(name)) for name in asked] == [1, 1, 1]
-        cluster.nodes[asked[2]].always = lambda call: MergeFunctionMissing("cart@1")
+        assert written.receipt.node == requested[2]
+        assert [len(cluster.calls(name)) for name in requested] == [1, 1, 1]
+        cluster.nodes[requested[2]].always = lambda call: MergeFunctionMissing("cart@1")
         with pytest.raises(MergeFunctionMissing, match="cart@1"):
             await db.get("a")
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_write_that_is_tried_again_elsewhere_happens_once() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         group = cluster.group(b"a")
         first = cluster.coordinator_of(b"a")
 
@@ -540,11 +540,11 @@ def test_a_write_that_is_tried_again_elsewhere_happens_once() -> None:
         await db.put("a", b"1", timeout=10)
         assert len(group.executed) == 1 and await db.get("a") == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_quorum_that_stays_out_of_reach_is_told_with_doubt() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.always = lambda call: QuorumNotMet(needed=2, got=1, replicas="n1")
         with pytest.raises(QuorumNotMet, match="2 replicas were needed") as caught:
@@ -556,4 +556,4 @@ def test_a_quorum_that_stays_out_of_reach_is_told_with_doubt() -> None:
             await db.put("b", b"1", timeout=1)
         assert unreachable.value.definite
 
-    play(scene)
+    play(scenario)

@@ -47,10 +47,10 @@ def test_words_become_members() -> None:
     assert consistency_of(Consistency.FOLLOWER) is Consistency.FOLLOWER
 
 
-@pytest.mark.parametrize("ask", [lambda: consistency_of("quorum"), lambda: Options().changed(consistency="quorum")])
-def test_a_wrong_level_names_the_allowed_ones(ask: object) -> None:
+@pytest.mark.parametrize("parse", [lambda: consistency_of("quorum"), lambda: Options().changed(consistency="quorum")])
+def test_a_wrong_level_names_the_allowed_ones(parse: object) -> None:
     with pytest.raises(ConsistencyNotSupported, match="linearizable, leader, follower"):
-        ask()  # type: ignore[operator]
+        parse()  # type: ignore[operator]
 
 
 def test_wrong_acks_name_the_allowed_ones() -> None:
@@ -91,7 +91,7 @@ def test_options_change_one_by_one() -> None:
 NOON = datetime(2023, 12, 17, 12, tzinfo=UTC)
 NOON_MS = int(NOON.timestamp()) * 1000
 VERSION = Version(TIMELINE, GroupId(1), stamp_at(Millis(NOON_MS)))
-NOBODY_WROTE = Version(TIMELINE, GroupId(1), Stamp(0))
+NEVER_WRITTEN = Version(TIMELINE, GroupId(1), Stamp(0))
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_so_long_ago_counts_from_now(as_of: AsOf) -> None:
         (datetime(9999, 1, 1, tzinfo=UTC), "in the future"),
         (b"5m", "seconds since 1970"),
         (timedelta(seconds=-1), "positive"),
-        (NOBODY_WROTE, "nothing was written"),
+        (NEVER_WRITTEN, "nothing was written"),
         (Record(b"key", False, None, None), "not a point in time"),
     ],
 )

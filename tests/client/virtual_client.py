@@ -17,7 +17,7 @@ from tests.client.virtual_time import run
 CLIENT = ClientId(0xC11E)
 
 
-class LabClient(AsyncClient):
+class VirtualClient(AsyncClient):
     """A client on the running (virtual) loop's clock, with seeded dice, a fixed id and perhaps little room."""
 
     limits: ClassVar[dict[str, int]] = {}
@@ -30,17 +30,17 @@ class LabClient(AsyncClient):
 @asynccontextmanager
 async def client_of(cluster: FakeCluster, url: str | Target | None = None, **limits: int) -> AsyncIterator[AsyncClient]:
     """A client of a fake cluster."""
-    kind = type("LimitedClient", (LabClient,), {"limits": limits}) if limits else LabClient
+    kind = type("LimitedClient", (VirtualClient,), {"limits": limits}) if limits else VirtualClient
     async with kind(url or cluster.url, link=cluster.link) as db:
         yield db
 
 
-def play(scene: Callable[[FakeCluster, AsyncClient], Awaitable[Any]], cluster: FakeCluster | None = None) -> Any:
+def play(scenario: Callable[[FakeCluster, AsyncClient], Awaitable[Any]], cluster: FakeCluster | None = None) -> Any:
     """Play a scene with a cluster and a client of it, in virtual time."""
 
-    async def scenery() -> Any:
-        stage = cluster or FakeCluster()
-        async with client_of(stage) as db:
-            return await scene(stage, db)
+    async def main() -> Any:
+        nodes = cluster or FakeCluster()
+        async with client_of(nodes) as db:
+            return await scenario(nodes, db)
 
-    return run(scenery())
+    return run(main())

@@ -26,11 +26,11 @@ def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(demo, "FAULT_DURATION_S", 1.5)
     monkeypatch.setattr(play, "QUIET_PHASE_S", 0.5)
     done = CliRunner().invoke(demo.main, ["--drawn", "0"])
-    *story, told, last = done.output.splitlines()
+    *calls, reported, last = done.output.splitlines()
     assert re.fullmatch(r"OK: [0-9,]+ acknowledged writes, 0 lost", last) and done.exit_code == 0, done.output
     for word in ("kill -9 n", "kill -STOP n", "the network is cut: n1 n4 | n2 n3 n5", "the laptop is back", "✓ carts"):
-        assert any(word in line for line in story), word
-    report = Path(told.removeprefix("report, for a browser: "))
+        assert any(word in line for line in calls), word
+    report = Path(reported.removeprefix("report, for a browser: "))
     assert "linearizable" in report.read_text(encoding="utf-8")
     assert sorted(path.name for path in tmp_path.iterdir()) == sorted([report.name, "run"]), "data is removed"
     assert list((tmp_path / "run" / "kvstore").iterdir()) == []

@@ -68,13 +68,13 @@ def test_puts_by_columns_say_of_themselves_what_their_commands_say(puts: PutBatc
         assert (puts.first, puts.last) == (general.first, general.last)
         assert (puts.is_unconditional_write, puts.frees_space) == (general.is_unconditional_write, general.frees_space)
         assert (batch_of(puts.client, 0, puts.commands)) == puts
-        told = []
+        reported = []
         for batch in (puts, general):
             try:
                 batch.check(10)
             except KvError as error:
-                told.append(str(error))
-        assert told == [] or told[0] == told[1]
+                reported.append(str(error))
+        assert reported == [] or reported[0] == reported[1]
 
 
 @pytest.mark.parametrize(

@@ -16,14 +16,14 @@ STEPS = st.lists(
 
 @given(STEPS)
 def test_stamps_strictly_grow_whatever_the_wall_clock_does(steps: list[tuple[str, int, int]]) -> None:
-    clock, given_out, heard = HybridClock(), -1, -1
+    clock, given_out, received = HybridClock(), -1, -1
     for kind, wall, count in steps:
         if kind == "witness":
-            heard = max(heard, stamp_at(Millis(wall)))
+            received = max(received, stamp_at(Millis(wall)))
             clock.observe(stamp_at(Millis(wall)))
             continue
         first = clock.reserve(Millis(wall), count)
-        assert first > max(given_out, heard), "a stamp was given twice, or one was witnessed that is not smaller"
+        assert first > max(given_out, received), "a stamp was given twice, or one was witnessed that is not smaller"
         assert wall_of(first) >= wall, "a stamp lies behind the wall clock"
         given_out = first + count - 1
         assert clock.latest == given_out

@@ -22,7 +22,7 @@ DATA.mkdir(exist_ok=True)
 ORDER = (DATA / "order").read_text().strip() if (DATA / "order").exists() else ""
 
 
-class Door(BaseHTTPRequestHandler):
+class HealthHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         ready = self.path != "/readyz" or ORDER != "mute"
         facts = {"node": CONFIG.node.id, "runs": len((DATA / "runs").read_text()), "leads": 1, "replicas": 8}
@@ -52,7 +52,7 @@ def main() -> None:
         runs.write(".")
     assert CONFIG.listen is not None
     host, _, port = CONFIG.listen.http.partition(":")
-    HTTPServer((host, int(port)), Door).serve_forever()
+    HTTPServer((host, int(port)), HealthHandler).serve_forever()
 
 
 if __name__ == "__main__":

@@ -18,7 +18,7 @@ from kvstore.local.topology import Topology
 from kvstore.server.config_file import read_config
 
 FAKE = (sys.executable, str(Path(__file__).with_name("fake_node.py")))
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture
@@ -50,9 +50,9 @@ def test_every_node_runs_with_a_configuration_of_its_own(cluster: LocalCluster) 
 
 def test_a_node_may_have_a_command_of_its_own(cluster: LocalCluster) -> None:
     """It keeps it, until it is given back that of the cluster."""
-    told = ("/bin/sh", "-c", 'echo "another version"; exec "$@"', "sh", *FAKE)
+    reported = ("/bin/sh", "-c", 'echo "another version"; exec "$@"', "sh", *FAKE)
     cluster.kill(2)
-    cluster.start(2, command=told)
+    cluster.start(2, command=reported)
     cluster.restart(2)
     assert cluster.logs(2).count("another version") == 2 and not cluster.node(1).command
     cluster.kill(2)
@@ -91,7 +91,7 @@ def test_kill_start_stop_restart(cluster: LocalCluster) -> None:
 
 def test_a_paused_node_says_nothing_and_goes_on(cluster: LocalCluster) -> None:
     cluster.pause(3)
-    assert wait_until(lambda: cluster.state(3) == "paused", PATIENCE_S)
+    assert wait_until(lambda: cluster.state(3) == "paused", TIMEOUT_S)
     with pytest.raises(NotReady, match=r"node n3 was not ready after 0\.05 s"):
         cluster.wait_ready([3], seconds=0.05)
     cluster.resume(3)
@@ -150,7 +150,7 @@ def test_a_node_that_never_gets_ready_is_reported(cluster: LocalCluster) -> None
     order(cluster, 2, "mute")
     cluster.start(2, wait=False)
     http = cluster.node(2).http
-    assert wait_until(lambda: readiness_problem(http) == "not ready: mute by order", PATIENCE_S)
+    assert wait_until(lambda: readiness_problem(http) == "not ready: mute by order", TIMEOUT_S)
     with pytest.raises(NotReady, match=r"node n2 was not ready after 0\.05 s \(not ready: mute by order\)"):
         cluster.wait_ready(seconds=0.05)
     assert cluster.state(2) == "up"
@@ -233,7 +233,7 @@ def test_a_cluster_ends_with_the_process_that_wanted_it(tmp_path: Path) -> None:
         processes = cluster.record.alive
         assert len(processes) == 2
         parent.send_signal(signal.SIGKILL)
-    assert wait_until(lambda: not (tmp_path / "demo").exists(), PATIENCE_S)
+    assert wait_until(lambda: not (tmp_path / "demo").exists(), TIMEOUT_S)
     assert not any(process.is_alive for process in processes)
 
 

@@ -13,7 +13,7 @@ from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 500}}
 KEYS = [f"user:{number}" for number in range(20)]
 
@@ -26,7 +26,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def beside(cluster: LocalCluster, zone: str) -> Client:
     """A client that asks the node in this zone, and is content with that one."""
-    return Client(f"{cluster.url}?zone={zone}&read=1&write=1", keyspace="users", timeout=PATIENCE_S)
+    return Client(f"{cluster.url}?zone={zone}&read=1&write=1", keyspace="users", timeout=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
@@ -43,8 +43,8 @@ def test_the_loser_of_two_sides_is_in_the_ledger_and_can_be_restored(cluster: Lo
         cluster.kill("n1")  # what was noted is on a disk
         cluster.heal()
         cluster.start("n1")
-        assert wait_until(lambda: right.conflicts.count().total == len(KEYS), PATIENCE_S), right.conflicts.count()
-        assert wait_until(lambda: all(left.get(key) == b"right" for key in KEYS), PATIENCE_S)
+        assert wait_until(lambda: right.conflicts.count().total == len(KEYS), TIMEOUT_S), right.conflicts.count()
+        assert wait_until(lambda: all(left.get(key) == b"right" for key in KEYS), TIMEOUT_S)
         found = {lost.key.decode(): lost for lost in left.conflicts.list("user:", limit=None)}
         assert sorted(found) == sorted(KEYS)
         lost = found[KEYS[0]]
@@ -53,7 +53,7 @@ def test_the_loser_of_two_sides_is_in_the_ledger_and_can_be_restored(cluster: Lo
         assert left.outcome(lost.id).written, "it was acknowledged once"
         right.conflicts.restore(lost.id)
         assert right.get(KEYS[0]) == b"left"
-        assert wait_until(lambda: left.get(KEYS[0]) == b"left", PATIENCE_S)
+        assert wait_until(lambda: left.get(KEYS[0]) == b"left", TIMEOUT_S)
         assert right.conflicts.count().total == len(KEYS), "what was restored on purpose lost to nobody"
         with pytest.raises(NotFound):
             right.conflicts.restore("7f3a-1c")

@@ -20,7 +20,7 @@ from kvstore.core.errors import (
     PreconditionFailed,
     ValueTooLarge,
 )
-from kvstore.local.embedded import Database, EmbeddedLink
+from kvstore.local.embedded import Database, EmbeddedTransport
 from kvstore.local.process import wait_until
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.journal import Journal
@@ -107,12 +107,12 @@ def test_a_slow_disk_delays_neither_deadlines_nor_other_requests(db: Database, d
 
 def test_a_failed_attempt_is_repeated_with_its_operation_id(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
     """Once nothing was written, once something was: the key changes once."""
-    write = EmbeddedLink.write
+    write = EmbeddedTransport.write
 
-    def refused(link: EmbeddedLink, *arguments: Any) -> None:
+    def refused(link: EmbeddedTransport, *arguments: Any) -> None:
         arguments[4](b"", 0, Overloaded("try again", retry_after_ms=1))
 
-    def interrupted(link: EmbeddedLink, *arguments: Any) -> None:
+    def interrupted(link: EmbeddedTransport, *arguments: Any) -> None:
         on_answer = arguments[4]
 
         def lose(results: bytes, stamp: int, error: KvError | None) -> None:
@@ -121,7 +121,7 @@ def test_a_failed_attempt_is_repeated_with_its_operation_id(db: Database, monkey
         write(link, *arguments[:4], lose, arguments[5])
 
     for attempt in (refused, interrupted):
-        monkeypatch.setattr(EmbeddedLink, "write", attempt)
+        monkeypatch.setattr(EmbeddedTransport, "write", attempt)
         version = db.put("key", attempt.__name__.encode())
         assert [record.version for record in db.history("key", limit=1)] == [version]
     assert [record.value for record in db.history("key")] == [b"interrupted", b"refused"]

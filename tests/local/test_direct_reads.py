@@ -13,7 +13,7 @@ import kvstore
 from kvstore.client import codecs
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, EmptyKey, UnknownKeyspace
 from kvstore.core.ids import GroupId
-from kvstore.local.embedded import Database, EmbeddedLink
+from kvstore.local.embedded import Database, EmbeddedTransport
 from kvstore.node.config import StorageConfig
 
 
@@ -113,22 +113,22 @@ async def test_other_tasks_run_during_direct_reads(tmp_path: Path) -> None:
 def test_reads_never_go_back_while_values_move_to_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two threads read what a third one writes, through many flushes; some reads wait for steps of the node."""
     small = StorageConfig(flush_rows_max=20, flush_slice_rows=5, flush_interval_ms=5, journal_bytes=64 << 10)
-    create = EmbeddedLink.__init__
+    create = EmbeddedTransport.__init__
 
-    def with_small_flushes(link: EmbeddedLink, *arguments: Any) -> None:
+    def with_small_flushes(link: EmbeddedTransport, *arguments: Any) -> None:
         create(link, *arguments)
         object.__setattr__(link._config, "storage", small)
 
-    monkeypatch.setattr(EmbeddedLink, "__init__", with_small_flushes)
+    monkeypatch.setattr(EmbeddedTransport, "__init__", with_small_flushes)
     direct, wrong = [0], list[str]()
-    read_key = EmbeddedLink.read_key
+    read_key = EmbeddedTransport.read_key
 
-    def counted(link: EmbeddedLink, group: GroupId, key: bytes) -> bytes | None:
+    def counted(link: EmbeddedTransport, group: GroupId, key: bytes) -> bytes | None:
         value = read_key(link, group, key)
         direct[0] += 1
         return value
 
-    monkeypatch.setattr(EmbeddedLink, "read_key", counted)
+    monkeypatch.setattr(EmbeddedTransport, "read_key", counted)
     with kvstore.open(tmp_path / "db") as db:
         keys, written = [f"k{i}" for i in range(10)], [0]
         db.put_many(dict.fromkeys(keys, b"0"))

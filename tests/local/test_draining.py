@@ -11,7 +11,7 @@ from kvstore.local.topology import Topology
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 WRITERS = 12
 ROWS, VALUE = 40, b"v" * 100_000
 
@@ -37,7 +37,7 @@ def test_calls_around_a_clean_stop_end_well_or_as_unavailable() -> None:
 
         def write() -> None:
             while not stopped.is_set():
-                ending("put", lambda: kv.Put(pb.PutRequest(key=b"key", value=b"v"), timeout=PATIENCE_S))
+                ending("put", lambda: kv.Put(pb.PutRequest(key=b"key", value=b"v"), timeout=TIMEOUT_S))
 
         def read_slowly() -> None:
             nonlocal rows
@@ -54,7 +54,7 @@ def test_calls_around_a_clean_stop_end_well_or_as_unavailable() -> None:
         assert cluster.stop(1)
         stopped.set()
         for thread in threads:
-            thread.join(PATIENCE_S)
+            thread.join(TIMEOUT_S)
     assert {status for what, status in ends if what == "put"} == {grpc.StatusCode.OK, grpc.StatusCode.UNAVAILABLE}
     assert ("watch", grpc.StatusCode.UNAVAILABLE) in ends, "it has no end of its own"
     assert ("scan", grpc.StatusCode.OK) in ends and rows == ROWS, "what runs may finish"

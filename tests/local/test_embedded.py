@@ -37,7 +37,7 @@ from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, 
 from kvstore.storage.lmdb_engine import DATA_FILE
 
 ROOT = Path(__file__).parents[2]
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def test_what_was_written_is_there_when_it_is_opened_again(tmp_path: Path) -> None:
@@ -65,7 +65,7 @@ def test_a_value_expires_also_if_the_database_was_closed_meanwhile(mode: str, tm
             batch.put("soon too", b"3", ttl="100ms")
         brief.put("stays", b"4")
     with kvstore.open(tmp_path / "notes", keyspace="brief") as brief:
-        assert wait_until(lambda: dict(brief.scan()) == {b"late": b"2", b"stays": b"4"}, PATIENCE_S)
+        assert wait_until(lambda: dict(brief.scan()) == {b"late": b"2", b"stays": b"4"}, TIMEOUT_S)
         record = brief.read("late")
         assert record.expires is not None and record.written is not None
         assert record.expires - record.written == timedelta(hours=1)
@@ -253,7 +253,7 @@ def damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         patch.setattr(NodeConfig, "single", lambda path: soon)
         with kvstore.open(folder) as db:
             db.put_many({"bad": b"precious", **{f"good:{i}": b"%d" % i for i in range(50)}})
-            assert wait_until(lambda: not unflushed_rows(db), PATIENCE_S), "values never reached their rows"
+            assert wait_until(lambda: not unflushed_rows(db), TIMEOUT_S), "values never reached their rows"
     damage(folder, b"bad")
     return folder
 

@@ -45,12 +45,12 @@ def test_a_cursor_goes_on_within_a_snapshot(space: Space[bytes]) -> None:
     with space.watch(prefix="c", snapshot=True) as events:
         seen = [next(events) for _ in range(4)]
     space.put("c-new", b"1")
-    told = {event.key for event in seen}
+    reported = {event.key for event in seen}
     with space.watch(prefix="c", since=seen[-1].cursor) as events:
-        while len(told) < 10:
+        while len(reported) < 10:
             event = next(events)
             assert event.kind in (EventKind.SNAPSHOT, EventKind.PUT)
-            told.add(event.key)
+            reported.add(event.key)
 
 
 def test_counters_are_told_as_people_see_them(database: Client) -> None:

@@ -21,7 +21,7 @@ from kvstore.sim.faults import Fault, NetworkFaults
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 N1, N2, N3 = NODES = [NodeId(f"n{number}") for number in (1, 2, 3)]
 
 
@@ -45,7 +45,7 @@ class Trial:
             self.work()
             return bool(what())
 
-        return wait_until(holds, PATIENCE_S)
+        return wait_until(holds, TIMEOUT_S)
 
     def counts(self, node: NodeId, kind: str) -> float:
         """How often that was done to messages of this node."""
@@ -55,7 +55,7 @@ class Trial:
         return sum(float(line.removeprefix(name)) for line in lines if line.startswith(name))
 
     def status(self, node: NodeId) -> dict[str, object]:
-        return status_of(self.cluster.node(node).http, PATIENCE_S) or {}
+        return status_of(self.cluster.node(node).http, TIMEOUT_S) or {}
 
     def has_flushed(self, node: NodeId) -> bool:
         """Whether the node has applied writes of every partition, and all of them are in its data file."""
@@ -64,7 +64,7 @@ class Trial:
         applied = [group["applied"] for group in self.status(node).get("groups", ())]
         return min(applied, default=0) > 2 and all(line.endswith(" 0.0") for line in lags)
 
-    def hears(self, node: NodeId, peer: NodeId) -> bool:
+    def is_connected(self, node: NodeId, peer: NodeId) -> bool:
         return bool(self.status(node)["peers"][peer]["up"])  # type: ignore[index]
 
 
@@ -72,21 +72,21 @@ class Trial:
 def trial() -> Iterator[Trial]:
     with (
         LocalCluster.create(Topology.plain(3, name="trial")) as cluster,
-        Client(cluster.url, timeout=PATIENCE_S) as client,
+        Client(cluster.url, timeout=TIMEOUT_S) as client,
     ):
         yield Trial(cluster, client)
 
 
-Scene = Callable[[Trial], None]
-SCENES: dict[Scene, tuple[type, ...]] = {}
+Scenario = Callable[[Trial], None]
+SCENARIOS: dict[Scenario, tuple[type, ...]] = {}
 
 
-def about(*kinds: type) -> Callable[[Scene], Scene]:
+def about(*kinds: type) -> Callable[[Scenario], Scenario]:
     """Which words a scene is about."""
 
-    def noted(scene: Scene) -> Scene:
-        SCENES[scene] = kinds
-        return scene
+    def noted(scenario: Scenario) -> Scenario:
+        SCENARIOS[scenario] = kinds
+        return scenario
 
     return noted
 
@@ -138,14 +138,14 @@ def test_what_one_node_refuses_is_done_to_no_other() -> None:
 def partition(trial: Trial) -> None:
     cut = words.Partition("one way", ((N1, N2), (N1, N3)))
     trial.inject(cut)
-    assert trial.sees(lambda: not trial.hears(N2, N1) and not trial.hears(N3, N1))
-    assert trial.hears(N1, N2), "the other way is open"
+    assert trial.sees(lambda: not trial.is_connected(N2, N1) and not trial.is_connected(N3, N1))
+    assert trial.is_connected(N1, N2), "the other way is open"
     trial.inject(words.Crash((N1,)))
     trial.inject(words.Restart((N1,)))
     assert trial.sees(lambda: trial.status(N1)), "it never came back"
-    assert not trial.hears(N2, N1), "the network did not restart"
+    assert not trial.is_connected(N2, N1), "the network did not restart"
     trial.inject(words.Mend(cut))
-    assert trial.sees(lambda: trial.hears(N2, N1) and trial.hears(N3, N1))
+    assert trial.sees(lambda: trial.is_connected(N2, N1) and trial.is_connected(N3, N1))
 
 
 @about(words.Weather)
@@ -255,7 +255,7 @@ def bit_rot(trial: Trial) -> None:
     with pytest.raises(InvalidRequest, match="running"):
         trial.inject(words.BitRot(N1, b"v"))
     trial.work()
-    assert wait_until(lambda: trial.has_flushed(N1), PATIENCE_S)
+    assert wait_until(lambda: trial.has_flushed(N1), TIMEOUT_S)
     assert trial.cluster.stop(N1)
     assert not verify_directory(trial.cluster.data_path(N1)).findings
     trial.inject(words.BitRot(N1, b"v"))
@@ -271,8 +271,8 @@ def leader_transfer(trial: Trial) -> None:
         return any(group["group"] == METADATA_GROUP and group["role"] == "leader" for group in groups)
 
     for node in (N1, N2):
-        ask = words.LeaderTransfer(METADATA_GROUP, node)  # refused as long as the node is not up to date
-        assert trial.sees(lambda node=node, ask=ask: leads(node) or trial.inject(ask))  # type: ignore[misc]
+        request = words.LeaderTransfer(METADATA_GROUP, node)  # refused as long as the node is not up to date
+        assert trial.sees(lambda node=node, request=request: leads(node) or trial.inject(request))  # type: ignore[misc]
 
 
 @about(words.Heal)
@@ -282,16 +282,16 @@ def heal(trial: Trial) -> None:
 
 
 def test_there_is_a_scene_about_every_word() -> None:
-    assert {word for about in SCENES.values() for word in about} == set(get_args(Fault))
+    assert {word for about in SCENARIOS.values() for word in about} == set(get_args(Fault))
 
 
-@pytest.mark.parametrize("scene", SCENES, ids=lambda scene: scene.__name__)
-def test_it_is_done_seen_and_taken_back(trial: Trial, scene: Scene) -> None:
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
+def test_it_is_done_seen_and_taken_back(trial: Trial, scenario: Scenario) -> None:
     try:
-        scene(trial)
+        scenario(trial)
     finally:
         trial.inject(words.Heal())
         trial.cluster.wait_ready()
     assert {trial.cluster.state(node) for node in NODES} == {"up"}
-    trial.client.put("last", scene.__name__.encode())
-    assert trial.client.get("last") == scene.__name__.encode()
+    trial.client.put("last", scenario.__name__.encode())
+    assert trial.client.get("last") == scenario.__name__.encode()

@@ -118,8 +118,8 @@ def run_on_a_small_disk(script: str, folder: Path, size: str) -> None:
     if shutil.which("unshare") is None or subprocess.run([*PRIVATE, mount + "true"], capture_output=True).returncode:
         pytest.skip("this machine lets us mount no file system")
     command = shlex.join([sys.executable, "-c", dedent(COMMON) + dedent(script), str(folder)])
-    told = subprocess.run([*PRIVATE, mount + command], capture_output=True, cwd=ROOT, text=True)
-    assert told.returncode == 0, told.stderr
+    reported = subprocess.run([*PRIVATE, mount + command], capture_output=True, cwd=ROOT, text=True)
+    assert reported.returncode == 0, reported.stderr
 
 
 def test_an_embedded_database(tmp_path: Path) -> None:

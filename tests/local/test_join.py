@@ -22,28 +22,28 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.node.config import ClusterConfig
-from tests.server.real_nodes import Stage, staged
+from tests.server.real_nodes import InProcessCluster, running_cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path / "stage", 1) as stage:
-        async with kvstore.AsyncClient(url(stage)) as client:
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path / "stage", 1) as cluster:
+        async with kvstore.AsyncClient(url(cluster)) as client:
             await client.create_keyspace("notes", mode="multileader", partitions=2)
             await client.create_keyspace("carts", partitions=1)
-        yield stage
+        yield cluster
 
 
-def url(stage: Stage) -> str:
-    return f"kv://{stage.members[0].client}"
+def url(cluster: InProcessCluster) -> str:
+    return f"kv://{cluster.members[0].client}"
 
 
-async def test_what_cannot_be_joined(stage: Stage, tmp_path: Path) -> None:
+async def test_what_cannot_be_joined(cluster: InProcessCluster, tmp_path: Path) -> None:
     cases: list[tuple[str, str, type[KvError], str]] = [
-        (url(stage), "never", UnknownKeyspace, "no keyspace 'never'"),
-        (url(stage), "carts", WrongMode, "in leader mode: only multileader keyspaces can be joined"),
+        (url(cluster), "never", UnknownKeyspace, "no keyspace 'never'"),
+        (url(cluster), "carts", WrongMode, "in leader mode: only multileader keyspaces can be joined"),
         ("kv://127.0.0.1:1", "notes", NotConnected, "must reach the cluster once"),
         ("http://127.0.0.1:1", "notes", InvalidRequest, "scheme"),
     ]
@@ -58,71 +58,77 @@ async def test_what_cannot_be_joined(stage: Stage, tmp_path: Path) -> None:
             await db.sync()
         await db.create_keyspace("notes")
     with pytest.raises(KeyspaceExists, match="belongs to no cluster"):
-        await kvstore.open_async(tmp_path / "laptop", join=url(stage), keyspace="notes")
+        await kvstore.open_async(tmp_path / "laptop", join=url(cluster), keyspace="notes")
 
 
-async def test_a_prefix_is_for_life(stage: Stage, tmp_path: Path) -> None:
-    async with await kvstore.open_async(tmp_path / "ada", join=f"{url(stage)}/notes", prefix="ada:") as db:
+async def test_a_prefix_is_for_life(cluster: InProcessCluster, tmp_path: Path) -> None:
+    async with await kvstore.open_async(tmp_path / "ada", join=f"{url(cluster)}/notes", prefix="ada:") as db:
         await db.put("ada:1", b"1")
-    async with await kvstore.open_async(tmp_path / "ada", join=url(stage), keyspace="notes", prefix="ada:") as db:
+    async with await kvstore.open_async(tmp_path / "ada", join=url(cluster), keyspace="notes", prefix="ada:") as db:
         assert await db.get("ada:1") == b"1"
     with pytest.raises(InvalidRequest, match="was joined with prefix b'ada:', which is fixed"):
-        await kvstore.open_async(tmp_path / "ada", join=url(stage), keyspace="notes", prefix="bob:")
+        await kvstore.open_async(tmp_path / "ada", join=url(cluster), keyspace="notes", prefix="bob:")
 
 
-async def test_a_tombstone_waits_for_who_is_away_until_that_one_is_forgotten(stage: Stage, tmp_path: Path) -> None:
-    async with kvstore.AsyncClient(url(stage), keyspace="plans", timeout=PATIENCE_S) as client:
+async def test_a_tombstone_waits_for_who_is_away_until_that_one_is_forgotten(
+    cluster: InProcessCluster, tmp_path: Path
+) -> None:
+    async with kvstore.AsyncClient(url(cluster), keyspace="plans", timeout=TIMEOUT_S) as client:
         await client.create_keyspace("plans", mode="multileader", conflicts="lww", partitions=2)
-        async with await kvstore.open_async(tmp_path / "laptop", join=f"{url(stage)}/plans", name="laptop") as db:
+        async with await kvstore.open_async(tmp_path / "laptop", join=f"{url(cluster)}/plans", name="laptop") as db:
             await db.put("1", b"1")
-            await db.sync(timeout=PATIENCE_S)
+            await db.sync(timeout=TIMEOUT_S)
         assert (await client.why_not_gc("1")).state == "alive"
         assert await client.delete("1")
         found = await client.why_not_gc("1")
         assert (found.state, list(found.objections)) == ("kept", ["laptop"])
         assert "has not applied it" in found.objections["laptop"]
         await client.forget_leader("laptop")
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while (await client.why_not_gc("1")).state != "absent":  # noqa: ASYNC110 - nobody else tells
                 await asyncio.sleep(0.05)
         with pytest.raises(WrongMode, match="are removed together with their history"):
             await client.keyspace("carts").why_not_gc("1")
 
 
-async def test_where_the_last_writer_wins_old_writes_do_not_come_back(stage: Stage, tmp_path: Path) -> None:
-    async with kvstore.AsyncClient(url(stage)) as client:
+async def test_where_the_last_writer_wins_old_writes_do_not_come_back(
+    cluster: InProcessCluster, tmp_path: Path
+) -> None:
+    async with kvstore.AsyncClient(url(cluster)) as client:
         await client.create_keyspace("plans", mode="multileader", conflicts="lww", partitions=2)
-    async with await kvstore.open_async(tmp_path / "laptop", join=url(stage), keyspace="plans") as db:
+    async with await kvstore.open_async(tmp_path / "laptop", join=url(cluster), keyspace="plans") as db:
         await db.put("1", b"1")
-        await db.sync(timeout=PATIENCE_S)
+        await db.sync(timeout=TIMEOUT_S)
     shutil.copytree(tmp_path / "laptop", tmp_path / "copy")
     async with await kvstore.open_async(tmp_path / "copy", keyspace="plans") as copy:
         await copy.put("2", b"2")
         with pytest.raises(ClonedLeader, match=r"copied or moved.*Join from an empty folder"):
-            await copy.sync(timeout=PATIENCE_S)
+            await copy.sync(timeout=TIMEOUT_S)
     with pytest.raises(InvalidRequest, match=r"cannot rejoin.*undo newer deletes"):
-        await kvstore.open_async(tmp_path / "copy", join=url(stage), keyspace="plans", rejoin=True)
+        await kvstore.open_async(tmp_path / "copy", join=url(cluster), keyspace="plans", rejoin=True)
     async with await kvstore.open_async(tmp_path / "laptop", keyspace="plans") as db:
-        await db.sync(timeout=PATIENCE_S)
+        await db.sync(timeout=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("other", [WrongTimeline, WrongCluster])
-async def test_a_cluster_that_was_made_anew_is_not_the_same(stage: Stage, tmp_path: Path, other: type[KvError]) -> None:
-    async with await kvstore.open_async(tmp_path / "laptop", join=url(stage), keyspace="notes") as db:
+async def test_a_cluster_that_was_made_anew_is_not_the_same(
+    cluster: InProcessCluster, tmp_path: Path, other: type[KvError]
+) -> None:
+    async with await kvstore.open_async(tmp_path / "laptop", join=url(cluster), keyspace="notes") as db:
         await db.put("1", b"sent")
-        await db.sync(timeout=PATIENCE_S)
-        await stage.stop("n1")
+        await db.sync(timeout=TIMEOUT_S)
+        await cluster.stop("n1")
         await db.put("2", b"written alone")
         with pytest.raises(DeadlineExceeded, match="local writes are kept"):
             await db.sync(timeout=0.2)
         shutil.rmtree(tmp_path / "stage")
-        config = stage.config("n1")
+        config = cluster.config("n1")
         if other is WrongCluster:
             config = replace(config, cluster=ClusterConfig(id="another", nodes=config.cluster.nodes))
-        await stage.start("n1", config)
-        await stage.ready()
+        await cluster.start("n1", config)
+        await cluster.ready()
         with pytest.raises(other):
-            await db.sync(timeout=PATIENCE_S)
+            await db.sync(timeout=TIMEOUT_S)
         [report] = (await db.status()).nodes
         assert any("no longer synchronized" in problem for problem in report["problems"])
         assert await db.get("1") == b"sent" and await db.get("2") == b"written alone"

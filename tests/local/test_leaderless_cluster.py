@@ -16,7 +16,7 @@ from kvstore.v1 import kv_pb2, kv_pb2_grpc
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 1_000}}
 
 
@@ -28,7 +28,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def at(cluster: LocalCluster, node: str) -> Client:
     """A client that knows this node alone."""
-    return Client(f"kv://{cluster.node(node).client}", timeout=PATIENCE_S)
+    return Client(f"kv://{cluster.node(node).client}", timeout=TIMEOUT_S)
 
 
 def put_at(cluster: LocalCluster, node: str, key: bytes, value: bytes) -> None:
@@ -36,11 +36,11 @@ def put_at(cluster: LocalCluster, node: str, key: bytes, value: bytes) -> None:
     options = [("grpc.max_send_message_length", 16 << 20)]
     with grpc.insecure_channel(cluster.node(node).client, options=options) as channel:
         request = kv_pb2.PutRequest(keyspace="carts", key=key, value=value)
-        kv_pb2_grpc.KvStub(channel).Put(request, timeout=PATIENCE_S)
+        kv_pb2_grpc.KvStub(channel).Put(request, timeout=TIMEOUT_S)
 
 
 def test_two_sides_of_a_cut_network_write_and_agree_afterwards(cluster: LocalCluster) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=4, write_quorum=1, read_quorum=2)
         carts = db.keyspace("carts")
         for number in range(100):
@@ -57,7 +57,7 @@ def test_two_sides_of_a_cut_network_write_and_agree_afterwards(cluster: LocalClu
             found = [sorted(sibling.value for sibling in carts.read(key).siblings) for key in read]
             return all(values == [b"left", b"right"] for values in found)
 
-        assert wait_until(agree, PATIENCE_S), "siblings are missing"
+        assert wait_until(agree, TIMEOUT_S), "siblings are missing"
         for key in read:
             carts.put(key, b"both", context=carts.read(key))
         assert all(carts.get(key) == b"both" for key in read)
@@ -65,14 +65,14 @@ def test_two_sides_of_a_cut_network_write_and_agree_afterwards(cluster: LocalClu
 
 def test_siblings_that_are_more_than_a_request_together_can_be_resolved(cluster: LocalCluster) -> None:
     """Neither side of the cut knew that there would be another large value."""
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, write_quorum=1, value_bytes_max=15 << 20)
         carts = db.keyspace("carts")
         cluster.partition([1], [2, 3])
         put_at(cluster, "n1", b"film", b"l" * (9 << 20))
         put_at(cluster, "n2", b"film", b"r" * (9 << 20))
         cluster.heal()
-        assert wait_until(lambda: len(carts.read("film", read="all").siblings) == 2, PATIENCE_S)
+        assert wait_until(lambda: len(carts.read("film", read="all").siblings) == 2, TIMEOUT_S)
         with pytest.raises(SiblingsExceeded):
             carts.put("film", b"m" * (9 << 20))
         record = carts.read("film")
@@ -82,7 +82,7 @@ def test_siblings_that_are_more_than_a_request_together_can_be_resolved(cluster:
 
 
 def test_a_minority_cannot_reach_a_quorum_and_says_who_is_there(cluster: LocalCluster) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1)
         cluster.partition([1], [2, 3])
         with at(cluster, "n2") as right:
@@ -99,13 +99,13 @@ def test_a_minority_cannot_reach_a_quorum_and_says_who_is_there(cluster: LocalCl
                 return False
 
         def is_alone() -> bool:
-            told = status_of(cluster.node("n1").http)
-            return told is not None and not any(peer["up"] for peer in told["peers"].values())
+            reported = status_of(cluster.node("n1").http)
+            return reported is not None and not any(peer["up"] for peer in reported["peers"].values())
 
-        assert wait_until(is_alone, PATIENCE_S), "before that it may keep what it cannot pass on"
+        assert wait_until(is_alone, TIMEOUT_S), "before that it may keep what it cannot pass on"
         cluster.kill("n2")
         cluster.kill("n3")
-        assert wait_until(refused, PATIENCE_S), "n1 never said so"
+        assert wait_until(refused, TIMEOUT_S), "n1 never said so"
         for node in ("n2", "n3"):
             cluster.start(node, wait=False)
         cluster.wait_ready(["n2", "n3"])

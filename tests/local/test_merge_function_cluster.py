@@ -11,11 +11,11 @@ from kvstore.local.cluster import LocalCluster
 from kvstore.local.embedded import open_database
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from tests.local.test_merging_cluster import beside
+from tests.local.test_crdt_cluster import beside
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 SETTINGS = {"merge": {"functions": ["our_shop:cart"]}, "leaderless": {"exchange_interval_ms": 1_000}}
 MODULE = """
 import kvstore
@@ -59,7 +59,7 @@ def test_an_embedded_database_is_told_of_its_functions(
 
 
 def test_carts_merge_and_a_node_without_the_function_serves_nobody(cluster: LocalCluster, module: Path) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         with pytest.raises(UnknownMergeFunction, match=r"cart@1, only cart@2, json-union@1"):
             db.create_keyspace("baskets", mode="leaderless", conflicts="merge:cart@1")
         db.create_keyspace("baskets", mode="leaderless", conflicts="merge:cart@2", partitions=1)
@@ -87,5 +87,5 @@ def test_carts_merge_and_a_node_without_the_function_serves_nobody(cluster: Loca
         def problems() -> list[str]:
             return [problem for node in db.status().nodes for problem in node["problems"]]
 
-        said = "baskets is not served here: there is no merge function cart@2"
-        assert wait_until(lambda: said in problems(), PATIENCE_S)
+        output = "baskets is not served here: there is no merge function cart@2"
+        assert wait_until(lambda: output in problems(), TIMEOUT_S)

@@ -12,7 +12,7 @@ from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 KEYS = [f"note:{number}" for number in range(50)]
 
 
@@ -24,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def near(cluster: LocalCluster, zone: str) -> Client:
     """A client in this zone: it asks the leader that is there. Each of the three nodes has a zone of its own."""
-    return Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=PATIENCE_S)
+    return Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=TIMEOUT_S)
 
 
 def test_leaders_write_alone_and_agree_when_the_network_is_whole_again(cluster: LocalCluster) -> None:
@@ -32,7 +32,7 @@ def test_leaders_write_alone_and_agree_when_the_network_is_whole_again(cluster: 
         left.create_keyspace("notes", mode="multileader", partitions=4)
         for key in KEYS:
             left.put(key, b"old")
-        assert wait_until(lambda: all(right.get(key) == b"old" for key in KEYS), PATIENCE_S)
+        assert wait_until(lambda: all(right.get(key) == b"old" for key in KEYS), TIMEOUT_S)
         cluster.partition([1], [2, 3])
         seen = {key: left.read(key) for key in KEYS}
         for key in KEYS:
@@ -47,10 +47,10 @@ def test_leaders_write_alone_and_agree_when_the_network_is_whole_again(cluster: 
         def agree(client: Client) -> bool:
             return all(sorted(one.value for one in client.read(key).siblings) == [b"left", b"right"] for key in KEYS)
 
-        assert wait_until(lambda: agree(left) and agree(right), PATIENCE_S), "siblings are missing"
+        assert wait_until(lambda: agree(left) and agree(right), TIMEOUT_S), "siblings are missing"
         for key in KEYS:
             right.resolve(right.read(key), b"both")
-        assert wait_until(lambda: all(left.get(key) == b"both" for key in KEYS), PATIENCE_S)
+        assert wait_until(lambda: all(left.get(key) == b"both" for key in KEYS), TIMEOUT_S)
 
 
 def test_a_star_goes_on_without_its_hub(cluster: LocalCluster) -> None:
@@ -59,16 +59,16 @@ def test_a_star_goes_on_without_its_hub(cluster: LocalCluster) -> None:
         assert (made.replicas, made.topology, made.hub) == (3, "star", "n2")
         assert hubs(left) == {"n2"}
         left.put_many(dict.fromkeys(KEYS, b"by way of n2"))
-        assert wait_until(lambda: all(right.get(key) == b"by way of n2" for key in KEYS), PATIENCE_S)
+        assert wait_until(lambda: all(right.get(key) == b"by way of n2" for key in KEYS), TIMEOUT_S)
         cluster.kill("n2")
         for key in KEYS:
             left.put(key, b"without it", context=left.read(key), write=2)
-        assert wait_until(lambda: all(right.get(key) == b"without it" for key in KEYS), PATIENCE_S)
+        assert wait_until(lambda: all(right.get(key) == b"without it" for key in KEYS), TIMEOUT_S)
         assert hubs(left) == {"n1", "n3"}, "the first replica of each partition that is up"
         cluster.start("n2")
         with near(cluster, "z2") as back:
-            assert wait_until(lambda: all(back.get(key) == b"without it" for key in KEYS), PATIENCE_S)
-        assert wait_until(lambda: hubs(left) == {"n2"}, PATIENCE_S)
+            assert wait_until(lambda: all(back.get(key) == b"without it" for key in KEYS), TIMEOUT_S)
+        assert wait_until(lambda: hubs(left) == {"n2"}, TIMEOUT_S)
 
 
 def hubs(client: Client) -> set[str]:

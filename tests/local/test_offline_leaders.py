@@ -28,7 +28,7 @@ from kvstore.server.offline_sync import client as home_links
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 @pytest.fixture
 def notes(cluster: LocalCluster) -> Iterator[Client]:
     """A client of the cluster, in a new keyspace `notes`."""
-    with Client(cluster.url, keyspace="notes", timeout=PATIENCE_S) as client:
+    with Client(cluster.url, keyspace="notes", timeout=TIMEOUT_S) as client:
         client.create_keyspace("notes", mode="multileader", partitions=4)
         yield client
         client.drop_keyspace("notes")
@@ -51,7 +51,7 @@ def test_both_sides_write_while_they_are_apart_and_are_even_afterwards(
 ) -> None:
     notes.put_many({f"old:{i}": b"%d" % i for i in range(100)})
     with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
-        laptop.sync(timeout=PATIENCE_S)
+        laptop.sync(timeout=TIMEOUT_S)
         assert len(list(laptop.scan("old:"))) == 100
         for node in (1, 2, 3):
             cluster.kill(node)
@@ -65,9 +65,9 @@ def test_both_sides_write_while_they_are_apart_and_are_even_afterwards(
         cluster.start(node, wait=node == 3)
     notes.put("theirs", b"written while it was closed")
     with kvstore.open(tmp_path / "laptop", keyspace="notes") as laptop:
-        laptop.sync(timeout=PATIENCE_S)
+        laptop.sync(timeout=TIMEOUT_S)
         assert laptop.get("theirs") == b"written while it was closed"
-        assert wait_until(lambda: notes.get("mine too") == b"and in another life", PATIENCE_S)
+        assert wait_until(lambda: notes.get("mine too") == b"and in another life", TIMEOUT_S)
         assert notes.get("mine") == b"written alone" and notes.get("old:1") == b"changed alone"
 
 
@@ -87,12 +87,12 @@ def test_it_says_nothing_while_it_is_told_to_be_offline(cluster: LocalCluster, n
 def test_one_with_a_prefix_has_only_its_keys(cluster: LocalCluster, notes: Client, tmp_path: Path) -> None:
     notes.put_many({f"{whose}:{i}": b"before" for whose in ("ada", "bob") for i in range(40)})
     with kvstore.open(tmp_path / "ada", join=cluster.url, keyspace="notes", prefix="ada:") as ada:
-        ada.sync(timeout=PATIENCE_S)
+        ada.sync(timeout=TIMEOUT_S)
         notes.put_many({f"{whose}:{i}": b"after" for whose in ("ada", "bob") for i in range(40, 80)})
         ada.put("ada:mine", b"by ada")
-        ada.sync(timeout=PATIENCE_S)
+        ada.sync(timeout=TIMEOUT_S)
         assert {key[:4] for key, _ in ada.scan()} == {b"ada:"} and len(list(ada.scan())) == 81
-        assert wait_until(lambda: notes.get("ada:mine") == b"by ada", PATIENCE_S)
+        assert wait_until(lambda: notes.get("ada:mine") == b"by ada", TIMEOUT_S)
         for refused in (lambda: ada.put("bob:1", b"by ada"), lambda: ada.get("bob:1")):
             with pytest.raises(OutsidePrefix, match="ada:"):
                 refused()
@@ -105,22 +105,22 @@ def test_one_that_was_forgotten_is_told_so_and_comes_back_under_another_name(
     folder = tmp_path / "laptop"
     with kvstore.open(folder, join=cluster.url, keyspace="notes", name="laptop") as laptop:
         laptop.put("1", b"sent")
-        laptop.sync(timeout=PATIENCE_S)
-        assert wait_until(lambda: outside(notes) == {"laptop": True}, PATIENCE_S)
+        laptop.sync(timeout=TIMEOUT_S)
+        assert wait_until(lambda: outside(notes) == {"laptop": True}, TIMEOUT_S)
         notes.forget_leader("laptop")
-        assert wait_until(lambda: not any(outside(laptop).values()), PATIENCE_S)
+        assert wait_until(lambda: not any(outside(laptop).values()), TIMEOUT_S)
         with pytest.raises(ForgottenLeader, match="rejoin"):
             while True:  # a first connection that was still being made can admit it again
-                laptop.sync(timeout=PATIENCE_S)
+                laptop.sync(timeout=TIMEOUT_S)
                 with suppress(InvalidRequest):
                     notes.forget_leader("laptop")
                 time.sleep(0.5)
         laptop.put("2", b"written after that")
-        assert wait_until(lambda: outside(notes) == {}, PATIENCE_S)
+        assert wait_until(lambda: outside(notes) == {}, TIMEOUT_S)
     with kvstore.open(folder, join=cluster.url, keyspace="notes", name="again", rejoin=True) as laptop:
-        laptop.sync(timeout=PATIENCE_S)
-        assert wait_until(lambda: notes.get("2") == b"written after that", PATIENCE_S)
-        assert wait_until(lambda: outside(notes) == {"again": True}, PATIENCE_S)
+        laptop.sync(timeout=TIMEOUT_S)
+        assert wait_until(lambda: notes.get("2") == b"written after that", TIMEOUT_S)
+        assert wait_until(lambda: outside(notes) == {"again": True}, TIMEOUT_S)
     with pytest.raises(InvalidRequest, match="no offline leader 'laptop'; known: again"):
         notes.forget_leader("laptop")
 
@@ -130,7 +130,7 @@ def test_of_two_copies_one_is_refused_and_nothing_of_either_is_lost(
 ) -> None:
     with kvstore.open(tmp_path / "one", join=cluster.url, keyspace="notes", name="one") as one:
         one.put("shared", b"by both")
-        one.sync(timeout=PATIENCE_S)
+        one.sync(timeout=TIMEOUT_S)
     shutil.copytree(tmp_path / "one", tmp_path / "other")
     with kvstore.open(tmp_path / "one") as one, kvstore.open(tmp_path / "other") as other:
         for number in range(20):
@@ -139,15 +139,15 @@ def test_of_two_copies_one_is_refused_and_nothing_of_either_is_lost(
         refused = 0
         for copy in (one, other):
             try:
-                copy.sync("notes", timeout=PATIENCE_S)
+                copy.sync("notes", timeout=TIMEOUT_S)
             except ClonedLeader:
                 refused += 1
         assert refused == 1
     for name in ("one", "other"):
         with kvstore.open(tmp_path / name, join=cluster.url, keyspace="notes", name=f"{name}-now", rejoin=True) as copy:
-            copy.sync(timeout=PATIENCE_S)
+            copy.sync(timeout=TIMEOUT_S)
     with kvstore.open(tmp_path / "one", keyspace="notes") as one:
-        one.sync(timeout=PATIENCE_S)
+        one.sync(timeout=TIMEOUT_S)
         for number in range(20):
             assert (one.get(f"one:{number}"), one.get(f"other:{number}")) == (b"1", b"2")
 
@@ -158,27 +158,27 @@ def test_what_goes_wrong_once_does_not_end_the_sync(
     """A disk that is slow when the database is opened, and a stream that ends while it is written to."""
     folder = tmp_path / "laptop"
     with kvstore.open(folder, join=cluster.url, keyspace="notes") as laptop:
-        laptop.sync(timeout=PATIENCE_S)
+        laptop.sync(timeout=TIMEOUT_S)
     decide, go_on = home_links.commit_change, home_links.SyncStream.run
     troubles: list[Exception] = [DeadlineExceeded("no answer before the deadline"), InvalidStateError("it is over")]
 
-    async def decides_later(*asked: Any) -> None:
+    async def decides_later(*requested: Any) -> None:
         if len(troubles) == 2:
             raise troubles.pop(0)
-        await decide(*asked)
+        await decide(*requested)
 
-    async def goes_on_later(*asked: Any) -> None:
+    async def goes_on_later(*requested: Any) -> None:
         if troubles:
             raise troubles.pop(0)
-        await go_on(*asked)
+        await go_on(*requested)
 
     monkeypatch.setattr(home_links, "commit_change", decides_later)
     monkeypatch.setattr(home_links.SyncStream, "run", goes_on_later)
     with kvstore.open(folder, keyspace="notes") as laptop:
         laptop.put("mine", b"after all")
-        laptop.sync(timeout=PATIENCE_S)
+        laptop.sync(timeout=TIMEOUT_S)
         assert troubles == []
-        assert wait_until(lambda: notes.get("mine") == b"after all", PATIENCE_S)  # at whichever node is asked
+        assert wait_until(lambda: notes.get("mine") == b"after all", TIMEOUT_S)  # at whichever node is asked
 
 
 def outside(client: Client) -> dict[str, bool]:

@@ -11,7 +11,7 @@ import pytest
 from kvstore.local.process import AwakeTimeout, Process, start, start_watching, wait_until
 
 SLEEPER = ("/bin/sh", "-c", "echo $$ is up; exec sleep 1000")
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def ignore(_: Process) -> None:
@@ -30,12 +30,12 @@ def test_time_for_which_we_were_stopped_is_not_time_that_we_waited() -> None:
 
 def test_output_goes_to_the_log(tmp_path: Path) -> None:
     process = run(tmp_path, "/bin/sh", "-c", "echo out; echo err >&2; cat; echo $SHELL_WORD")
-    assert process.wait(PATIENCE_S)
+    assert process.wait(TIMEOUT_S)
     assert (tmp_path / "log").read_text() == "out\nerr\n\n"
 
 
 def test_arguments_arrive_as_they_are(tmp_path: Path) -> None:
-    assert run(tmp_path, "/bin/echo", "a  b", "$HOME", "*", "").wait(PATIENCE_S)
+    assert run(tmp_path, "/bin/echo", "a  b", "$HOME", "*", "").wait(TIMEOUT_S)
     assert (tmp_path / "log").read_text() == "a  b $HOME * \n"
 
 
@@ -43,11 +43,11 @@ def test_a_process_is_paused_resumed_and_killed(tmp_path: Path) -> None:
     process = run(tmp_path)
     assert process.is_alive
     assert process.signal(signal.SIGSTOP)
-    assert wait_until(lambda: process.state == "T", PATIENCE_S)
+    assert wait_until(lambda: process.state == "T", TIMEOUT_S)
     assert process.signal(signal.SIGCONT)
-    assert wait_until(lambda: process.state in ("R", "S", "D"), PATIENCE_S)
+    assert wait_until(lambda: process.state in ("R", "S", "D"), TIMEOUT_S)
     assert process.signal(signal.SIGKILL)
-    assert process.wait(PATIENCE_S)
+    assert process.wait(TIMEOUT_S)
     assert process.signal(signal.SIGKILL) is False
 
 
@@ -58,7 +58,7 @@ def test_another_process_with_the_same_id_is_left_alone(tmp_path: Path) -> None:
     assert not impostor.is_alive
     assert process.is_alive
     process.signal(signal.SIGKILL)
-    assert process.wait(PATIENCE_S)
+    assert process.wait(TIMEOUT_S)
 
 
 def test_a_process_that_cannot_be_written_down_never_runs(tmp_path: Path) -> None:
@@ -70,12 +70,12 @@ def test_a_process_that_cannot_be_written_down_never_runs(tmp_path: Path) -> Non
 
     with pytest.raises(OSError, match="no space"):
         start(("/bin/sh", "-c", f"touch {tmp_path}/ran"), tmp_path / "log", {}, full_disk)
-    assert seen[0].wait(PATIENCE_S)
+    assert seen[0].wait(TIMEOUT_S)
     assert not (tmp_path / "ran").exists()
 
 
 def test_a_command_that_does_not_exist_ends_and_says_so(tmp_path: Path) -> None:
-    assert run(tmp_path, "/no/such/program").wait(PATIENCE_S)
+    assert run(tmp_path, "/no/such/program").wait(TIMEOUT_S)
     assert "/no/such/program" in (tmp_path / "log").read_text()
 
 
@@ -83,18 +83,18 @@ def test_a_watcher_sees_its_stdin_end(tmp_path: Path) -> None:
     process, ours = start_watching(("/bin/cat",), tmp_path / "log", {})
     try:
         os.write(ours, b"still here\n")
-        assert wait_until(lambda: (tmp_path / "log").read_text() == "still here\n", PATIENCE_S)
+        assert wait_until(lambda: (tmp_path / "log").read_text() == "still here\n", TIMEOUT_S)
         assert process.is_alive
     finally:
         os.close(ours)
-    assert process.wait(PATIENCE_S)
+    assert process.wait(TIMEOUT_S)
 
 
 def test_other_children_do_not_keep_the_pipe_open(tmp_path: Path) -> None:
     process, ours = start_watching(("/bin/cat",), tmp_path / "log", {})
     with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as other:
         os.close(ours)
-        assert process.wait(PATIENCE_S)
+        assert process.wait(TIMEOUT_S)
         assert other.poll() is None
         other.communicate(b"\n")
 
@@ -113,21 +113,21 @@ ctypes.CDLL(None).pthread_exit(None)
 def test_a_process_is_there_until_its_last_thread_is_gone(tmp_path: Path) -> None:
     """Its first thread has ended, so the kernel calls it a zombie; but it goes on, and holds what it held."""
     process = run(tmp_path, sys.executable, "-c", MANY_THREADS)
-    assert wait_until(lambda: process.state == "Z", PATIENCE_S)
+    assert wait_until(lambda: process.state == "Z", TIMEOUT_S)
     assert process.is_alive
     process.signal(signal.SIGKILL)
-    assert process.wait(PATIENCE_S)
+    assert process.wait(TIMEOUT_S)
     with pytest.raises(ChildProcessError):
         os.waitpid(process.pid, os.WNOHANG)
 
 
 def test_a_zombie_that_its_parent_forgot_is_gone(tmp_path: Path) -> None:
     parent = run(tmp_path, "/bin/sh", "-c", "sleep 0 & echo $!; exec sleep 1000")
-    assert wait_until(lambda: (tmp_path / "log").read_text().endswith("\n"), PATIENCE_S)
+    assert wait_until(lambda: (tmp_path / "log").read_text().endswith("\n"), TIMEOUT_S)
     pid = (tmp_path / "log").read_text().strip()
     stat = Path("/proc", pid, "stat")
-    assert wait_until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "Z", PATIENCE_S)
+    assert wait_until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "Z", TIMEOUT_S)
     began = int(stat.read_text().rpartition(")")[2].split()[19])
     assert not Process(pid=int(pid), began=began).is_alive
     parent.signal(signal.SIGKILL)
-    assert parent.wait(PATIENCE_S)
+    assert parent.wait(TIMEOUT_S)

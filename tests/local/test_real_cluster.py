@@ -21,7 +21,7 @@ from kvstore.node.config_schema import split_address
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 @pytest.fixture
 def store(cluster: LocalCluster) -> Iterator[Client]:
-    with Client(cluster.url, timeout=PATIENCE_S) as made:
+    with Client(cluster.url, timeout=TIMEOUT_S) as made:
         yield made
 
 
@@ -78,8 +78,8 @@ def test_every_fault_in_turn(cluster: LocalCluster, store: Client) -> None:
         cluster.start(node, wait=False)
     cluster.wait_ready()
     go_on("all at once")
-    assert wait_until(lambda: framed_sessions(cluster) > 0, PATIENCE_S), "the client did not use the framed endpoint"
-    assert wait_until(lambda: status(cluster).is_healthy, PATIENCE_S), status(cluster).as_json()
+    assert wait_until(lambda: framed_sessions(cluster) > 0, TIMEOUT_S), "the client did not use the framed endpoint"
+    assert wait_until(lambda: status(cluster).is_healthy, TIMEOUT_S), status(cluster).as_json()
 
 
 def test_values_expire_on_all_nodes_through_kills(cluster: LocalCluster, store: Client) -> None:
@@ -89,10 +89,10 @@ def test_values_expire_on_all_nodes_through_kills(cluster: LocalCluster, store: 
     leader = store.where("brief:0").leader
     assert leader in cluster.nodes
     cluster.kill(leader)
-    assert wait_until(lambda: not list(store.scan("brief:", keys_only=True)), PATIENCE_S)
+    assert wait_until(lambda: not list(store.scan("brief:", keys_only=True)), TIMEOUT_S)
     cluster.start(leader)
     fast = store.with_options(consistency="follower")
-    assert wait_until(lambda: not fast.get_many(list(rows("brief"))), PATIENCE_S)
+    assert wait_until(lambda: not fast.get_many(list(rows("brief"))), TIMEOUT_S)
     assert store.get_many(list(rows("stays"))) == rows("stays")
     assert store.put("brief:0", b"again", if_absent=True)
 

@@ -17,7 +17,7 @@ from kvstore.sim.faults import CopyDisk, RestoreDisk
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 90.0
+TIMEOUT_S = 90.0
 MODES = ("leader", "leaderless", "multileader")
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
 
@@ -56,13 +56,13 @@ def is_whole(cluster: LocalCluster, node: NodeId, before: str) -> bool:
 
 
 def incarnation(cluster: LocalCluster, node: NodeId) -> str:
-    status = status_of(cluster.node(node).http, PATIENCE_S)
+    status = status_of(cluster.node(node).http, TIMEOUT_S)
     assert status is not None
     return str(status["incarnation"])
 
 
 def test_writes_after_the_copy_survive_the_stop_of_another_node(cluster: LocalCluster) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as client:
+    with Client(cluster.url, timeout=TIMEOUT_S) as client:
         for mode in MODES:
             client.create_keyspace(mode, mode=mode, partitions=2)
         write(client, "before")
@@ -73,7 +73,7 @@ def test_writes_after_the_copy_survive_the_stop_of_another_node(cluster: LocalCl
         write_past_a_heartbeat(client, "after the snapshot")
         cluster.inject(RestoreDisk(N2))
         cluster.start(N2)
-        assert wait_until(lambda: is_whole(cluster, N2, was), PATIENCE_S), status_of(cluster.node(N2).http, 5.0)
+        assert wait_until(lambda: is_whole(cluster, N2, was), TIMEOUT_S), status_of(cluster.node(N2).http, 5.0)
 
         # As a backup of the folder.
         was, data = incarnation(cluster, N3), Path(cluster.data_path(N3))
@@ -86,7 +86,7 @@ def test_writes_after_the_copy_survive_the_stop_of_another_node(cluster: LocalCl
         subprocess.run(["rm", "-r", data], check=True)
         subprocess.run(["cp", "-a", data.with_name("backup"), data], check=True)
         cluster.start(N3)
-        assert wait_until(lambda: is_whole(cluster, N3, was), PATIENCE_S), status_of(cluster.node(N3).http, 5.0)
+        assert wait_until(lambda: is_whole(cluster, N3, was), TIMEOUT_S), status_of(cluster.node(N3).http, 5.0)
 
         # The same after a stop of all nodes: only their disks still have the position.
         was = incarnation(cluster, N2)
@@ -97,7 +97,7 @@ def test_writes_after_the_copy_survive_the_stop_of_another_node(cluster: LocalCl
         cluster.inject(RestoreDisk(N2))
         for node in (N1, N2, N3):
             cluster.start(node, wait=False)
-        assert wait_until(lambda: is_whole(cluster, N2, was), PATIENCE_S), status_of(cluster.node(N2).http, 5.0)
+        assert wait_until(lambda: is_whole(cluster, N2, was), TIMEOUT_S), status_of(cluster.node(N2).http, 5.0)
 
         cluster.kill(N1)
         assert not [

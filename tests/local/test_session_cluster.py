@@ -11,7 +11,7 @@ from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 MODES = ("leader", "leaderless", "multileader")
 KEYS = [f"k{number}" for number in range(20)]
 
@@ -24,7 +24,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def near(cluster: LocalCluster, zone: str) -> Client:
     """A client in this zone: any replica will do, and it asks the one that is there first."""
-    return Client(f"{cluster.url}?zone={zone}", timeout=PATIENCE_S)
+    return Client(f"{cluster.url}?zone={zone}", timeout=TIMEOUT_S)
 
 
 def test_a_token_that_moves_to_a_node_that_is_behind_finds_what_it_has_seen(cluster: LocalCluster) -> None:

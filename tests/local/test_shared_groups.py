@@ -16,7 +16,7 @@ from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def test_partitions_of_a_group_survive_kills_and_restarts(cluster: LocalCluster) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         rows = {f"key:{i}": b"%d" % i for i in range(200)}
         db.put_many(rows)
         leaders = {db.where(key).leader for key in rows}
@@ -52,7 +52,7 @@ def test_partitions_of_a_group_survive_kills_and_restarts(cluster: LocalCluster)
             "account:9": b"100",
         }
         db.drop_keyspace("accounts")
-        assert wait_until(lambda: all(report["healthy"] for report in db.status().nodes), PATIENCE_S)
+        assert wait_until(lambda: all(report["healthy"] for report in db.status().nodes), TIMEOUT_S)
 
 
 def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: LocalCluster) -> None:
@@ -60,7 +60,7 @@ def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: LocalC
         command = [sys.executable, "-m", "kvstore", "-c", cluster.url, "keyspace", "spread", "default", *options]
         return subprocess.Popen(command, stdout=subprocess.DEVNULL)
 
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         counters, rounds = [db.counter(f"counter:{i}") for i in range(16)], 0
         for options, led in (((), [2, 3, 3]), (("--leaders", "1"), [8])):
             with spread(*options) as process:
@@ -70,7 +70,7 @@ def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: LocalC
                     rounds += 1
             assert process.returncode == 0
             assert wait_until(
-                lambda led=led: sorted(Counter(each.leader for each in db.partitions()).values()) == led, PATIENCE_S
+                lambda led=led: sorted(Counter(each.leader for each in db.partitions()).values()) == led, TIMEOUT_S
             )
         assert [counter.value() for counter in counters] == [rounds] * 16
 
@@ -79,6 +79,6 @@ def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: LocalC
             db.hand_over(first.group, "n4")
         down = first.replicas[-1]
         cluster.kill(down)
-        assert wait_until(lambda: not any(report["healthy"] for report in db.status().nodes), PATIENCE_S)
+        assert wait_until(lambda: not any(report["healthy"] for report in db.status().nodes), TIMEOUT_S)
         with pytest.raises(Unavailable, match=f"{down} is down"):
             db.hand_over(first.group, first.replicas[1], timeout=3)

@@ -14,7 +14,7 @@ from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 3_600_000}}
 """Without anti-entropy: hints must do it."""
 KEYS = [f"cart:{number}" for number in range(60)]
@@ -33,7 +33,7 @@ def hints(cluster: LocalCluster, what: str) -> int:
 
 
 def test_writes_go_on_with_two_of_three_replicas_killed_and_come_back_from_stand_ins(cluster: LocalCluster) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, sloppy=True)
         carts = db.keyspace("carts")
         first, *killed = (node.id for node in carts.where(KEYS[0]).replicas)
@@ -46,7 +46,7 @@ def test_writes_go_on_with_two_of_three_replicas_killed_and_come_back_from_stand
             except KvError:
                 return False
 
-        assert wait_until(is_sloppy, PATIENCE_S), "no stand-in took a hint"
+        assert wait_until(is_sloppy, TIMEOUT_S), "no stand-in took a hint"
         assert all(carts.write(key, key.encode()).receipt.sloppy for key in KEYS)
         with pytest.raises((QuorumUnreachable, NotConnected)):  # whoever it tried last, until then
             carts.put("strict", b"v", sloppy=False, timeout=1.0)
@@ -54,7 +54,7 @@ def test_writes_go_on_with_two_of_three_replicas_killed_and_come_back_from_stand
         cluster.kill(first)  # and with it all that the coordinator had in mind
         for node in killed:
             cluster.start(node, wait=False)
-        assert wait_until(lambda: hints(cluster, "kept") == 0, PATIENCE_S), status(cluster).as_json()
+        assert wait_until(lambda: hints(cluster, "kept") == 0, TIMEOUT_S), status(cluster).as_json()
 
         def all_there() -> bool:
             try:
@@ -62,4 +62,4 @@ def test_writes_go_on_with_two_of_three_replicas_killed_and_come_back_from_stand
             except KvError:
                 return False
 
-        assert wait_until(all_there, PATIENCE_S), "hints that were counted are lost"
+        assert wait_until(all_there, TIMEOUT_S), "hints that were counted are lost"

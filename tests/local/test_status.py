@@ -13,7 +13,7 @@ from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
 FAKE = (sys.executable, str(Path(__file__).with_name("fake_node.py")))
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ def test_a_healthy_cluster(cluster: LocalCluster) -> None:
 def test_nodes_that_say_nothing_are_named(cluster: LocalCluster) -> None:
     cluster.kill(1)
     cluster.pause(2)
-    assert wait_until(lambda: cluster.state(2) == "paused", PATIENCE_S)
+    assert wait_until(lambda: cluster.state(2) == "paused", TIMEOUT_S)
     found = status(cluster)
     assert not found.is_healthy
     assert [node.state for node in found.nodes] == ["killed", "paused", "up"]
@@ -53,7 +53,7 @@ def test_a_node_that_is_not_ready_is_starting(cluster: LocalCluster) -> None:
     cluster.kill(3)
     (cluster.data_path(3) / "order").write_text("mute")
     cluster.start(3, wait=False)
-    assert wait_until(lambda: states(cluster) == ["up", "up", "starting"], PATIENCE_S)
+    assert wait_until(lambda: states(cluster) == ["up", "up", "starting"], TIMEOUT_S)
 
 
 def test_the_document_for_machines_is_json(cluster: LocalCluster) -> None:

@@ -28,7 +28,7 @@ from kvstore.core.errors import (
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.topology import Topology
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 STRATEGIES = ("optimistic", "pessimistic")
 
 
@@ -150,12 +150,12 @@ def test_an_older_transaction_takes_the_lock_and_a_younger_one_waits(db: Client)
     old.put("locked", b"old")
     with pytest.raises(TransactionConflict):
         young.commit()
-    waiting = db.transaction(strategy="pessimistic", timeout=PATIENCE_S)
+    waiting = db.transaction(strategy="pessimistic", timeout=TIMEOUT_S)
     with pytest.raises(DeadlineExceeded, match="b'locked' could not be locked before the deadline"):
         waiting.get_for_update("locked", timeout=0.05)
     done = threading.Timer(0.2, old.commit)
     done.start()
-    assert waiting.get_for_update("locked", timeout=PATIENCE_S) == b"old"
+    assert waiting.get_for_update("locked", timeout=TIMEOUT_S) == b"old"
     done.join()
     waiting.rollback()
 
@@ -168,15 +168,15 @@ class Lists:
         self.recorder, self.elements = HistoryRecorder(), count(1)
 
     async def work(self, worker: int) -> None:
-        dice = Random(worker)
+        rng = Random(worker)
         while not self.until.is_set():
-            keys = dice.sample("abcdef", dice.randint(1, 3))
+            keys = rng.sample("abcdef", rng.randint(1, 3))
             wanted = tuple(
-                ("append", key, next(self.elements)) if dice.random() < 0.5 else ("r", key, None) for key in keys
+                ("append", key, next(self.elements)) if rng.random() < 0.5 else ("r", key, None) for key in keys
             )
             handle = self.recorder.invoke(worker, "txn", None, wanted, monotonic())
             try:
-                async with self.db.transaction(strategy=dice.choice(STRATEGIES), level=self.level) as tx:
+                async with self.db.transaction(strategy=rng.choice(STRATEGIES), level=self.level) as tx:
                     seen = [await self._do(tx, *part) for part in wanted]
             except KvError as error:
                 (self.recorder.unknown if error.maybe_applied else self.recorder.failed)(handle, monotonic())
@@ -201,8 +201,8 @@ class Lists:
 def test_what_clients_saw_is_what_the_level_promises_also_when_a_node_dies(
     tmp_path: Path, level: str, promise: str
 ) -> None:
-    async def scene(cluster: LocalCluster) -> None:
-        async with kvstore.AsyncClient(cluster.url, timeout=PATIENCE_S) as db:
+    async def scenario(cluster: LocalCluster) -> None:
+        async with kvstore.AsyncClient(cluster.url, timeout=TIMEOUT_S) as db:
             lists = Lists(db, level)
             workers = [asyncio.create_task(lists.work(worker)) for worker in range(6)]
             await asyncio.sleep(2)
@@ -217,4 +217,4 @@ def test_what_clients_saw_is_what_the_level_promises_also_when_a_node_dies(
         assert verdict.answer is Answer.VALID, verdict
 
     with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as cluster:
-        asyncio.run(scene(cluster))
+        asyncio.run(scenario(cluster))

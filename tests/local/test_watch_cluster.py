@@ -14,7 +14,7 @@ from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 KEYS = [f"k{number}" for number in range(12)]
 ROUNDS = 120
 
@@ -27,7 +27,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 def write_rounds(cluster: LocalCluster) -> None:
     """Every key gets the numbers from 0 on; on the way one leader dies and another one is stopped for a while."""
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         for number in range(ROUNDS):
             db.put_many(dict.fromkeys(KEYS, b"%d" % number))
             if number == ROUNDS // 4:
@@ -44,34 +44,34 @@ def write_rounds(cluster: LocalCluster) -> None:
 
 
 def test_whoever_watches_sees_every_write_in_order_whatever_happens_to_leaders(cluster: LocalCluster) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as db, db.watch(prefix="k") as events:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db, db.watch(prefix="k") as events:
         writer = Thread(target=write_rounds, args=(cluster,))
         writer.start()
-        told: dict[bytes, list[Event[bytes]]] = {key.encode(): [] for key in KEYS}
-        while any(not seen or seen[-1].value != b"%d" % (ROUNDS - 1) for seen in told.values()):
+        reported: dict[bytes, list[Event[bytes]]] = {key.encode(): [] for key in KEYS}
+        while any(not seen or seen[-1].value != b"%d" % (ROUNDS - 1) for seen in reported.values()):
             event = next(events)
             assert event.kind in (EventKind.PUT, EventKind.LAGGING)
             if event.kind == EventKind.PUT:
-                told[event.key].append(event)
+                reported[event.key].append(event)
         writer.join()
-        for seen in told.values():
+        for seen in reported.values():
             numbers = [int(event.value or b"") for event in seen]
             assert numbers == sorted(numbers) and set(numbers) == set(range(ROUNDS))
             assert len({event.version for event in seen}) == len(seen), "nothing comes twice to who stays"
-        middle = told[KEYS[0].encode()][ROUNDS - 10].cursor
+        middle = reported[KEYS[0].encode()][ROUNDS - 10].cursor
     for node in cluster.nodes:
         cluster.kill(node)
     for node in cluster.nodes:
         cluster.start(node, wait=False)
     cluster.wait_ready()
-    with Client(cluster.url, timeout=PATIENCE_S) as db, db.watch(prefix="k", since=middle) as events:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db, db.watch(prefix="k", since=middle) as events:
         again = next(event for event in events if event.key == KEYS[0].encode())
-        assert int(again.value or b"") == int(told[KEYS[0].encode()][ROUNDS - 9].value or b"")
+        assert int(again.value or b"") == int(reported[KEYS[0].encode()][ROUNDS - 9].value or b"")
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_without_a_leader_the_last_that_is_told_of_a_key_is_what_it_holds(cluster: LocalCluster, mode: str) -> None:
-    zones = [Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=PATIENCE_S) for zone in ("z1", "z3")]
+    zones = [Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=TIMEOUT_S) for zone in ("z1", "z3")]
     with zones[0] as left, zones[1] as right:
         left.create_keyspace("notes", mode=mode, partitions=4)
         last: dict[bytes, list[bytes]] = {}
@@ -94,6 +94,6 @@ def test_without_a_leader_the_last_that_is_told_of_a_key_is_what_it_holds(cluste
                     last[event.key] = sorted(sibling.value for sibling in event.siblings)
 
 
-def agree(db: Space[bytes], told: dict[bytes, list[bytes]]) -> bool:
+def agree(db: Space[bytes], reported: dict[bytes, list[bytes]]) -> bool:
     """Whether that is what the keys hold."""
-    return all(sorted(one.value for one in db.read(key).siblings) == values for key, values in told.items())
+    return all(sorted(one.value for one in db.read(key).siblings) == values for key, values in reported.items())

@@ -17,7 +17,7 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 CLIENT, OTHER = 5, 6
 
@@ -26,26 +26,26 @@ class Store:
     """One keyspace with one partition, in one of the modes."""
 
     def __init__(self, mode: str) -> None:
-        self.trio = Trio()
-        self.trio.run(3_000)
+        self.cluster = SteppedCluster()
+        self.cluster.run(3_000)
         settings = Settings("carts", mode=mode, partitions=1, replicas=3)
-        assert isinstance(self.trio.answer("n1", CreateKeyspaceRequest(settings)), AdminResult)
-        self.trio.run(2_000)
-        self.node = self.trio.leader_of(b"key", "carts") if mode == "leader" else self.trio.names[0]
-        self.group = self.trio.group_of(b"key", "carts")
+        assert isinstance(self.cluster.answer("n1", CreateKeyspaceRequest(settings)), AdminResult)
+        self.cluster.run(2_000)
+        self.node = self.cluster.leader_of(b"key", "carts") if mode == "leader" else self.cluster.names[0]
+        self.group = self.cluster.group_of(b"key", "carts")
 
     def put(self, sequence: int, client: int = CLIENT) -> Answer:
         command = Command(sequence, Kind.PUT.value, b"key", b"%d" % sequence)
-        return self.trio.answer(self.node, WriteRequest(self.group, encode(batch_of(client, 0, [command]))))  # type: ignore[arg-type]
+        return self.cluster.answer(self.node, WriteRequest(self.group, encode(batch_of(client, 0, [command]))))  # type: ignore[arg-type]
 
     def outcome(self, sequence: int, client: int = CLIENT) -> Answer:
-        return self.trio.answer(self.node, OutcomeRequest(self.group, client, sequence))  # type: ignore[arg-type]
+        return self.cluster.answer(self.node, OutcomeRequest(self.group, client, sequence))  # type: ignore[arg-type]
 
     def wait(self, ms: int) -> None:
         """What was written is flushed before and after."""
-        self.trio.run(2_000)
-        self.trio.now += ms
-        self.trio.run(5_000)
+        self.cluster.run(2_000)
+        self.cluster.now += ms
+        self.cluster.run(5_000)
 
 
 @pytest.fixture(params=["leader", "leaderless", "multileader"])

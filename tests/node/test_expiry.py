@@ -26,15 +26,15 @@ from kvstore.node.requests import (
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.keys import EXPIRY, VALUE
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
-from tests.node.three_nodes import WALL, Trio
+from tests.node.three_nodes import WALL, SteppedCluster
 
 KEY = b"key"
 
 
 @pytest.fixture
-def trio() -> Trio:
+def cluster() -> SteppedCluster:
     """Three nodes with one partition that keeps no past."""
-    nodes = Trio(storage=StorageConfig(flush_interval_ms=500))
+    nodes = SteppedCluster(storage=StorageConfig(flush_interval_ms=500))
     nodes.run(3_000)
     made = CreateKeyspaceRequest(Settings("brief", partitions=1, history_versions=0, history_seconds=0))
     assert nodes.answer(nodes.names[0], made) == AdminResult()
@@ -42,30 +42,30 @@ def trio() -> Trio:
     return nodes
 
 
-def write(trio: Trio, key: bytes, ttl_ms: int = 0, kind: Kind = Kind.PUT, condition: int = 0) -> int:
+def write(cluster: SteppedCluster, key: bytes, ttl_ms: int = 0, kind: Kind = Kind.PUT, condition: int = 0) -> int:
     """The status of one command."""
-    trio.sequence += 1
-    command = Command(trio.sequence, kind.value, key, b"v" if kind == Kind.PUT else b"", condition, ttl_ms=ttl_ms)
-    request = trio.batch([command])
-    request = msgspec.structs.replace(request, group=trio.group_of(key, "brief"))
-    answer = trio.answer(trio.leader_of(key, "brief"), request)
+    cluster.sequence += 1
+    command = Command(cluster.sequence, kind.value, key, b"v" if kind == Kind.PUT else b"", condition, ttl_ms=ttl_ms)
+    request = cluster.batch([command])
+    request = msgspec.structs.replace(request, group=cluster.group_of(key, "brief"))
+    answer = cluster.answer(cluster.leader_of(key, "brief"), request)
     assert isinstance(answer, Written), answer
     return decode_results(answer.results)[0].status
 
 
-def hosts(trio: Trio) -> list[LeaderPartition]:
-    found = [node.groups.get(trio.group_of(KEY, "brief")) for node in trio.nodes.values()]  # type: ignore[arg-type]
+def hosts(cluster: SteppedCluster) -> list[LeaderPartition]:
+    found = [node.groups.get(cluster.group_of(KEY, "brief")) for node in cluster.nodes.values()]  # type: ignore[arg-type]
     return [host for host in found if isinstance(host, LeaderPartition)]
 
 
-def states(trio: Trio) -> list[PartitionState]:
-    return [host.state for host in hosts(trio) if host.state is not None]
+def states(cluster: SteppedCluster) -> list[PartitionState]:
+    return [host.state for host in hosts(cluster) if host.state is not None]
 
 
-def ask(trio: Trio, level: ReadLevel = ReadLevel.DEFAULT) -> int:
+def request(cluster: SteppedCluster, level: ReadLevel = ReadLevel.DEFAULT) -> int:
     """Ask the leader for the key; the handle."""
-    group = trio.group_of(KEY, "brief")
-    return trio.ask(trio.leader_of(KEY, "brief"), ReadRequest(group, [KEY], level))  # type: ignore[arg-type]
+    group = cluster.group_of(KEY, "brief")
+    return cluster.request(cluster.leader_of(KEY, "brief"), ReadRequest(group, [KEY], level))  # type: ignore[arg-type]
 
 
 def found(answer: Answer) -> list[list[object] | None]:
@@ -73,87 +73,87 @@ def found(answer: Answer) -> list[list[object] | None]:
     return msgspec.msgpack.decode(answer.versions)  # type: ignore[no-any-return]
 
 
-def test_it_is_gone_everywhere_though_nobody_writes_or_asks(trio: Trio) -> None:
-    written_at = trio.now
+def test_it_is_gone_everywhere_though_nobody_writes_or_asks(cluster: SteppedCluster) -> None:
+    written_at = cluster.now
     for number in range(50):
-        write(trio, b"%d" % number, 10_000 + number)
-    write(trio, KEY, 90_000)
-    trio.run(written_at + 9_900 - trio.now)
-    assert all(host.raft.quiesced for host in hosts(trio)), "nothing happens while it is there"
-    before = states(trio)[0].applied.index
-    assert all(state.read(b"0") is not None for state in states(trio))
-    trio.run(1_500)
-    assert len(states(trio)) == 3
-    assert all(state.read(b"%d" % number) is None for state in states(trio) for number in range(50))
-    assert all(state.read(KEY) is not None for state in states(trio))
-    assert before < states(trio)[0].applied.index <= before + 3, "one entry is for many"
-    trio.run(10_000)
-    assert all(host.raft.quiesced for host in hosts(trio)), "it is quiet until the next one"
+        write(cluster, b"%d" % number, 10_000 + number)
+    write(cluster, KEY, 90_000)
+    cluster.run(written_at + 9_900 - cluster.now)
+    assert all(host.raft.quiesced for host in hosts(cluster)), "nothing happens while it is there"
+    before = states(cluster)[0].applied.index
+    assert all(state.read(b"0") is not None for state in states(cluster))
+    cluster.run(1_500)
+    assert len(states(cluster)) == 3
+    assert all(state.read(b"%d" % number) is None for state in states(cluster) for number in range(50))
+    assert all(state.read(KEY) is not None for state in states(cluster))
+    assert before < states(cluster)[0].applied.index <= before + 3, "one entry is for many"
+    cluster.run(10_000)
+    assert all(host.raft.quiesced for host in hosts(cluster)), "it is quiet until the next one"
 
 
-def test_its_rows_leave_every_disk_and_so_does_their_index(trio: Trio) -> None:
+def test_its_rows_leave_every_disk_and_so_does_their_index(cluster: SteppedCluster) -> None:
     for number in range(50):
-        write(trio, b"%d" % number, 2_000)
-    write(trio, KEY)
-    trio.run(1_000)
-    engines = trio.engines.values()
+        write(cluster, b"%d" % number, 2_000)
+    write(cluster, KEY)
+    cluster.run(1_000)
+    engines = cluster.engines.values()
     assert all(len(list(engine.scan(EXPIRY, b"f"))) == 50 for engine in engines)
-    for name in trio.names:
-        trio.crash(name)
-        trio.start(name)
-    trio.run(10_000)  # the new leader finds in the index what it has to tell the time for
+    for name in cluster.names:
+        cluster.crash(name)
+        cluster.start(name)
+    cluster.run(10_000)  # the new leader finds in the index what it has to tell the time for
     assert not any(list(engine.scan(EXPIRY, b"f")) for engine in engines)
-    data = {state.data for state in states(trio)}
+    data = {state.data for state in states(cluster)}
     rows = [key for engine in engines for key, _ in engine.scan(VALUE, b"w") if int.from_bytes(key[1:5], "big") in data]
     assert [key[5:] for key in rows] == [KEY] * 3
-    assert all(state.expired_rows == 50 for state in states(trio))
+    assert all(state.expired_rows == 50 for state in states(cluster))
 
 
-def test_a_linearizable_read_never_finds_what_the_leaders_clock_calls_gone(trio: Trio) -> None:
+def test_a_linearizable_read_never_finds_what_the_leaders_clock_calls_gone(cluster: SteppedCluster) -> None:
     """It waits until the log says so; whoever asks for less gets what is there."""
-    write(trio, KEY, 1_000)
-    leader = trio.leader_of(KEY, "brief")
-    trio.run(900)
-    trio.now += 200  # the leader has slept
-    handle, loose = ask(trio), ask(trio, ReadLevel.LEADER)
-    assert handle not in trio.answers, "its entry is under way"
-    assert found(trio.answers[loose])[0] is not None
-    assert trio.leader_of(KEY, "brief") == leader
-    trio.settle()
-    assert found(trio.answers[handle]) == [None]
+    write(cluster, KEY, 1_000)
+    leader = cluster.leader_of(KEY, "brief")
+    cluster.run(900)
+    cluster.now += 200  # the leader has slept
+    handle, loose = request(cluster), request(cluster, ReadLevel.LEADER)
+    assert handle not in cluster.answers, "its entry is under way"
+    assert found(cluster.answers[loose])[0] is not None
+    assert cluster.leader_of(KEY, "brief") == leader
+    cluster.settle()
+    assert found(cluster.answers[handle]) == [None]
 
 
-def test_a_leader_that_is_cut_off_does_not_tell_it_either(trio: Trio) -> None:
+def test_a_leader_that_is_cut_off_does_not_tell_it_either(cluster: SteppedCluster) -> None:
     """Its lease may outlive the value, and nobody decides the entry that says so."""
-    write(trio, KEY, 1_000)
-    expires_at = trio.now + 1_000
-    trio.run(990)
-    trio.cut.add(trio.leader_of(KEY, "brief"))
-    before = ask(trio)
-    trio.run(20)
-    assert trio.now > expires_at
-    after = ask(trio)
-    trio.run(6_000)
-    assert found(trio.answers[before])[0] is not None
-    assert isinstance(trio.answers[after], Failure)
+    write(cluster, KEY, 1_000)
+    expires_at = cluster.now + 1_000
+    cluster.run(990)
+    cluster.cut.add(cluster.leader_of(KEY, "brief"))
+    before = request(cluster)
+    cluster.run(20)
+    assert cluster.now > expires_at
+    after = request(cluster)
+    cluster.run(6_000)
+    assert found(cluster.answers[before])[0] is not None
+    assert isinstance(cluster.answers[after], Failure)
 
 
-def test_conditions_and_deletes_are_judged_by_the_log(trio: Trio) -> None:
-    assert write(trio, KEY, 1_000) == Status.WRITTEN
-    assert write(trio, KEY, condition=Condition.ABSENT) == Status.FAILED_CONDITION
-    trio.run(1_100)
-    assert write(trio, KEY, kind=Kind.DELETE) == Status.NOT_FOUND
-    assert write(trio, KEY, 1_000, condition=Condition.ABSENT) == Status.WRITTEN
-    assert write(trio, KEY) == Status.WRITTEN, "a put without a ttl stays, whatever it replaces"
-    trio.run(5_000)
-    assert all(state.read(KEY) is not None for state in states(trio))
+def test_conditions_and_deletes_are_judged_by_the_log(cluster: SteppedCluster) -> None:
+    assert write(cluster, KEY, 1_000) == Status.WRITTEN
+    assert write(cluster, KEY, condition=Condition.ABSENT) == Status.FAILED_CONDITION
+    cluster.run(1_100)
+    assert write(cluster, KEY, kind=Kind.DELETE) == Status.NOT_FOUND
+    assert write(cluster, KEY, 1_000, condition=Condition.ABSENT) == Status.WRITTEN
+    assert write(cluster, KEY) == Status.WRITTEN, "a put without a ttl stays, whatever it replaces"
+    cluster.run(5_000)
+    assert all(state.read(KEY) is not None for state in states(cluster))
 
 
 @pytest.mark.parametrize("ttl_ms", [-1, TTL_MS_MAX + 1])
-def test_a_senseless_ttl_is_refused(trio: Trio, ttl_ms: int) -> None:
-    answer = trio.answer(trio.names[0], trio.put(KEY, b"v", ttl_ms=ttl_ms))
+def test_a_senseless_ttl_is_refused(cluster: SteppedCluster, ttl_ms: int) -> None:
+    answer = cluster.answer(cluster.names[0], cluster.put(KEY, b"v", ttl_ms=ttl_ms))
     assert isinstance(answer, Failure) and answer.code == "InvalidRequest" and answer.definite
-    answer = trio.answer(trio.names[0], trio.delete(KEY, ttl_ms=5))
+    answer = cluster.answer(cluster.names[0], cluster.delete(KEY, ttl_ms=5))
     assert isinstance(answer, Failure) and answer.code == "InvalidRequest"
 
 

@@ -32,277 +32,285 @@ from kvstore.storage.group_metadata import load_all_metadata
 from kvstore.storage.keys import ARCHIVE, STATE_TABLES
 from kvstore.storage.keys import LOG as LOG_TABLE
 from kvstore.storage.partition_rows import load_partitions
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 KEY = b"key"
 KEYS = [b"key:%d" % i for i in range(24)]
 
 
 def founded(**settings):
-    trio = Trio(raft=RaftConfig(log_entries_max=16), storage=StorageConfig(flush_interval_ms=300), **settings)
-    trio.run(3_000)
-    return trio
+    cluster = SteppedCluster(
+        raft=RaftConfig(log_entries_max=16), storage=StorageConfig(flush_interval_ms=300), **settings
+    )
+    cluster.run(3_000)
+    return cluster
 
 
 @pytest.fixture(params=["from a shared group", "from a single group"])
-def trio(request):
+def cluster(request):
     """A cluster with a value, in which the next hand-over moves the partition of KEY."""
-    trio = founded(single_groups=request.param == "from a single group")
-    if trio.single_groups:
-        assert trio.answer("n1", DropKeyspaceRequest("default")) == AdminResult()
-        assert trio.answer("n1", CreateKeyspaceRequest(Settings("default", partitions=1))) == AdminResult()
-        trio.run(3_000)
-    trio.first = trio.put(KEY, b"before")
-    trio.written = write(trio, trio.first)
-    return trio
+    cluster = founded(single_groups=request.param == "from a single group")
+    if cluster.single_groups:
+        assert cluster.answer("n1", DropKeyspaceRequest("default")) == AdminResult()
+        assert cluster.answer("n1", CreateKeyspaceRequest(Settings("default", partitions=1))) == AdminResult()
+        cluster.run(3_000)
+    cluster.first = cluster.put(KEY, b"before")
+    cluster.written = write(cluster, cluster.first)
+    return cluster
 
 
-def metadata(trio):
-    return max((node.groups.metadata for node in trio.nodes.values()), key=lambda each: each.epoch)
+def metadata(cluster):
+    return max((node.groups.metadata for node in cluster.nodes.values()), key=lambda each: each.epoch)
 
 
-def carriers(trio, key=KEY):
-    return {node.groups.raft_group(trio.group_of(key)).group for node in trio.nodes.values()}
+def carriers(cluster, key=KEY):
+    return {node.groups.raft_group(cluster.group_of(key)).group for node in cluster.nodes.values()}
 
 
-def write(trio, request):
+def write(cluster, request):
     """Send a request as a client does: again, until it is executed."""
     for _ in range(100):
-        answer = trio.answer(next(iter(trio.nodes)), request, ms=6_000)
+        answer = cluster.answer(next(iter(cluster.nodes)), request, ms=6_000)
         if not isinstance(answer, Failure):
             return answer
         assert answer.retryable, answer
-        trio.run(100)
+        cluster.run(100)
     raise AssertionError(answer)
 
 
-def read(trio, name, key=KEY, after=0):
+def read(cluster, name, key=KEY, after=0):
     position = encode_context({LOG: after}) if after else b""
-    answer = trio.answer(name, ReadRequest(trio.group_of(key), [key], ReadLevel.FOLLOWER, after=position))
+    answer = cluster.answer(name, ReadRequest(cluster.group_of(key), [key], ReadLevel.FOLLOWER, after=position))
     assert isinstance(answer, Found) and answer.receipt.node == name, answer
     (version,) = msgspec.msgpack.decode(answer.versions)
     return version and version[1]
 
 
-def begin(trio):
+def begin(cluster):
     """Request the hand-over, without letting any message arrive."""
-    if trio.single_groups:
-        trio.raise_level()
+    if cluster.single_groups:
+        cluster.raise_level()
         return
-    other = next(name for name in trio.names if name != trio.leader_of(KEY))
-    trio.ask("n1", HandOverRequest(trio.group_of(KEY), other))
+    other = next(name for name in cluster.names if name != cluster.leader_of(KEY))
+    cluster.request("n1", HandOverRequest(cluster.group_of(KEY), other))
 
 
-def steps(trio):
+def steps(cluster):
     """Let one event after the other happen."""
     for _ in range(5_000):
-        if trio.inbox:
-            name, event = trio.inbox.popleft()
-            if name in trio.nodes:
-                trio.step(name, [event])
+        if cluster.inbox:
+            name, event = cluster.inbox.popleft()
+            if name in cluster.nodes:
+                cluster.step(name, [event])
         else:
-            trio.now += 10
-            for name in list(trio.nodes):
-                trio.step(name, [])
+            cluster.now += 10
+            for name in list(cluster.nodes):
+                cluster.step(name, [])
         yield
     raise AssertionError("it does not happen")
 
 
-def run_until_stage(trio, stage):
-    for _ in steps(trio):
-        if (hand_over := metadata(trio).hand_over) is not None and hand_over.stage == stage:
+def run_until_stage(cluster, stage):
+    for _ in steps(cluster):
+        if (hand_over := metadata(cluster).hand_over) is not None and hand_over.stage == stage:
             return
 
 
-def hand_over(trio):
-    before = carriers(trio)
-    begin(trio)
-    trio.run(4_000)
-    assert metadata(trio).hand_over is None and len(carriers(trio)) == 1 and carriers(trio) != before
+def hand_over(cluster):
+    before = carriers(cluster)
+    begin(cluster)
+    cluster.run(4_000)
+    assert metadata(cluster).hand_over is None and len(carriers(cluster)) == 1 and carriers(cluster) != before
 
 
-def changes(trio, position, key=KEY, keyspace="default"):
-    found = write(trio, FeedRequest(GroupId(trio.group_of(key, keyspace)), position))
+def changes(cluster, position, key=KEY, keyspace="default"):
+    found = write(cluster, FeedRequest(GroupId(cluster.group_of(key, keyspace)), position))
     assert isinstance(found, FeedFound)
     return [change.value for _, together in decode_changes(found.feed) for change in together], found.position
 
 
-def assert_no_leftovers(trio):
-    trio.run(3_000)
-    assert not trio.failures
-    for name, engine in trio.engines.items():
+def assert_no_leftovers(cluster):
+    cluster.run(3_000)
+    assert not cluster.failures
+    for name, engine in cluster.engines.items():
         groups = dict(load_all_metadata(engine))
-        assert set(groups) == {host.group for host in trio.nodes[name].groups.all()}
+        assert set(groups) == {host.group for host in cluster.nodes[name].groups.all()}
         rows = list(load_partitions(engine))
-        assert [number for number, _ in rows] == [p.group for each in metadata(trio).keyspaces for p in each.partitions]
+        assert [number for number, _ in rows] == [
+            p.group for each in metadata(cluster).keyspaces for p in each.partitions
+        ]
         used = {place.data for place in groups.values()} | {row.data for _, row in rows}
         for tables, known in ((STATE_TABLES, used), ([LOG_TABLE], set(groups)), ([ARCHIVE], set(dict(rows)))):
             keys = [key for table in tables for key, _ in engine.scan(table, table + b"\xff")]
             assert {int.from_bytes(key[1:5], "big") for key in keys} <= known
 
 
-def test_the_rows_stay_where_they_are(trio):
-    partition = trio.group_of(KEY)
-    data = [node.groups.partition(partition).data for node in trio.nodes.values()]
-    hand_over(trio)
-    assert [node.groups.partition(partition).data for node in trio.nodes.values()] == data
-    assert [read(trio, name) for name in trio.names] == [b"before"] * 3
-    assert_no_leftovers(trio)
+def test_the_rows_stay_where_they_are(cluster):
+    partition = cluster.group_of(KEY)
+    data = [node.groups.partition(partition).data for node in cluster.nodes.values()]
+    hand_over(cluster)
+    assert [node.groups.partition(partition).data for node in cluster.nodes.values()] == data
+    assert [read(cluster, name) for name in cluster.names] == [b"before"] * 3
+    assert_no_leftovers(cluster)
 
 
-def test_positions_and_stamps_rise_and_a_retry_gets_its_first_answer(trio):
+def test_positions_and_stamps_rise_and_a_retry_gets_its_first_answer(cluster):
     for _ in range(30):  # the source's log is longer than the target's
-        last = write(trio, trio.put(KEY, b"last")).receipt
-    hand_over(trio)
-    assert [read(trio, name, after=last.index) for name in trio.names] == [b"last"] * 3
-    assert list(decode_results(write(trio, trio.first).results)) == list(decode_results(trio.written.results))
-    assert read(trio, trio.leader_of(KEY)) == b"last"
-    after = write(trio, trio.put(KEY, b"after")).receipt
+        last = write(cluster, cluster.put(KEY, b"last")).receipt
+    hand_over(cluster)
+    assert [read(cluster, name, after=last.index) for name in cluster.names] == [b"last"] * 3
+    assert list(decode_results(write(cluster, cluster.first).results)) == list(decode_results(cluster.written.results))
+    assert read(cluster, cluster.leader_of(KEY)) == b"last"
+    after = write(cluster, cluster.put(KEY, b"after")).receipt
     assert after.index > last.index and after.stamp > last.stamp
 
 
-def test_a_cursor_continues_across_hand_overs_and_restarts(trio):
-    _, cursor = changes(trio, b"")
-    write(trio, trio.put(KEY, b"1"))
-    hand_over(trio)
-    write(trio, trio.put(KEY, b"2"))
-    hand_over(trio)
-    write(trio, trio.put(KEY, b"3"))
-    assert changes(trio, cursor)[0] == [b"1", b"2", b"3"]
-    for name in trio.names:
-        trio.crash(name)
-        trio.start(name)
-    trio.run(3_000)
-    assert changes(trio, cursor)[0] == [b"1", b"2", b"3"]
+def test_a_cursor_continues_across_hand_overs_and_restarts(cluster):
+    _, cursor = changes(cluster, b"")
+    write(cluster, cluster.put(KEY, b"1"))
+    hand_over(cluster)
+    write(cluster, cluster.put(KEY, b"2"))
+    hand_over(cluster)
+    write(cluster, cluster.put(KEY, b"3"))
+    assert changes(cluster, cursor)[0] == [b"1", b"2", b"3"]
+    for name in cluster.names:
+        cluster.crash(name)
+        cluster.start(name)
+    cluster.run(3_000)
+    assert changes(cluster, cursor)[0] == [b"1", b"2", b"3"]
 
 
-def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_again(trio):
-    before, leader = carriers(trio), trio.leader_of(KEY)
-    begin(trio)
-    run_until_stage(trio, Stage.SEALING)
-    metadata_leader = trio.nodes[leader].leader_of(0)
-    silent = next(name for name in trio.names if name not in (leader, metadata_leader))
-    trio.cut.add(silent)
-    trio.run(100)
-    for request in (trio.put(KEY, b"refused"), ReadRequest(trio.group_of(KEY), [KEY]), FeedRequest(trio.group_of(KEY))):
-        refused = trio.answer(leader, request)
+def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_again(cluster):
+    before, leader = carriers(cluster), cluster.leader_of(KEY)
+    begin(cluster)
+    run_until_stage(cluster, Stage.SEALING)
+    metadata_leader = cluster.nodes[leader].leader_of(0)
+    silent = next(name for name in cluster.names if name not in (leader, metadata_leader))
+    cluster.cut.add(silent)
+    cluster.run(100)
+    for request in (
+        cluster.put(KEY, b"refused"),
+        ReadRequest(cluster.group_of(KEY), [KEY]),
+        FeedRequest(cluster.group_of(KEY)),
+    ):
+        refused = cluster.answer(leader, request)
         assert isinstance(refused, Failure) and (refused.code, refused.definite) == ("NoLeader", True)
-    trio.run(2_000)
-    assert metadata(trio).hand_over is None and carriers(trio) == before
-    assert read(trio, leader) == b"before"
-    assert isinstance(trio.answer(leader, trio.put(KEY, b"open")), Written)
+    cluster.run(2_000)
+    assert metadata(cluster).hand_over is None and carriers(cluster) == before
+    assert read(cluster, leader) == b"before"
+    assert isinstance(cluster.answer(leader, cluster.put(KEY, b"open")), Written)
 
 
-def test_a_new_leader_of_the_source_keeps_the_seal(trio):
+def test_a_new_leader_of_the_source_keeps_the_seal(cluster):
     """Replicas may have reported it already."""
-    leader, partition = trio.leader_of(KEY), trio.group_of(KEY)
-    begin(trio)
-    run_until_stage(trio, Stage.SEALING)
-    for node in trio.nodes.values():
+    leader, partition = cluster.leader_of(KEY), cluster.group_of(KEY)
+    begin(cluster)
+    run_until_stage(cluster, Stage.SEALING)
+    for node in cluster.nodes.values():
         node.hand_over_coordinator.on_report = lambda *_: None  # so that the stage lasts
-    trio.run(100)
-    other = next(name for name in trio.names if name != leader)
-    source = trio.nodes[other].groups.raft_group(partition)
+    cluster.run(100)
+    other = next(name for name in cluster.names if name != leader)
+    source = cluster.nodes[other].groups.raft_group(partition)
     seals = source.seals()
-    assert trio.answer(leader, TransferRequest(partition, other)) == AdminResult()
-    trio.run(300)
+    assert cluster.answer(leader, TransferRequest(partition, other)) == AdminResult()
+    cluster.run(300)
     assert source.raft.is_leader and partition in seals and source.seals() == seals
 
 
 @pytest.mark.parametrize("crashed", [("n1",), ("n1", "n2", "n3")], ids=" ".join)
 @pytest.mark.parametrize("after_steps", range(0, 90, 15))
-def test_restarts_at_any_step_lose_nothing(trio, crashed, after_steps):
-    begin(trio)
-    run_until_stage(trio, Stage.SEALING)
-    for _ in zip(range(after_steps), steps(trio), strict=False):
+def test_restarts_at_any_step_lose_nothing(cluster, crashed, after_steps):
+    begin(cluster)
+    run_until_stage(cluster, Stage.SEALING)
+    for _ in zip(range(after_steps), steps(cluster), strict=False):
         pass
     for name in crashed:
-        trio.crash(name)
+        cluster.crash(name)
     for name in crashed:
-        trio.start(name)
-    assert write(trio, ReadRequest(trio.group_of(KEY), [KEY])).receipt.index >= trio.written.receipt.index
-    trio.run(2_000)
-    assert [read(trio, name) for name in trio.names] == [b"before"] * 3
-    assert metadata(trio).hand_over is None and not trio.failures
-    assert not any(node.damage for node in trio.nodes.values()), "no replica needed a snapshot"
+        cluster.start(name)
+    assert write(cluster, ReadRequest(cluster.group_of(KEY), [KEY])).receipt.index >= cluster.written.receipt.index
+    cluster.run(2_000)
+    assert [read(cluster, name) for name in cluster.names] == [b"before"] * 3
+    assert metadata(cluster).hand_over is None and not cluster.failures
+    assert not any(node.damage for node in cluster.nodes.values()), "no replica needed a snapshot"
 
 
-def test_a_node_that_lost_its_disk_after_the_decision_gets_a_snapshot(trio):
-    begin(trio)
-    run_until_stage(trio, Stage.ADOPTING)
-    trio.wipe("n3")
-    trio.run(2_000)
-    write(trio, trio.put(KEY, b"without n3"))
-    assert metadata(trio).hand_over is not None
-    trio.start("n3")
-    trio.run(8_000)
-    assert metadata(trio).hand_over is None and read(trio, "n3") == b"without n3"
-    assert all(node.damage == [] for node in trio.nodes.values()), "missing rows are no damage of a disk"
-    assert_no_leftovers(trio)
+def test_a_node_that_lost_its_disk_after_the_decision_gets_a_snapshot(cluster):
+    begin(cluster)
+    run_until_stage(cluster, Stage.ADOPTING)
+    cluster.wipe("n3")
+    cluster.run(2_000)
+    write(cluster, cluster.put(KEY, b"without n3"))
+    assert metadata(cluster).hand_over is not None
+    cluster.start("n3")
+    cluster.run(8_000)
+    assert metadata(cluster).hand_over is None and read(cluster, "n3") == b"without n3"
+    assert all(node.damage == [] for node in cluster.nodes.values()), "missing rows are no damage of a disk"
+    assert_no_leftovers(cluster)
 
 
 @pytest.mark.parametrize("stage", list(Stage), ids=lambda stage: stage.name)
-def test_a_keyspace_can_be_dropped_in_every_stage(trio, stage):
-    begin(trio)
-    run_until_stage(trio, stage)
-    trio.cut.add("n3")  # so that the stage lasts
-    assert write(trio, DropKeyspaceRequest("default")) == AdminResult()
-    trio.cut.clear()
-    trio.run(5_000)
-    assert metadata(trio).hand_over is None
-    assert_no_leftovers(trio)
+def test_a_keyspace_can_be_dropped_in_every_stage(cluster, stage):
+    begin(cluster)
+    run_until_stage(cluster, stage)
+    cluster.cut.add("n3")  # so that the stage lasts
+    assert write(cluster, DropKeyspaceRequest("default")) == AdminResult()
+    cluster.cut.clear()
+    cluster.run(5_000)
+    assert metadata(cluster).hand_over is None
+    assert_no_leftovers(cluster)
 
 
 def test_a_hand_over_needs_all_replicas():
-    trio = founded()
-    trio.crash("n3")
-    trio.run(3_000)
-    refused = trio.answer("n1", HandOverRequest(trio.group_of(KEY), "n2"))
+    cluster = founded()
+    cluster.crash("n3")
+    cluster.run(3_000)
+    refused = cluster.answer("n1", HandOverRequest(cluster.group_of(KEY), "n2"))
     assert isinstance(refused, Failure) and "n3 is down" in refused.message
 
 
 def test_a_raised_cluster_moves_each_keyspace_into_one_group():
-    trio = founded(single_groups=True)
-    assert trio.answer("n1", CreateKeyspaceRequest(Settings("other", partitions=2))) == AdminResult()
+    cluster = founded(single_groups=True)
+    assert cluster.answer("n1", CreateKeyspaceRequest(Settings("other", partitions=2))) == AdminResult()
     for key in KEYS:
-        write(trio, trio.put(key, key))
-    trio.raise_level()
-    trio.run(5_000)
-    for name, node in trio.nodes.items():
+        write(cluster, cluster.put(key, key))
+    cluster.raise_level()
+    cluster.run(5_000)
+    for name, node in cluster.nodes.items():
         assert [type(host) for host in node.groups.all() if host.group] == [SharedGroup] * 3
-        assert [read(trio, name, key) for key in KEYS] == KEYS
-    assert sorted(group.size for group in metadata(trio).groups) == [0, 2, 8]
-    assert_no_leftovers(trio)
+        assert [read(cluster, name, key) for key in KEYS] == KEYS
+    assert sorted(group.size for group in metadata(cluster).groups) == [0, 2, 8]
+    assert_no_leftovers(cluster)
 
 
 def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
-    trio = founded()
+    cluster = founded()
     for name in ("a", "b", "quiet"):  # the third one shares the group of the first keyspace
         assert (
-            trio.answer("n1", CreateKeyspaceRequest(Settings(name, partitions=8 if name != "quiet" else 1)))
+            cluster.answer("n1", CreateKeyspaceRequest(Settings(name, partitions=8 if name != "quiet" else 1)))
             == AdminResult()
         )
-    trio.run(500)
-    quiet = GroupId(trio.group_of(KEY, "quiet"))
-    group = trio.nodes[trio.leader_of(KEY)].groups.raft_group(quiet)
-    assert {group.group} == carriers(trio)
+    cluster.run(500)
+    quiet = GroupId(cluster.group_of(KEY, "quiet"))
+    group = cluster.nodes[cluster.leader_of(KEY)].groups.raft_group(quiet)
+    assert {group.group} == carriers(cluster)
 
     def put_quiet(sequence):
         command = Command(sequence, Kind.PUT.value, KEY, b"%d" % sequence)
-        write(trio, WriteRequest(quiet, encode(batch_of(5, 0, [command]))))
+        write(cluster, WriteRequest(quiet, encode(batch_of(5, 0, [command]))))
 
     def push_log_out():
         for _ in range(40):
-            write(trio, trio.put(KEY, b"busy"))
-        trio.run(1_000)
+            write(cluster, cluster.put(KEY, b"busy"))
+        cluster.run(1_000)
 
-    _, cursor = changes(trio, b"", keyspace="quiet")
+    _, cursor = changes(cluster, b"", keyspace="quiet")
     put_quiet(1)
     logged = group.raft.last.index
     push_log_out()
     put_quiet(2)
     assert group.raft.log_start.index > logged
-    values, recent = changes(trio, cursor, keyspace="quiet")
+    values, recent = changes(cluster, cursor, keyspace="quiet")
     assert values == [b"1", b"2"]
 
     for sequence in range(3, 18):
@@ -311,40 +319,42 @@ def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
     push_log_out()
     put_quiet(18)
     push_log_out()
-    assert changes(trio, recent, keyspace="quiet")[0] == [b"%d" % sequence for sequence in range(3, 19)]
-    gone = trio.answer("n1", FeedRequest(quiet, cursor))
+    assert changes(cluster, recent, keyspace="quiet")[0] == [b"%d" % sequence for sequence in range(3, 19)]
+    gone = cluster.answer("n1", FeedRequest(quiet, cursor))
     assert isinstance(gone, Failure) and gone.code == "FeedCompacted", "it has the limits of a log of its own"
 
 
 def test_a_log_that_is_cut_in_pieces_loses_no_write_of_a_quiet_keyspace(monkeypatch):
     monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 2)
-    trio = Trio(1, raft=RaftConfig(log_entries_max=64), storage=StorageConfig(flush_interval_ms=200))
-    trio.run(3_000)
+    cluster = SteppedCluster(1, raft=RaftConfig(log_entries_max=64), storage=StorageConfig(flush_interval_ms=200))
+    cluster.run(3_000)
     for name in ("quiet", "busy"):
-        assert write(trio, CreateKeyspaceRequest(Settings(name, replicas=1, partitions=1))) == AdminResult()
-    _, cursor = changes(trio, b"", keyspace="quiet")
+        assert write(cluster, CreateKeyspaceRequest(Settings(name, replicas=1, partitions=1))) == AdminResult()
+    _, cursor = changes(cluster, b"", keyspace="quiet")
     for sequence in range(1, 400):
         keyspace = "busy" if sequence % 43 else "quiet"
         command = Command(sequence, Kind.PUT.value, KEY, b"%d" % sequence)
-        write(trio, WriteRequest(trio.group_of(KEY, keyspace), encode(batch_of(5, 0, [command]))))
+        write(cluster, WriteRequest(cluster.group_of(KEY, keyspace), encode(batch_of(5, 0, [command]))))
         if sequence % 3 == 0 or sequence % 100 < 30:  # flushes of different lengths
-            trio.run(10)
-    trio.run(1_000)
-    assert changes(trio, cursor, keyspace="quiet")[0] == [b"%d" % sequence for sequence in range(43, 400, 43)]
+            cluster.run(10)
+    cluster.run(1_000)
+    assert changes(cluster, cursor, keyspace="quiet")[0] == [b"%d" % sequence for sequence in range(43, 400, 43)]
 
 
 def test_the_archive_of_a_cancelled_migration_hides_no_gap():
-    trio = founded(single_groups=True)
-    key = min(KEYS, key=trio.group_of)  # of the partition that migrates first
-    _, cursor = changes(trio, b"", key)
-    write(trio, trio.put(key, b"archived"))
-    trio.raise_level()
-    run_until_stage(trio, Stage.SEALING)
-    assert metadata(trio).hand_over.partition == trio.group_of(key)
-    trio.crash(next(name for name in trio.names if name not in (trio.leader_of(key), trio.nodes["n1"].leader_of(0))))
-    trio.run(3_000)
+    cluster = founded(single_groups=True)
+    key = min(KEYS, key=cluster.group_of)  # of the partition that migrates first
+    _, cursor = changes(cluster, b"", key)
+    write(cluster, cluster.put(key, b"archived"))
+    cluster.raise_level()
+    run_until_stage(cluster, Stage.SEALING)
+    assert metadata(cluster).hand_over.partition == cluster.group_of(key)
+    cluster.crash(
+        next(name for name in cluster.names if name not in (cluster.leader_of(key), cluster.nodes["n1"].leader_of(0)))
+    )
+    cluster.run(3_000)
     for _ in range(40):
-        write(trio, trio.put(key, b"cut from the log"))
-    trio.run(1_000)
-    gone = trio.answer(trio.leader_of(key), FeedRequest(trio.group_of(key), cursor))
+        write(cluster, cluster.put(key, b"cut from the log"))
+    cluster.run(1_000)
+    gone = cluster.answer(cluster.leader_of(key), FeedRequest(cluster.group_of(key), cursor))
     assert isinstance(gone, Failure) and gone.code == "FeedCompacted"

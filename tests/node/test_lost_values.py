@@ -8,19 +8,19 @@ from kvstore.core.ids import NodeId
 from kvstore.node.conflict_ledger import RETRY_WINDOW_MS, WAITING_BYTES_MAX, LedgerEntry, Page
 from kvstore.node.requests import AdminResult, ConflictsRequest, Failure, Written
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 
-def noted(trio: Trio, name: NodeId, group: int) -> list[LedgerEntry]:
+def noted(cluster: SteppedCluster, name: NodeId, group: int) -> list[LedgerEntry]:
     """What a node has, asked through another one."""
-    asked = next((other for other in trio.nodes if other != name), name)
-    answer = trio.answer(asked, ConflictsRequest(name, [group]))
+    requested = next((other for other in cluster.nodes if other != name), name)
+    answer = cluster.answer(requested, ConflictsRequest(name, [group]))
     assert isinstance(answer, AdminResult), answer
     return msgspec.msgpack.decode(answer.json, type=Page).noted
 
 
-def values(trio: Trio, name: NodeId, group: int) -> list[tuple[bytes | None, bytes | None]]:
-    found = [each.lost for each in noted(trio, name, group)]
+def values(cluster: SteppedCluster, name: NodeId, group: int) -> list[tuple[bytes | None, bytes | None]]:
+    found = [each.lost for each in noted(cluster, name, group)]
     return [(lost.loser.value, lost.winner.value if lost.winner is not None else None) for lost in found]
 
 
@@ -84,8 +84,8 @@ def test_what_a_merge_function_united_is_kept_when_it_is_replaced() -> None:
     assert {each.lost.reason for each in noted(carts, N1, carts.group())} == {Reason.MERGED}
 
 
-def clock_ahead(trio: Trio, name: NodeId, ms: int) -> None:
-    node = trio.nodes[name]
+def clock_ahead(cluster: SteppedCluster, name: NodeId, ms: int) -> None:
+    node = cluster.nodes[name]
     for peer in node.liveness.peers.values():
         peer.clock_ahead_ms = -ms
     node.open_requests.clock_ahead_ms = node.liveness.clock_ahead_ms()
@@ -106,17 +106,17 @@ def test_what_a_clock_refused_is_lost_if_nobody_else_took_it() -> None:
 
 
 def test_the_same_where_there_is_a_leader() -> None:
-    trio = Trio()
-    trio.run(3_000)
-    leader = trio.leader_of(b"k")
-    clock_ahead(trio, leader, 60_000)
-    taken, given_up = trio.put(b"k", b"taken elsewhere"), trio.put(b"k", b"given up")
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    leader = cluster.leader_of(b"k")
+    clock_ahead(cluster, leader, 60_000)
+    taken, given_up = cluster.put(b"k", b"taken elsewhere"), cluster.put(b"k", b"given up")
     for request in (taken, given_up):
-        assert isinstance(trio.answer(leader, request), Failure)
-    trio.run(5_000)
-    assert isinstance(trio.answer(trio.leader_of(b"k"), taken), Written)
-    trio.run(RETRY_WINDOW_MS)
-    assert values(trio, leader, trio.group_of(b"k")) == [(b"given up", None)]
+        assert isinstance(cluster.answer(leader, request), Failure)
+    cluster.run(5_000)
+    assert isinstance(cluster.answer(cluster.leader_of(b"k"), taken), Written)
+    cluster.run(RETRY_WINDOW_MS)
+    assert values(cluster, leader, cluster.group_of(b"k")) == [(b"given up", None)]
 
 
 def test_what_clocks_refuse_waits_in_bounded_memory() -> None:

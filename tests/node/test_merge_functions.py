@@ -79,8 +79,8 @@ def test_replicas_keep_siblings_whatever_the_function_does() -> None:
     carts.run(500)
     assert len({carts.records(name) for name in carts.names}) == 1
     assert sorted(carts.read(N2, b"k").values) == [b"milk", b"raise", b"tea"]
-    told = node_status(carts.nodes[N2], carts.instant()).merge_functions["picky@1"]
-    assert (told.failures, told.last_failure[:31]) == (1, "it raises ZeroDivisionError: in")
+    reported = node_status(carts.nodes[N2], carts.instant()).merge_functions["picky@1"]
+    assert (reported.failures, reported.last_failure[:31]) == (1, "it raises ZeroDivisionError: in")
 
 
 def test_one_that_hangs_leaves_siblings_and_the_node_goes_on() -> None:
@@ -136,38 +136,38 @@ def test_puts_that_travel_by_columns_are_merged_as_well() -> None:
 
 
 def test_with_several_leaders_it_is_the_same() -> None:
-    trio = Carts()
+    cluster = Carts()
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
-    assert isinstance(trio.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
-    trio.run(300)
-    group = GroupId(trio.group_of(b"k", "notes"))
+    assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
+    cluster.run(300)
+    group = GroupId(cluster.group_of(b"k", "notes"))
     for number in range(150):
-        answer = trio.answer(trio.names[number % 3], put(trio, group, b"%03d" % number))
+        answer = cluster.answer(cluster.names[number % 3], put(cluster, group, b"%03d" % number))
         assert isinstance(answer, Written) and answer.receipt.siblings == 1
-    trio.run(1_000)
-    for name in trio.names:
-        assert known(trio, name, group).values == [b"".join(b"%03d\n" % number for number in range(150))]
-        assert len(host(trio, name, group).state.known(b"k").siblings) <= 3 * SURPLUS_SIBLINGS, (
+    cluster.run(1_000)
+    for name in cluster.names:
+        assert known(cluster, name, group).values == [b"".join(b"%03d\n" % number for number in range(150))]
+        assert len(host(cluster, name, group).state.known(b"k").siblings) <= 3 * SURPLUS_SIBLINGS, (
             "each leader has its own pile"
         )
-    assert len({host(trio, name, group).state.record(b"k") for name in trio.names}) == 1
+    assert len({host(cluster, name, group).state.record(b"k") for name in cluster.names}) == 1
 
 
 def test_a_retry_beside_a_pile_gets_the_first_answer() -> None:
-    trio = Carts()
+    cluster = Carts()
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
-    assert isinstance(trio.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
-    trio.run(300)
-    group = GroupId(trio.group_of(b"k", "notes"))
+    assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
+    cluster.run(300)
+    group = GroupId(cluster.group_of(b"k", "notes"))
     for number in range(1, SURPLUS_SIBLINGS + 1):
-        trio.answer(N1, put(trio, group, b"%d" % number))
-    first = trio.sequence
+        cluster.answer(N1, put(cluster, group, b"%d" % number))
+    first = cluster.sequence
     both = [Command(first, Kind.PUT, b"k", b"%d" % SURPLUS_SIBLINGS), Command(first + 1, Kind.PUT, b"k", b"new")]
-    answer = trio.answer(N1, WriteRequest(group, encode(batch_of(77, 0, both))))
+    answer = cluster.answer(N1, WriteRequest(group, encode(batch_of(77, 0, both))))
     assert isinstance(answer, Written), answer
     again, new = decode_results(answer.results)
     assert again.stamp < new.stamp - 1, "that of the first try, and not the one before the new write's"
-    assert len(known(trio, N1, group).siblings) == 1
+    assert len(known(cluster, N1, group).siblings) == 1
 
 
 # ── who lacks it ─────────────────────────────────────────────────────────────────────────────────────────────────────

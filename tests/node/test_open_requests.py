@@ -49,7 +49,7 @@ MIB = 1 << 20
 
 
 @pytest.fixture
-def gate() -> OpenRequests:
+def open_requests() -> OpenRequests:
     return OpenRequests(LimitsConfig(queue_requests_max=3, queue_bytes_max=MIB, request_bytes_max=MIB // 2))
 
 
@@ -64,73 +64,85 @@ def put(sequence: int = 1, key: bytes = MINE, value: bytes = b"v") -> Command:
 # ── taking on ──
 
 
-def test_requests_are_counted_until_they_are_answered_once(gate: OpenRequests) -> None:
-    gate.admit(1, WriteRequest(GROUP, b"x" * 100), LATER, NOW)
-    gate.admit(2, ReadRequest(GROUP, [b"key", b"another"]), LATER, NOW)
-    gate.admit(3, PageRequest(GROUP, b""), LATER, NOW)
-    assert (gate.requests_open, gate.bytes_open) == (3, 100 + 10 + 64)
-    assert gate.is_open(2) and gate.remaining_ms(2, NOW) == 1_000
-    assert gate.close(2) and not gate.close(2)
-    assert gate.close(1) and gate.close(3)
-    assert (gate.requests_open, gate.bytes_open, gate.remaining_ms(2, NOW)) == (0, 0, 0)
+def test_requests_are_counted_until_they_are_answered_once(open_requests: OpenRequests) -> None:
+    open_requests.admit(1, WriteRequest(GROUP, b"x" * 100), LATER, NOW)
+    open_requests.admit(2, ReadRequest(GROUP, [b"key", b"another"]), LATER, NOW)
+    open_requests.admit(3, PageRequest(GROUP, b""), LATER, NOW)
+    assert (open_requests.requests_open, open_requests.bytes_open) == (3, 100 + 10 + 64)
+    assert open_requests.is_open(2) and open_requests.remaining_ms(2, NOW) == 1_000
+    assert open_requests.close(2) and not open_requests.close(2)
+    assert open_requests.close(1) and open_requests.close(3)
+    assert (open_requests.requests_open, open_requests.bytes_open, open_requests.remaining_ms(2, NOW)) == (0, 0, 0)
 
 
 REFUSALS: list[tuple[Callable[[OpenRequests], None], type[KvError], str]] = [
-    (lambda gate: setattr(gate, "stopping", True), NotReady, "stopping"),
-    (lambda gate: gate.admit(9, WriteRequest(GROUP, b"x" * (MIB // 2 + 1)), LATER, NOW), RequestTooLarge, "524289"),
-    (lambda gate: gate.admit(9, ReadRequest(GROUP, []), NOW, NOW), DeadlineExceeded, "nothing was written"),
+    (lambda open_requests: setattr(open_requests, "stopping", True), NotReady, "stopping"),
+    (
+        lambda open_requests: open_requests.admit(9, WriteRequest(GROUP, b"x" * (MIB // 2 + 1)), LATER, NOW),
+        RequestTooLarge,
+        "524289",
+    ),
+    (
+        lambda open_requests: open_requests.admit(9, ReadRequest(GROUP, []), NOW, NOW),
+        DeadlineExceeded,
+        "nothing was written",
+    ),
 ]
 
 
 @pytest.mark.parametrize(("make", "kind", "words"), REFUSALS)
 def test_what_is_refused_is_not_counted(
-    gate: OpenRequests, make: Callable[[OpenRequests], None], kind: type[KvError], words: str
+    open_requests: OpenRequests, make: Callable[[OpenRequests], None], kind: type[KvError], words: str
 ) -> None:
     with pytest.raises(kind, match=words):
-        make(gate)
-        gate.admit(1, ReadRequest(GROUP, []), LATER, NOW)
-    assert (gate.requests_open, gate.bytes_open) == (0, 0)
+        make(open_requests)
+        open_requests.admit(1, ReadRequest(GROUP, []), LATER, NOW)
+    assert (open_requests.requests_open, open_requests.bytes_open) == (0, 0)
 
 
-def test_too_many_requests_and_too_many_bytes_are_overload_with_a_time_to_come_back(gate: OpenRequests) -> None:
+def test_too_many_requests_and_too_many_bytes_are_overload_with_a_time_to_come_back(
+    open_requests: OpenRequests,
+) -> None:
     for handle in (1, 2):
-        gate.admit(handle, WriteRequest(GROUP, b"x" * (MIB // 2)), LATER, NOW)
+        open_requests.admit(handle, WriteRequest(GROUP, b"x" * (MIB // 2)), LATER, NOW)
     with pytest.raises(Overloaded) as caught:
-        gate.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW)
+        open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW)
     assert caught.value.retry_after_ms > 0 and caught.value.definite
-    gate.close(1)
-    gate.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW)
-    gate.admit(4, WriteRequest(GROUP, b"x"), LATER, NOW)
+    open_requests.close(1)
+    open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW)
+    open_requests.admit(4, WriteRequest(GROUP, b"x"), LATER, NOW)
     with pytest.raises(Overloaded, match="3 requests are waiting"):
-        gate.admit(5, ReadRequest(GROUP, []), LATER, NOW)
+        open_requests.admit(5, ReadRequest(GROUP, []), LATER, NOW)
 
 
-def test_those_whose_deadline_has_passed_are_told_so(gate: OpenRequests) -> None:
-    gate.admit(1, ReadRequest(GROUP, []), Millis(1_500), NOW)
-    gate.admit(2, ReadRequest(GROUP, []), Millis(1_501), NOW)
+def test_those_whose_deadline_has_passed_are_told_so(open_requests: OpenRequests) -> None:
+    open_requests.admit(1, ReadRequest(GROUP, []), Millis(1_500), NOW)
+    open_requests.admit(2, ReadRequest(GROUP, []), Millis(1_501), NOW)
     out = StepOutput(Instant(Millis(1_500), Millis(0)))
-    gate.expire(out)
+    open_requests.expire(out)
     [(handle, answer)] = out.effects.replies
     assert handle == 1 and isinstance(answer, Failure)
     assert (answer.code, answer.definite) == ("DeadlineExceeded", False), "a write may have happened"
 
 
-def test_who_only_waits_for_news_is_in_nobodys_way(gate: OpenRequests) -> None:
+def test_who_only_waits_for_news_is_in_nobodys_way(open_requests: OpenRequests) -> None:
     for handle in range(10):
-        gate.admit(handle, FeedRequest(GROUP), LATER, NOW)
-    assert (gate.requests_open, gate.bytes_open) == (0, 0)
-    assert gate.is_open(4) and gate.remaining_ms(4, NOW) == 1_000
-    assert gate.close(4) and not gate.close(4) and not gate.is_open(4)
+        open_requests.admit(handle, FeedRequest(GROUP), LATER, NOW)
+    assert (open_requests.requests_open, open_requests.bytes_open) == (0, 0)
+    assert open_requests.is_open(4) and open_requests.remaining_ms(4, NOW) == 1_000
+    assert open_requests.close(4) and not open_requests.close(4) and not open_requests.is_open(4)
     out = StepOutput(Instant(Millis(NOW + FEEDS_CHECK_INTERVAL_MS), Millis(0)))
-    gate.expire(out)
+    open_requests.expire(out)
     assert [handle for handle, _ in out.effects.replies] == [handle for handle in range(10) if handle != 4]
 
 
 # ── writes ──
 
 
-def test_a_good_batch_comes_back_decoded(gate: OpenRequests) -> None:
-    batch = gate.check_write(write(put(1), put(2, value=b"v" * 100), Command(7, Kind.DELETE.value, MINE)), PLACE)
+def test_a_good_batch_comes_back_decoded(open_requests: OpenRequests) -> None:
+    batch = open_requests.check_write(
+        write(put(1), put(2, value=b"v" * 100), Command(7, Kind.DELETE.value, MINE)), PLACE
+    )
     assert [command.sequence for command in batch.commands] == [1, 2, 7]
 
 
@@ -174,50 +186,50 @@ BAD_WRITES += [
 
 @pytest.mark.parametrize(("request_", "kind", "words"), BAD_WRITES)
 def test_a_bad_write_is_refused_before_it_reaches_the_log(
-    gate: OpenRequests, request_: WriteRequest, kind: type[KvError], words: str
+    open_requests: OpenRequests, request_: WriteRequest, kind: type[KvError], words: str
 ) -> None:
     with pytest.raises(kind, match=words) as caught:
-        gate.check_write(request_, PLACE)
+        open_requests.check_write(request_, PLACE)
     assert caught.value.definite
 
 
-def test_a_full_disk_takes_what_frees_space_and_nothing_else(gate: OpenRequests) -> None:
-    gate.is_disk_full = True
+def test_a_full_disk_takes_what_frees_space_and_nothing_else(open_requests: OpenRequests) -> None:
+    open_requests.is_disk_full = True
     delete = Command(2, Kind.DELETE.value, MINE)
-    gate.check_write(write(delete), PLACE)
+    open_requests.check_write(write(delete), PLACE)
     with pytest.raises(StorageFull, match=r"storage\.map_bytes_max"):
-        gate.check_write(write(put(1), delete), PLACE)
-    gate.is_disk_full = False
-    gate.check_write(write(put(1), delete), PLACE)
+        open_requests.check_write(write(put(1), delete), PLACE)
+    open_requests.is_disk_full = False
+    open_requests.check_write(write(put(1), delete), PLACE)
 
 
-def test_what_passes_finds_room_with_all_that_passed_before(gate: OpenRequests) -> None:
+def test_what_passes_finds_room_with_all_that_passed_before(open_requests: OpenRequests) -> None:
     request = puts((MINE, b"v" * 90))
-    gate.free_bytes, gate.unflushed_bytes_left = 10_000, 2 * len(request.commands)
+    open_requests.free_bytes, open_requests.unflushed_bytes_left = 10_000, 2 * len(request.commands)
     for _ in range(2):
-        gate.check_write(request, PLACE)
+        open_requests.check_write(request, PLACE)
     with pytest.raises(Overloaded, match="wait for the disk"):
-        gate.check_write(request, PLACE)
-    gate.free_bytes = 2 * len(request.commands) - 1  # as log entry and as row
+        open_requests.check_write(request, PLACE)
+    open_requests.free_bytes = 2 * len(request.commands) - 1  # as log entry and as row
     with pytest.raises(StorageFull, match="nothing was written"):
-        gate.check_write(request, PLACE)
-    assert gate.needs_space
+        open_requests.check_write(request, PLACE)
+    assert open_requests.needs_space
 
 
-def test_a_disk_that_falls_behind_is_overload(gate: OpenRequests) -> None:
-    gate.exceeds_unflushed_limit = True
-    gate.check_write(write(Command(1, Kind.DELETE.value, MINE)), PLACE)
+def test_a_disk_that_falls_behind_is_overload(open_requests: OpenRequests) -> None:
+    open_requests.exceeds_unflushed_limit = True
+    open_requests.check_write(write(Command(1, Kind.DELETE.value, MINE)), PLACE)
     for request in (write(put()), puts((MINE, b"v"))):
         with pytest.raises(Overloaded, match="wait for the disk"):
-            gate.check_write(request, PLACE)
+            open_requests.check_write(request, PLACE)
 
 
-def test_a_clock_far_ahead_stamps_nothing(gate: OpenRequests) -> None:
-    gate.clock_ahead_ms = 10_000
-    gate.check_clock()
-    gate.clock_ahead_ms = 10_001
+def test_a_clock_far_ahead_stamps_nothing(open_requests: OpenRequests) -> None:
+    open_requests.clock_ahead_ms = 10_000
+    open_requests.check_clock()
+    open_requests.clock_ahead_ms = 10_001
     with pytest.raises(ClockTooFarAhead, match="10001 ms in our future, at most 10000"):
-        gate.check_clock()
+        open_requests.check_clock()
 
 
 # ── reads ──
@@ -234,8 +246,8 @@ GOOD_READS = [
 
 
 @pytest.mark.parametrize("request_", GOOD_READS)
-def test_a_good_read_passes(gate: OpenRequests, request_: AnyRead) -> None:
-    gate.check_read(request_, PLACE)
+def test_a_good_read_passes(open_requests: OpenRequests, request_: AnyRead) -> None:
+    open_requests.check_read(request_, PLACE)
 
 
 BAD_READS: list[tuple[AnyRead, type[KvError]]] = [
@@ -254,9 +266,9 @@ BAD_READS: list[tuple[AnyRead, type[KvError]]] = [
 
 
 @pytest.mark.parametrize(("request_", "kind"), BAD_READS)
-def test_a_bad_read_is_refused(gate: OpenRequests, request_: AnyRead, kind: type[KvError]) -> None:
+def test_a_bad_read_is_refused(open_requests: OpenRequests, request_: AnyRead, kind: type[KvError]) -> None:
     with pytest.raises(kind):
-        gate.check_read(request_, PLACE)
+        open_requests.check_read(request_, PLACE)
 
 
 def test_every_refusal_survives_the_wire() -> None:
@@ -268,11 +280,11 @@ def test_every_refusal_survives_the_wire() -> None:
         assert type(sent.error()) is kind
 
 
-def test_deletes_wait_while_the_reserve_is_low(gate: OpenRequests) -> None:
+def test_deletes_wait_while_the_reserve_is_low(open_requests: OpenRequests) -> None:
     delete = write(Command(1, Kind.DELETE.value, MINE))
-    gate.is_disk_full = gate.is_reserve_low = True
+    open_requests.is_disk_full = open_requests.is_reserve_low = True
     with pytest.raises(Overloaded, match="until space was reclaimed"):
-        gate.check_write(delete, PLACE)
-    assert gate.needs_space, "the log is compacted"
-    gate.is_reserve_low = False
-    gate.check_write(delete, PLACE)
+        open_requests.check_write(delete, PLACE)
+    assert open_requests.needs_space, "the log is compacted"
+    open_requests.is_reserve_low = False
+    open_requests.check_write(delete, PLACE)

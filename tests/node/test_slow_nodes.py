@@ -12,7 +12,7 @@ from kvstore.replication.leaderless.messages import Fetch, FetchPage
 from tests.node.leaderless.test_partition import Carts
 
 
-class Slowed(Carts):
+class CartsWithSlowNode(Carts):
     """One node can be made slow: what it says comes late."""
 
     def __init__(self, count: int = 3) -> None:
@@ -42,7 +42,7 @@ class Slowed(Carts):
 
 @pytest.mark.parametrize("slow", ["n2", "n3"])
 def test_reads_are_routed_around_a_slow_node_before_it_is_declared_dead(slow: str) -> None:
-    carts = Slowed()
+    carts = CartsWithSlowNode()
     n1, slow_one = carts.names[0], NodeId(slow)
     carts.write(n1, b"k", b"v")
     carts.run(500)
@@ -59,13 +59,13 @@ def test_reads_are_routed_around_a_slow_node_before_it_is_declared_dead(slow: st
     assert set(carts.asked) == {other_than(n1, slow_one, carts)}
 
 
-def other_than(one: NodeId, two: NodeId, carts: Slowed) -> NodeId:
+def other_than(one: NodeId, two: NodeId, carts: CartsWithSlowNode) -> NodeId:
     (other,) = [name for name in carts.names if name not in (one, two)]
     return other
 
 
 def test_a_slow_node_is_asked_when_the_others_are_not_enough() -> None:
-    carts = Slowed()
+    carts = CartsWithSlowNode()
     n1, n2 = carts.names[0], carts.names[1]
     carts.write(n1, b"k", b"v")
     carts.run(500)
@@ -76,7 +76,7 @@ def test_a_slow_node_is_asked_when_the_others_are_not_enough() -> None:
 
 
 def test_a_node_that_is_quick_again_is_asked_as_before() -> None:
-    carts = Slowed()
+    carts = CartsWithSlowNode()
     n1, n2 = carts.names[0], carts.names[1]
     carts.slow = n2
     carts.run(400)
@@ -89,20 +89,20 @@ def test_a_node_that_is_quick_again_is_asked_as_before() -> None:
 
 
 def test_requests_are_passed_on_to_a_replica_that_is_not_slow() -> None:
-    carts = Slowed(4)
+    carts = CartsWithSlowNode(4)
     replicas = carts.nodes[carts.names[0]].groups.place_of(carts.group()).partition.replicas
     (outside,) = [name for name in carts.names if name not in replicas]
     carts.write(replicas[0], b"k", b"v", write_quorum=3)
     carts.slow = replicas[0]
     carts.run(400)
     before = carts.now
-    handle = carts.ask(outside, ReadRequest(carts.group(), [b"k"]))
+    handle = carts.request(outside, ReadRequest(carts.group(), [b"k"]))
     carts.settle()
     assert handle in carts.answers and carts.now == before
 
 
 def test_nobody_is_suspected_while_all_is_well() -> None:
-    carts = Slowed()
+    carts = CartsWithSlowNode()
     for _ in range(20):
         carts.run(90)
         for name in carts.names:
@@ -111,7 +111,7 @@ def test_nobody_is_suspected_while_all_is_well() -> None:
 
 
 def test_a_late_answer_is_hedged_and_told_and_all_partitions_learn_from_it() -> None:
-    carts = Slowed()
+    carts = CartsWithSlowNode()
     n1 = carts.names[0]
     carts.write(n1, b"k", b"v")
     carts.run(500)
@@ -130,7 +130,7 @@ def test_a_late_answer_is_hedged_and_told_and_all_partitions_learn_from_it() -> 
     )
 
 
-class Unhedged(Slowed):
+class Unhedged(CartsWithSlowNode):
     """Its reads ask nobody further."""
 
     leaderless = LeaderlessConfig(hedged_reads_percent=0)

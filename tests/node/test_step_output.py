@@ -28,10 +28,10 @@ from kvstore.storage.keys import (
     VALUE,
 )
 from kvstore.storage.memory_engine import MemoryEngine
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 
-class Journaled(Trio):
+class Journaled(SteppedCluster):
     """Nodes on disks with a journal: the data file hears of the journal's rows when it must, and never before."""
 
     def __init__(self, **parts: object) -> None:
@@ -50,7 +50,7 @@ class Journaled(Trio):
         super().wipe(name)
         self.pending[name].clear()
 
-    def _carry_out(self, name: NodeId, effects: Effects) -> None:
+    def _execute_effects(self, name: NodeId, effects: Effects) -> None:
         if effects.rows is not None:
             self.tables[Destination.BOTH].add(frozenset(key[:1] for key, _, _ in effects.rows.operations))
             self.slices += 1
@@ -59,7 +59,7 @@ class Journaled(Trio):
             effects.batch = self._route(name, effects.batch)
         if effects.rows is not None:
             self._check_restart(name, Batch())
-        super()._carry_out(name, effects)
+        super()._execute_effects(name, effects)
 
     def _route(self, name: NodeId, batch: Batch) -> Batch:
         """What goes to the data file now."""
@@ -101,43 +101,43 @@ class Journaled(Trio):
 
 def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_batch() -> None:
     """Everything a node does to its disk: votes, writes, cut logs, flushes, images, drops, recovery, restarts."""
-    trio = Journaled(
+    cluster = Journaled(
         raft=RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
         storage=StorageConfig(flush_rows_max=4, flush_slice_rows=3, flush_interval_ms=20),
     )
-    trio.run(3_000)
+    cluster.run(3_000)
     keys = [b"k%d" % number for number in range(120)]
     for number, key in enumerate(keys):
-        trio.ask(trio.leader_of(key), trio.put(key, b"v" * 40))
+        cluster.request(cluster.leader_of(key), cluster.put(key, b"v" * 40))
         if number % 10 == 0:
-            trio.run(20)
-    leader = trio.leader_of(keys[0])
-    trio.cut.add(leader)  # it appends what the others will never have: its log is cut off later
-    trio.ask(leader, trio.put(keys[0], b"lost"))
-    trio.run(3_000)
-    trio.cut.clear()
-    trio.run(2_000)
-    assert trio.answer(trio.names[0], CreateKeyspaceRequest(Settings("brief", partitions=2))) == AdminResult()
-    trio.crash(trio.names[1])
-    trio.run(2_000)
+            cluster.run(20)
+    leader = cluster.leader_of(keys[0])
+    cluster.cut.add(leader)  # it appends what the others will never have: its log is cut off later
+    cluster.request(leader, cluster.put(keys[0], b"lost"))
+    cluster.run(3_000)
+    cluster.cut.clear()
+    cluster.run(2_000)
+    assert cluster.answer(cluster.names[0], CreateKeyspaceRequest(Settings("brief", partitions=2))) == AdminResult()
+    cluster.crash(cluster.names[1])
+    cluster.run(2_000)
     for key in keys * 3:
-        trio.answer(trio.leader_of(key), trio.put(key, b"w" * 40))
-    trio.start(trio.names[1])  # needs images
-    trio.run(5_000)
-    assert trio.answer(trio.names[0], DropKeyspaceRequest("brief")) == AdminResult()
-    trio.wipe(trio.names[2])
-    trio.start(trio.names[2])
-    trio.run(10_000)
-    before = trio.served(keys)
-    for name in trio.names:
-        trio.crash(name)
-    for name in trio.names:
-        trio.start(name)
-    trio.run(5_000)
-    assert trio.served(keys) == before and len(before) == len(keys)
-    assert not trio.failures and not any(node.damage for node in trio.nodes.values())
-    assert trio.slices > 50 and trio.cuts
-    ways = trio.tables
+        cluster.answer(cluster.leader_of(key), cluster.put(key, b"w" * 40))
+    cluster.start(cluster.names[1])  # needs images
+    cluster.run(5_000)
+    assert cluster.answer(cluster.names[0], DropKeyspaceRequest("brief")) == AdminResult()
+    cluster.wipe(cluster.names[2])
+    cluster.start(cluster.names[2])
+    cluster.run(10_000)
+    before = cluster.served(keys)
+    for name in cluster.names:
+        cluster.crash(name)
+    for name in cluster.names:
+        cluster.start(name)
+    cluster.run(5_000)
+    assert cluster.served(keys) == before and len(before) == len(keys)
+    assert not cluster.failures and not any(node.damage for node in cluster.nodes.values())
+    assert cluster.slices > 50 and cluster.cuts
+    ways = cluster.tables
     hot = ({HARD_STATE}, {LOG}, {HARD_STATE, LOG})
     assert ways[Destination.JOURNAL] <= {frozenset({*tables, POSITION}) for tables in hot}
     assert not [tables for tables in ways[Destination.BOTH] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]

@@ -72,7 +72,7 @@ def _id(batch: Decision | PrepareRequest) -> TransactionId:
     return TransactionId(batch.client, batch.sequence)
 
 
-class Wanted(NamedTuple):
+class ClientTransaction(NamedTuple):
     """A transaction as its client sees it."""
 
     reads: dict[Place, bytes | None]
@@ -84,13 +84,13 @@ class Wanted(NamedTuple):
 class Message(NamedTuple):
     """On its way to a log, for a coordinator that may be gone, and what that was doing."""
 
-    ask: LogRequest
+    request: LogRequest
     coordinator: Coordinator | None
     phase: Phase | None
 
     @property
     def transaction(self) -> TransactionId:
-        share = decode_logged(self.ask.batch)
+        share = decode_logged(self.request.batch)
         assert isinstance(share, PrepareRequest)
         return _id(share)
 
@@ -101,7 +101,7 @@ class TransactionMachine(RuleBasedStateMachine):
     @initialize()
     def begin(self) -> None:
         self.partitions = {group: Partition(group) for group in (1, 2, 3)}
-        self.wanted: dict[TransactionId, Wanted] = {}
+        self.wanted: dict[TransactionId, ClientTransaction] = {}
         self.happened: dict[TransactionId, int] = {}
         """At which stamp."""
         self.refused: set[TransactionId] = set()
@@ -121,7 +121,7 @@ class TransactionMachine(RuleBasedStateMachine):
         writes = {
             place: None if does == "delete" else b"%d" % me.sequence for place, does in places.items() if does != "read"
         }
-        self.wanted[me] = Wanted({place: value for place, (_, value) in reads.items()}, range_of, writes)
+        self.wanted[me] = ClientTransaction({place: value for place, (_, value) in reads.items()}, range_of, writes)
         groups = sorted({group for group, _ in places} | ({range_of} if range_of else set()))
         shares = {group: self._share(me, group, {p: stamp for p, (stamp, _) in reads.items()}) for group in groups}
         if len(shares) == 1:
@@ -162,34 +162,37 @@ class TransactionMachine(RuleBasedStateMachine):
         me = TransactionId(OTHER, len(self.wanted) + 1)
         result = self.partitions[group].put(PutBatch(OTHER, 0, me.sequence, [key], [b"plain %d" % me.sequence]))
         if result is not None:
-            self.wanted[me] = Wanted({}, None, {(group, key): b"plain %d" % me.sequence})
+            self.wanted[me] = ClientTransaction({}, None, {(group, key): b"plain %d" % me.sequence})
             self.happened[me] = result.stamp
 
     # ── messages ──
 
     def _send(self, coordinator: Coordinator, asks: list[LogRequest]) -> None:
-        self.messages += [Message(ask, coordinator, coordinator.phase) for ask in asks]
+        self.messages += [Message(request, coordinator, coordinator.phase) for request in asks]
 
-    @rule(which=st.integers(0, 50), fate=st.sampled_from(["heard", "heard", "heard", "heard", "unheard", "given up"]))
-    def deliver(self, which: int, fate: str) -> None:
+    @rule(
+        which=st.integers(0, 50),
+        fault_drawn=st.sampled_from(["heard", "heard", "heard", "heard", "unheard", "given up"]),
+    )
+    def deliver(self, which: int, fault_drawn: str) -> None:
         """`unheard`: it was done, and will be sent again. `given up`: so it is, and its coordinator no longer waits."""
         if not self.messages:
             return
         message = self.messages.pop(which % len(self.messages))
-        result = self.partitions[message.ask.group].put(decode_logged(message.ask.batch))
+        result = self.partitions[message.request.group].put(decode_logged(message.request.batch))
         coordinator = message.coordinator
-        if result is None or fate != "heard":
+        if result is None or fault_drawn != "heard":
             self.messages.append(message)
         if coordinator is None:
             if result is not None:
-                self._hear_of(message.transaction, result)
-        elif fate == "given up" and coordinator.phase is message.phase:
+                self._on_result(message.transaction, result)
+        elif fault_drawn == "given up" and coordinator.phase is message.phase:
             self._send(coordinator, coordinator.give_up(UNANSWERED))
-        elif fate == "heard" and result is not None and message.phase is not None:
-            self._send(coordinator, coordinator.on_answer(message.ask.group, result, message.phase))
+        elif fault_drawn == "heard" and result is not None and message.phase is not None:
+            self._send(coordinator, coordinator.on_answer(message.request.group, result, message.phase))
             self._look_at(coordinator)
 
-    def _hear_of(self, me: TransactionId, result: Result) -> None:
+    def _on_result(self, me: TransactionId, result: Result) -> None:
         if result.status == Status.WRITTEN:
             assert self.happened.setdefault(me, result.stamp) == result.stamp, "it happened twice"
             assert me not in self.refused, "it was told that it did not happen"
@@ -200,7 +203,7 @@ class TransactionMachine(RuleBasedStateMachine):
     def _look_at(self, coordinator: Coordinator) -> None:
         if coordinator.is_decided:
             status = Status.WRITTEN if coordinator.committed else Status.ABORTED
-            self._hear_of(coordinator.id, Result(int(status), coordinator.committed))
+            self._on_result(coordinator.id, Result(int(status), coordinator.committed))
         if coordinator.phase is Phase.DONE and coordinator.committed:
             self.partitions[coordinator.anchor].put(DecisionForgotten([tuple(coordinator.id)]))
 
@@ -229,7 +232,7 @@ class TransactionMachine(RuleBasedStateMachine):
             ended = self.partitions[prepared.anchor].put(DecisionQuery(*prepared.id))
             assert ended is not None
             committed = ended.stamp if ended.status == Status.WRITTEN else 0
-            self._hear_of(prepared.id, ended)
+            self._on_result(prepared.id, ended)
             self.partitions[group].put(Decision(*prepared.id, committed))
         for decided in list(open_here.decided.values()):
             coordinator = Coordinator.resume(decided.id, group, decided.committed, decided.participants)

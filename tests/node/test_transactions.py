@@ -38,24 +38,24 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 CLIENT = 9
 SNAPSHOT = int(ReadLevel.SNAPSHOT)
 
 
 @pytest.fixture
-def trio() -> Trio:
-    trio = Trio(single_groups=True)
-    trio.run(3_000)
-    return trio
+def cluster() -> SteppedCluster:
+    cluster = SteppedCluster(single_groups=True)
+    cluster.run(3_000)
+    return cluster
 
 
 class Bank:
     """Keys in different partitions, and transactions on them by hand."""
 
-    def __init__(self, trio: Trio) -> None:
-        self.trio = trio
+    def __init__(self, cluster: SteppedCluster) -> None:
+        self.cluster = cluster
         self.a, self.b = self._apart()
         self.sequence = 0
 
@@ -63,12 +63,12 @@ class Bank:
         """Two keys in partitions with different leaders."""
         keys = [b"k%d" % i for i in range(50)]
         first = keys[0]
-        return first, next(key for key in keys if self.trio.leader_of(key) != self.trio.leader_of(first))
+        return first, next(key for key in keys if self.cluster.leader_of(key) != self.cluster.leader_of(first))
 
     def read(self, key: bytes, as_of: int = 0) -> tuple[int, bytes | None, int]:
         """Stamp, value, and when that was so."""
-        group = GroupId(self.trio.group_of(key))
-        answer = self.trio.answer(self.trio.names[0], ReadRequest(group, [key], SNAPSHOT, as_of=as_of))
+        group = GroupId(self.cluster.group_of(key))
+        answer = self.cluster.answer(self.cluster.names[0], ReadRequest(group, [key], SNAPSHOT, as_of=as_of))
         assert isinstance(answer, Found), answer
         (row,) = msgspec.msgpack.decode(answer.versions)
         return (*(row or (0, None))[:2], answer.receipt.stamp)
@@ -85,10 +85,10 @@ class Bank:
 
     def commit(self, *shares: PrepareRequest, node: NodeId | None = None) -> Result:
         """As a client would: one share goes to its partition, several to the first."""
-        return self.result(self.trio.answer(node or self.trio.names[0], self.request(*shares)))
+        return self.result(self.cluster.answer(node or self.cluster.names[0], self.request(*shares)))
 
     def request(self, *shares: PrepareRequest) -> WriteRequest:
-        groups = [GroupId(self.trio.group_of(share.keys[0])) for share in shares]
+        groups = [GroupId(self.cluster.group_of(share.keys[0])) for share in shares]
         if len(shares) == 1:
             return WriteRequest(groups[0], encode(shares[0]))
         parts = [(int(group), encode(share)) for group, share in zip(groups, shares, strict=True)]
@@ -96,12 +96,12 @@ class Bank:
 
     def tell(self, share: PrepareRequest) -> None:
         """As another node would."""
-        trio, request = self.trio, self.request(share)
-        leader = trio.leader_of(share.keys[0])
-        peer = next(name for name in trio.names if name != leader)
+        cluster, request = self.cluster, self.request(share)
+        leader = cluster.leader_of(share.keys[0])
+        peer = next(name for name in cluster.names if name != leader)
         message = Forward(1 << 40, 5_000, request)
-        trio.step(leader, [FrameArrived(peer, trio.incarnations[peer], [(NODE_LEVEL, message)])])
-        trio.run(100)
+        cluster.step(leader, [FrameArrived(peer, cluster.incarnations[peer], [(NODE_LEVEL, message)])])
+        cluster.run(100)
 
     @staticmethod
     def result(answer: object) -> Result:
@@ -111,7 +111,7 @@ class Bank:
 
     def open(self) -> list[str]:
         """What any replica still holds, or has to tell."""
-        hosts = [host for node in self.trio.nodes.values() for host in node.groups.leader_partitions()]
+        hosts = [host for node in self.cluster.nodes.values() for host in node.groups.leader_partitions()]
         return [
             f"{host.group}: {state.open.locks.prepared or state.open.decided}"
             for host in hosts
@@ -120,12 +120,12 @@ class Bank:
 
 
 @pytest.fixture
-def bank(trio: Trio) -> Iterator[Bank]:
-    bank = Bank(trio)
+def bank(cluster: SteppedCluster) -> Iterator[Bank]:
+    bank = Bank(cluster)
     assert bank.commit(bank.share({}, {bank.a: b"100"})).status == Status.WRITTEN
     assert bank.commit(bank.share({}, {bank.b: b"100"})).status == Status.WRITTEN
     yield bank
-    trio.run(DECISION_TIMEOUT_MS + 3_000)
+    cluster.run(DECISION_TIMEOUT_MS + 3_000)
     assert bank.open() == [], "transactions are over some time"
 
 
@@ -165,100 +165,102 @@ def test_who_begins_after_a_commit_was_told_sees_it_though_its_stamp_is_ahead_of
     bank: Bank, first: str
 ) -> None:
     """Whichever key of the partition is read first: the next one is read as of the same instant."""
-    trio, ahead = bank.trio, bank.read(bank.a)[2] + (3_000 << COUNTER_BITS)
-    group = trio.group_of(bank.b)
-    near = next(key for i in range(1_000) if trio.group_of(key := b"near %d" % i) == group)
+    cluster, ahead = bank.cluster, bank.read(bank.a)[2] + (3_000 << COUNTER_BITS)
+    group = cluster.group_of(bank.b)
+    near = next(key for i in range(1_000) if cluster.group_of(key := b"near %d" % i) == group)
     credit, debit = bank.share({}, {bank.b: b"2"}), bank.share({}, {bank.a: b"1"}, ahead)
-    coordinator, other = trio.leader_of(bank.a), trio.leader_of(bank.b)
-    told = trio.ask(coordinator, bank.request(debit, credit))
-    while told not in trio.answers:
-        to, event = trio.inbox.popleft()
-        trio.step(to, [event])
-    assert bank.result(trio.answers[told]).stamp > ahead and bank.open()
+    coordinator, other = cluster.leader_of(bank.a), cluster.leader_of(bank.b)
+    reported = cluster.request(coordinator, bank.request(debit, credit))
+    while reported not in cluster.answers:
+        to, event = cluster.inbox.popleft()
+        cluster.step(to, [event])
+    assert bank.result(cluster.answers[reported]).stamp > ahead and bank.open()
     keys = [bank.b if first == "the same" else near]
-    read = trio.ask(other, ReadRequest(GroupId(group), keys, SNAPSHOT))
-    assert read not in trio.answers, "the participant has not heard of it"
-    trio.run(1_000)
-    found = trio.answers[read]
+    read = cluster.request(other, ReadRequest(GroupId(group), keys, SNAPSHOT))
+    assert read not in cluster.answers, "the participant has not heard of it"
+    cluster.run(1_000)
+    found = cluster.answers[read]
     assert isinstance(found, Found) and bank.read(bank.b, found.receipt.stamp)[1] == b"2"
 
 
 def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Bank) -> None:
-    trio, before = bank.trio, bank.trio.leader_of(bank.a)
+    cluster, before = bank.cluster, bank.cluster.leader_of(bank.a)
     ahead = bank.read(bank.a)[2] + (8_000 << COUNTER_BITS)
     assert bank.commit(bank.share({}, {bank.a: b"1"}, snapshot=ahead)).stamp > ahead
-    trio.answer(before, TransferRequest(GroupId(trio.group_of(bank.a)), ""))
-    trio.run(3_000)
-    assert trio.leader_of(bank.a) != before
+    cluster.answer(before, TransferRequest(GroupId(cluster.group_of(bank.a)), ""))
+    cluster.run(3_000)
+    assert cluster.leader_of(bank.a) != before
     assert bank.read(bank.a)[1] == b"1"
 
 
 def test_a_participant_whose_coordinator_is_lost_asks_the_anchor(bank: Bank) -> None:
-    trio, coordinator = bank.trio, bank.trio.leader_of(bank.a)
-    other = trio.leader_of(bank.b)
-    trio.ask(coordinator, bank.request(bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})))
+    cluster, coordinator = bank.cluster, bank.cluster.leader_of(bank.a)
+    other = cluster.leader_of(bank.b)
+    cluster.request(coordinator, bank.request(bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})))
     while not bank.open():
-        to, event = trio.inbox.popleft()
-        trio.step(to, [event])
-    trio.crash(coordinator)
-    trio.run(3_000)
-    values = [bank.read(key)[1] for key in (bank.a, bank.b)] if trio.names[0] in trio.nodes else []
-    trio.start(coordinator)
-    trio.run(3_000)
+        to, event = cluster.inbox.popleft()
+        cluster.step(to, [event])
+    cluster.crash(coordinator)
+    cluster.run(3_000)
+    values = [bank.read(key)[1] for key in (bank.a, bank.b)] if cluster.names[0] in cluster.nodes else []
+    cluster.start(coordinator)
+    cluster.run(3_000)
     both = (bank.read(bank.a)[1], bank.read(bank.b)[1])
     assert both in ((b"100", b"100"), (b"1", b"2")) and values in ([], list(both))
     assert bank.commit(bank.share({}, {bank.b: b"3"}), node=other).status == Status.WRITTEN
 
 
 def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
-    trio, group = bank.trio, GroupId(bank.trio.group_of(bank.a))
-    share = replace(bank.share({}, {bank.a: b"1"}), anchor=trio.group_of(bank.b))
+    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
+    share = replace(bank.share({}, {bank.a: b"1"}), anchor=cluster.group_of(bank.b))
     bank.tell(share)
     outcomes = []
     for _ in range(2):
-        answer = trio.answer(trio.names[0], OutcomeRequest(group, CLIENT, share.sequence))
+        answer = cluster.answer(cluster.names[0], OutcomeRequest(group, CLIENT, share.sequence))
         assert isinstance(answer, OutcomeFound), answer
         outcomes.append(msgspec.msgpack.decode(answer.outcome))
-        trio.run(DECISION_TIMEOUT_MS + 3_000)
+        cluster.run(DECISION_TIMEOUT_MS + 3_000)
     assert outcomes[0] is None and outcomes[1][0] == Status.ABORTED, "nobody ever told its anchor"
 
 
 def test_nobody_waits_longer_where_stamps_are_ahead_of_the_clock(bank: Bank) -> None:
-    trio, ahead = bank.trio, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
-    bank.tell(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=trio.group_of(bank.a)))
+    cluster, ahead = bank.cluster, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
+    bank.tell(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=cluster.group_of(bank.a)))
     assert bank.open()
-    trio.run(2 * DECISION_TIMEOUT_MS)
+    cluster.run(2 * DECISION_TIMEOUT_MS)
     assert bank.open() == []
 
 
-def test_who_asks_again_while_participants_are_still_being_told_hears_at_once_how_it_ended(trio: Trio) -> None:
-    bank, nobody = Bank(trio), 1 << 40
+def test_who_asks_again_while_participants_are_still_being_told_hears_at_once_how_it_ended(
+    cluster: SteppedCluster,
+) -> None:
+    bank, unknown_client = Bank(cluster), 1 << 40
     debit, credit = bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})
-    bank.tell(replace(debit, participants=[nobody]))  # decided, and its coordinator is gone
-    trio.run(DECISION_TIMEOUT_MS + 500)
+    bank.tell(replace(debit, participants=[unknown_client]))  # decided, and its coordinator is gone
+    cluster.run(DECISION_TIMEOUT_MS + 500)
     assert bank.open()
-    answer = trio.answer(trio.leader_of(bank.a), bank.request(debit, credit), ms=100)
+    answer = cluster.answer(cluster.leader_of(bank.a), bank.request(debit, credit), ms=100)
     assert bank.result(answer).status == Status.WRITTEN
 
 
 @pytest.mark.parametrize("is_anchor", [True, False], ids=["which decides", "which is to be told"])
 def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anchor: bool) -> None:
-    trio, node = bank.trio, bank.trio.names[0]
-    assert not isinstance(trio.answer(node, CreateKeyspaceRequest(Settings("brief", partitions=1))), Failure)
-    trio.run(1_000)
-    other = trio.group_of(b"x", "brief")
+    cluster, node = bank.cluster, bank.cluster.names[0]
+    assert not isinstance(cluster.answer(node, CreateKeyspaceRequest(Settings("brief", partitions=1))), Failure)
+    cluster.run(1_000)
+    other = cluster.group_of(b"x", "brief")
     share = bank.share({}, {bank.a: b"1"})
     bank.tell(replace(share, anchor=other) if is_anchor else replace(share, participants=[other]))
     assert bank.open()
-    assert not isinstance(trio.answer(node, DropKeyspaceRequest("brief")), Failure)
-    trio.run(DECISION_TIMEOUT_MS + 3_000)
+    assert not isinstance(cluster.answer(node, DropKeyspaceRequest("brief")), Failure)
+    cluster.run(DECISION_TIMEOUT_MS + 3_000)
     assert bank.open() == []
     assert bank.read(bank.a)[1] == (b"100" if is_anchor else b"1")
 
 
 def test_a_range_that_changed_is_a_conflict(bank: Bank) -> None:
-    group = GroupId(bank.trio.group_of(bank.a))
-    page = bank.trio.answer(bank.trio.names[0], PageRequest(group, b"", level=SNAPSHOT))
+    group = GroupId(bank.cluster.group_of(bank.a))
+    page = bank.cluster.answer(bank.cluster.names[0], PageRequest(group, b"", level=SNAPSHOT))
     assert isinstance(page, PageFound)
     rows = [(key, stamp) for key, stamp, _ in msgspec.msgpack.decode(page.rows)]
     seen = RangeCheck(b"", b"", digest_of(rows))
@@ -285,45 +287,45 @@ def test_what_was_locked_late_may_have_changed_since_the_snapshot(bank: Bank) ->
 
 
 def test_who_began_earlier_takes_a_lock_from_who_began_later(bank: Bank) -> None:
-    trio, group = bank.trio, GroupId(bank.trio.group_of(bank.a))
+    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
 
     def wish(sequence: int, started: int) -> ReadRequest:
         return ReadRequest(group, [bank.a], lock=encode(LockRequest(CLIENT, sequence, started, True, 5_000)))
 
-    young = trio.answer(trio.names[0], wish(1_000, 0))
+    young = cluster.answer(cluster.names[0], wish(1_000, 0))
     assert isinstance(young, Found)
-    plain = trio.ask(trio.names[0], trio.put(bank.a, b"plain"))
-    trio.run(100)
-    assert plain not in trio.answers, "a plain write waits"
-    assert isinstance(trio.answer(trio.names[0], wish(1_001, young.receipt.stamp - 1)), Found)
-    refused = trio.answer(trio.names[0], wish(1_000, young.receipt.stamp))
+    plain = cluster.request(cluster.names[0], cluster.put(bank.a, b"plain"))
+    cluster.run(100)
+    assert plain not in cluster.answers, "a plain write waits"
+    assert isinstance(cluster.answer(cluster.names[0], wish(1_001, young.receipt.stamp - 1)), Found)
+    refused = cluster.answer(cluster.names[0], wish(1_000, young.receipt.stamp))
     assert isinstance(refused, Failure) and refused.code == TransactionConflict.code
-    trio.answer(trio.names[0], WriteRequest(group, encode(Release(CLIENT, 1_001))))
-    trio.run(100)
-    assert plain in trio.answers and bank.read(bank.a)[1] == b"plain"
+    cluster.answer(cluster.names[0], WriteRequest(group, encode(Release(CLIENT, 1_001))))
+    cluster.run(100)
+    assert plain in cluster.answers and bank.read(bank.a)[1] == b"plain"
 
 
 def test_who_waits_for_somebody_whose_locks_were_taken_away_goes_on(bank: Bank) -> None:
     """Though whoever took them has taken another key, and keeps that for long."""
-    trio, group = bank.trio, GroupId(bank.trio.group_of(bank.a))
-    beside = next(key for key in (b"n%d" % i for i in range(500)) if trio.group_of(key) == group)
+    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
+    beside = next(key for key in (b"n%d" % i for i in range(500)) if cluster.group_of(key) == group)
 
     def wish(sequence: int, started: int, *keys: bytes) -> Found:
         lock = encode(LockRequest(CLIENT, sequence, started, True, 30_000))
-        found = trio.answer(trio.names[0], ReadRequest(group, list(keys), lock=lock))
+        found = cluster.answer(cluster.names[0], ReadRequest(group, list(keys), lock=lock))
         assert isinstance(found, Found)
         return found
 
     young = wish(1_000, 0, bank.a, beside)
-    plain = trio.ask(trio.names[0], trio.put(beside, b"plain"), deadline_ms=20_000)
-    trio.run(100)
+    plain = cluster.request(cluster.names[0], cluster.put(beside, b"plain"), deadline_ms=20_000)
+    cluster.run(100)
     wish(1_001, young.receipt.stamp - 1, bank.a)
-    trio.run(1_000)
-    assert plain in trio.answers
+    cluster.run(1_000)
+    assert plain in cluster.answers
 
 
 def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
-    group, write = GroupId(bank.trio.group_of(bank.a)), Command(0, 0, bank.a, b"stolen")
+    group, write = GroupId(bank.cluster.group_of(bank.a)), Command(0, 0, bank.a, b"stolen")
     own, far = PrepareRequest(CLIENT, 0, 1_000, 0, [], [], [write]), (1 << 64) - 1
     verdict, wish = encode(Decision(CLIENT, 1, 5, [write])), LockRequest(CLIENT, 1_000, 0, True, 5_000)
     batches = {
@@ -357,24 +359,24 @@ def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
 
 def test_what_no_client_may_say_is_refused_and_harms_nobody(bank: Bank) -> None:
     for name, request in _forged(bank).items():
-        answer = bank.trio.answer(bank.trio.leader_of(bank.a), request)
+        answer = bank.cluster.answer(bank.cluster.leader_of(bank.a), request)
         assert isinstance(answer, Failure) and answer.definite and not answer.retryable, name
         assert bank.open() == [] and bank.read(bank.a)[1] == b"100", name
 
 
 def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanwhile(bank: Bank) -> None:
     """It would have allowed to tell what there was; nobody writes, so no other one comes."""
-    trio, group = bank.trio, GroupId(bank.trio.group_of(bank.a))
-    leader, ahead = trio.leader_of(bank.a), bank.read(bank.a)[2] + (9_000 << COUNTER_BITS)
+    cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
+    leader, ahead = cluster.leader_of(bank.a), bank.read(bank.a)[2] + (9_000 << COUNTER_BITS)
     snapshot = ReadRequest(group, [bank.a], SNAPSHOT, as_of=ahead)
-    trio.cut.add(leader)
-    trio.ask(leader, snapshot, deadline_ms=500)
-    trio.run(3_000)
-    trio.cut.clear()
-    trio.run(500)
-    between = trio.leader_of(bank.a)
+    cluster.cut.add(leader)
+    cluster.request(leader, snapshot, deadline_ms=500)
+    cluster.run(3_000)
+    cluster.cut.clear()
+    cluster.run(500)
+    between = cluster.leader_of(bank.a)
     assert between != leader
-    trio.answer(between, TransferRequest(group, leader))
-    trio.run(500)
-    assert trio.leader_of(bank.a) == leader
-    assert isinstance(trio.answer(leader, snapshot, ms=500), Found)
+    cluster.answer(between, TransferRequest(group, leader))
+    cluster.run(500)
+    assert cluster.leader_of(bank.a) == leader
+    assert isinstance(cluster.answer(leader, snapshot, ms=500), Found)

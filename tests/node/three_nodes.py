@@ -45,7 +45,7 @@ def config_of(node: str, count: int, **parts: object) -> NodeConfig:
     )
 
 
-class Trio:
+class SteppedCluster:
     """A few nodes with perfect links and disks, in lock step: `run(ms)` lets time pass."""
 
     def __init__(self, count: int = 3, *, single_groups: bool = False, **parts: object) -> None:
@@ -118,9 +118,9 @@ class Trio:
                 self.step(to, [event])
 
     def step(self, name: NodeId, events: list[Event]) -> None:
-        self._carry_out(name, self.nodes[name].step(self.instant(), events))
+        self._execute_effects(name, self.nodes[name].step(self.instant(), events))
 
-    def _carry_out(self, name: NodeId, effects: Effects) -> None:
+    def _execute_effects(self, name: NodeId, effects: Effects) -> None:
         if effects.failure is not None:
             self.failures[name] = effects.failure
             self.crash(name)
@@ -132,7 +132,7 @@ class Trio:
             self.start(name)
             return
         if effects.founding is not None:
-            self._found(name, effects.founding)
+            self._form_cluster(name, effects.founding)
         self.format_levels[name] = max(self.format_levels[name], effects.level)
         for peer, messages in effects.send.items():
             self._send(name, peer, messages)
@@ -146,7 +146,7 @@ class Trio:
             assert handle not in self.answers, "answered twice"
             self.answers[handle] = answer
 
-    def _found(self, name: NodeId, founding: ClusterFormation) -> None:
+    def _form_cluster(self, name: NodeId, founding: ClusterFormation) -> None:
         self.manifests[name] = dict(founding.members)
 
     def _send(self, name: NodeId, peer: NodeId, messages: list[Addressed]) -> None:
@@ -155,13 +155,13 @@ class Trio:
 
     # ── clients ──
 
-    def ask(self, name: NodeId, request: Request, deadline_ms: int = 5_000) -> int:
+    def request(self, name: NodeId, request: Request, deadline_ms: int = 5_000) -> int:
         self.handles += 1
         self.step(name, [ClientRequest(self.handles, request, Millis(self.now + deadline_ms))])
         return self.handles
 
     def answer(self, name: NodeId, request: Request, ms: int = 2_000) -> Answer:
-        handle = self.ask(name, request)
+        handle = self.request(name, request)
         end = self.now + ms
         self.settle()
         while handle not in self.answers and self.now < end:

@@ -38,10 +38,10 @@ LEADERLESS = [  # n, r, w, sloppy: freshness, going back, staying up
 
 @pytest.mark.parametrize(("n", "r", "w", "sloppy", "fresh", "back", "up"), LEADERLESS)
 def test_quorums_in_words(n: int, r: int, w: int, sloppy: bool, fresh: str, back: str, up: str) -> None:
-    said = {promise.about: promise for promise in guarantees_of(made(n, r, w, sloppy=sloppy))}
-    assert fresh in said["freshness"].text and said["freshness"].holds == (fresh == FRESH)
-    assert back in said["going back"].text and said["going back"].holds == (back != BACK)
-    assert up in said["staying up"].text
+    output = {promise.about: promise for promise in guarantees_of(made(n, r, w, sloppy=sloppy))}
+    assert fresh in output["freshness"].text and output["freshness"].holds == (fresh == FRESH)
+    assert back in output["going back"].text and output["going back"].holds == (back != BACK)
+    assert up in output["staying up"].text
 
 
 LED = [  # n, acks: durability, does it hold, staying up
@@ -56,15 +56,15 @@ LED = [  # n, acks: durability, does it hold, staying up
 
 @pytest.mark.parametrize(("n", "acks", "durable", "holds", "up"), LED)
 def test_leader_mode_in_words(n: int, acks: str, durable: str, holds: bool, up: str) -> None:
-    said = {promise.about: promise for promise in guarantees_of(Settings("k", replicas=n, acks=acks))}
-    assert durable in said["durability"].text and said["durability"].holds == holds
-    assert up in said["staying up"].text
-    assert "linearizable" in said["freshness"].text and said["freshness"].holds
-    assert said["conditions"].holds
+    output = {promise.about: promise for promise in guarantees_of(Settings("k", replicas=n, acks=acks))}
+    assert durable in output["durability"].text and output["durability"].holds == holds
+    assert up in output["staying up"].text
+    assert "linearizable" in output["freshness"].text and output["freshness"].holds
+    assert output["conditions"].holds
 
 
 def test_all_settings_that_can_be_made_are_told() -> None:
-    told = 0
+    reported = 0
     for n, r, w, sloppy, conflicts in product(
         range(1, 6), range(7), range(7), (False, True), ("siblings", "lww", "crdt", "merge:lines@1")
     ):
@@ -74,21 +74,21 @@ def test_all_settings_that_can_be_made_are_told() -> None:
         except InvalidRequest:
             assert r > n or w > n or (sloppy and n == 1)
             continue
-        said = {promise.about: promise for promise in guarantees_of(settings)}
-        assert said["freshness"].holds == (settings.r + settings.w > n and not (sloppy and n > 1))
-        assert said["going back"].holds == (2 * settings.r > n)
-        assert said["durability"].holds == (settings.w > 1)
-        assert said["conflicts"].holds == (conflicts != "lww")
-        assert said["retries"].holds == (conflicts not in ("lww", "crdt"))
-        assert not said["conditions"].holds
-        told += 1
-    assert told > 200
+        output = {promise.about: promise for promise in guarantees_of(settings)}
+        assert output["freshness"].holds == (settings.r + settings.w > n and not (sloppy and n > 1))
+        assert output["going back"].holds == (2 * settings.r > n)
+        assert output["durability"].holds == (settings.w > 1)
+        assert output["conflicts"].holds == (conflicts != "lww")
+        assert output["retries"].holds == (conflicts not in ("lww", "crdt"))
+        assert not output["conditions"].holds
+        reported += 1
+    assert reported > 200
 
 
 def test_values_that_merge_in_words() -> None:
-    said = {promise.about: promise.text for promise in guarantees_of(made(conflicts="crdt:set"))}
-    assert said["conflicts"].startswith("Every value is a set: updates at the same time merge")
-    assert "happens once" in said["retries"] and "context" not in said["conditions"]
+    output = {promise.about: promise.text for promise in guarantees_of(made(conflicts="crdt:set"))}
+    assert output["conflicts"].startswith("Every value is a set: updates at the same time merge")
+    assert "happens once" in output["retries"] and "context" not in output["conditions"]
     counters = {promise.about: promise for promise in guarantees_of(made(conflicts="crdt:counter"))}
     assert not counters["retries"].holds and "count it twice" in counters["retries"].text
 
@@ -113,10 +113,10 @@ MULTILEADER = [  # n, w: freshness, durability
 
 @pytest.mark.parametrize(("n", "w", "is_fresh", "is_durable"), MULTILEADER)
 def test_multileader_mode_in_words(n: int, w: int, is_fresh: bool, is_durable: bool) -> None:
-    said = {promise.about: promise for promise in guarantees_of(Settings("k", "multileader", n, write_quorum=w))}
-    assert (said["freshness"].holds, said["durability"].holds) == (is_fresh, is_durable)
-    assert said["causes"].holds and not said["conditions"].holds
-    assert "topology" not in said
+    output = {promise.about: promise for promise in guarantees_of(Settings("k", "multileader", n, write_quorum=w))}
+    assert (output["freshness"].holds, output["durability"].holds) == (is_fresh, is_durable)
+    assert output["causes"].holds and not output["conditions"].holds
+    assert "topology" not in output
 
 
 def test_a_topology_in_words() -> None:

@@ -66,10 +66,10 @@ def test_it_is_the_logarithm_of_being_wrong(silence: int) -> None:
 
 def test_one_suspicion_in_a_thousand_is_wrong_at_3() -> None:
     """Of a node whose heartbeats do come at normally distributed intervals."""
-    dice, suspicion, now = Random(5), PhiAccrualDetector(100, 1.0), 0
+    rng, suspicion, now = Random(5), PhiAccrualDetector(100, 1.0), 0
     wrong = 0
     for _ in range(50_000):
-        interval = max(0, round(dice.gauss(400, 60)))
+        interval = max(0, round(rng.gauss(400, 60)))
         wrong += suspicion.phi(Millis(now + interval)) >= SLOW_PHI
         now += interval
         suspicion.on_heartbeat(Millis(now))

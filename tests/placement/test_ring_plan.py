@@ -317,7 +317,7 @@ def test_the_same_plan_on_every_machine() -> None:
         "first = plan_rows(nodes, partitions=64, replicas=3)\n"
         "print(first, plan_rows(nodes[2:], partitions=64, replicas=3, before=first.rows), first.rows)\n"
     )
-    told = [
+    reported = [
         subprocess.run(
             [sys.executable, "-c", script],
             env={**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": str(ROOT)},
@@ -327,7 +327,7 @@ def test_the_same_plan_on_every_machine() -> None:
         ).stdout
         for seed in ("1", "2")
     ]
-    assert told[0] == told[1] != ""
+    assert reported[0] == reported[1] != ""
 
 
 def test_the_largest_keyspace_is_planned_and_replanned() -> None:

@@ -20,7 +20,7 @@ def entry(index: int, value: bytes = b"entry") -> list[Operation]:
     return [(log_key(G, Index(index)), value, None)]
 
 
-class Place:
+class DataFolder:
     """A folder with a data file, and the journal's file in it."""
 
     def __init__(self, folder: Path) -> None:
@@ -56,9 +56,9 @@ class Place:
                 journal.close()
             return [int.from_bytes(key[5:], "big") for key, _ in engine.scan(LOG, bytes([LOG[0] + 1]))]
 
-    def copy(self, folder: Path) -> "Place":
+    def copy(self, folder: Path) -> "DataFolder":
         shutil.copytree(self.folder, folder)
-        return Place(folder)
+        return DataFolder(folder)
 
 
 def append(journal: Journal, operations: list[Operation]) -> None:

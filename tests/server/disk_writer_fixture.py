@@ -33,21 +33,21 @@ def put(key: bytes, value: bytes = b"v", urgent: bool = False) -> Batch:
     return batch_of((key, value, None), urgent=urgent)
 
 
-class Station:
+class WriterHarness:
     """A writer over an engine, and what it reported, call by call."""
 
-    on_report: Callable[["Station"], None] | None = None
+    on_report: Callable[["WriterHarness"], None] | None = None
 
     def __init__(self, engine: LmdbEngine, journal: Journal | None) -> None:
         self.engine, self.journal = engine, journal
         self.reports: list[list[Completion]] = []
-        self._news = asyncio.Event()
+        self._completed = asyncio.Event()
         self.disk = FaultyDisk(engine, journal, Failpoints(), Random(1))
-        self.writer = DiskWriter(engine, self._hear, journal)
+        self.writer = DiskWriter(engine, self._on_completions, journal)
 
-    def _hear(self, completions: list[Completion]) -> None:
+    def _on_completions(self, completions: list[Completion]) -> None:
         self.reports.append(completions)
-        self._news.set()
+        self._completed.set()
         if self.on_report is not None:
             self.on_report(self)
 
@@ -59,33 +59,33 @@ class Station:
     def errors(self) -> dict[int, type[Exception] | None]:
         return {done.ticket: type(done.error) if done.error else None for done in self.completions}
 
-    async def heard(self, tickets: int) -> list[Completion]:
+    async def completed(self, tickets: int) -> list[Completion]:
         """Everything reported, once it is about so many tickets."""
         while len(self.completions) < tickets:
-            self._news.clear()
-            await self._news.wait()
+            self._completed.clear()
+            await self._completed.wait()
         return self.completions
 
 
 @asynccontextmanager
-async def station_on(
+async def harness_on(
     path: Path,
     map_bytes_max: int = 64 * MIB,
     map_bytes_start: int = MIB,
     reserve_bytes: int = 16 * MIB,
     journal_bytes: int = 0,
-) -> AsyncIterator[Station]:
+) -> AsyncIterator[WriterHarness]:
     engine = LmdbEngine.open(
         path / "data", map_bytes_max=map_bytes_max, map_bytes_start=map_bytes_start, reserve_bytes=reserve_bytes
     )
-    station = Station(engine, Journal.open(path / "data" / "journal", engine, journal_bytes))
+    harness = WriterHarness(engine, Journal.open(path / "data" / "journal", engine, journal_bytes))
     try:
-        station.writer.submit(Batch(), -1)
-        await station.heard(1)
-        station.reports.clear()  # from here on the writer is idle, and a batch is under way as soon as it is submitted
-        yield station
+        harness.writer.submit(Batch(), -1)
+        await harness.completed(1)
+        harness.reports.clear()  # from here on the writer is idle, and a batch is under way as soon as it is submitted
+        yield harness
     finally:
-        station.writer.close()
+        harness.writer.close()
         engine.close()
 
 
@@ -93,9 +93,9 @@ def entry(index: int, value: bytes = b"entry", group: GroupId = GROUP) -> Batch:
     return put(log_key(group, Index(index)), value, urgent=True)
 
 
-def journal_of(station: Station) -> Journal:
-    assert station.journal is not None
-    return station.journal
+def journal_of(harness: WriterHarness) -> Journal:
+    assert harness.journal is not None
+    return harness.journal
 
 
 def rows_in(engine: LmdbEngine | MemoryEngine) -> dict[bytes, bytes]:

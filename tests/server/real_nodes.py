@@ -24,7 +24,7 @@ from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
 from kvstore.wire.session_frames import TOKEN_BYTES, encode_session_frame
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 """Longer than anything takes on a slow machine; reached only by a test that fails."""
 DEADLINE_MS = 30_000
 JOURNAL_BYTES = 64 << 10
@@ -32,10 +32,10 @@ JOURNAL_BYTES = 64 << 10
 
 
 def members_on(ports: list[int]) -> tuple[MemberConfig, ...]:
-    doors = [[f"127.0.0.1:{port}" for port in ports[i : i + 3]] for i in range(0, len(ports), 3)]
+    addresses = [[f"127.0.0.1:{port}" for port in ports[i : i + 3]] for i in range(0, len(ports), 3)]
     return tuple(
         MemberConfig(id=f"n{i}", zone=f"z{i}", client=client, peer=peer, http=http)
-        for i, (client, peer, http) in enumerate(doors, 1)
+        for i, (client, peer, http) in enumerate(addresses, 1)
     )
 
 
@@ -52,20 +52,20 @@ def config_of(member: MemberConfig, members: tuple[MemberConfig, ...], data: Pat
 
 async def until(holds: Callable[[], bool], what: str) -> None:
     """Come back when it holds; fail with the words if it never does."""
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while not holds():  # noqa: ASYNC110 - the node tells nobody but its clients
             await asyncio.sleep(0.01)
     assert holds(), what
 
 
-class Stage:
+class InProcessCluster:
     """A few nodes that can be started and stopped one by one."""
 
     def __init__(self, folder: Path, count: int, **parts: Any) -> None:
         self.folder, self.parts = folder, parts
         self.members = members_on(free_ports(3 * count))
         self.runtimes: dict[str, NodeRuntime] = {}
-        self.doors: dict[str, Listeners] = {}
+        self.listeners: dict[str, Listeners] = {}
         self._channels: list[grpc.aio.Channel] = []
 
     @property
@@ -80,12 +80,12 @@ class Stage:
         config = config or self.config(name)
         assert config.listen is not None, "every node of the stage has doors"
         runtime = self.runtimes[name] = open_runtime(config)
-        self.doors[name] = Listeners(runtime, config.listen)
-        await self.doors[name].open()
+        self.listeners[name] = Listeners(runtime, config.listen)
+        await self.listeners[name].open()
         return runtime
 
     async def stop(self, name: str) -> None:
-        await self.doors.pop(name).close()
+        await self.listeners.pop(name).close()
         await self.runtimes.pop(name).close()
 
     async def ready(self) -> None:
@@ -124,16 +124,16 @@ class Stage:
 
 
 @contextlib.asynccontextmanager
-async def staged(folder: Path, count: int, **parts: Any) -> AsyncIterator[Stage]:
+async def running_cluster(folder: Path, count: int, **parts: Any) -> AsyncIterator[InProcessCluster]:
     """So many nodes, ready to serve."""
-    stage = Stage(folder, count, **parts)
+    cluster = InProcessCluster(folder, count, **parts)
     try:
-        for member in stage.members:
-            await stage.start(member.id)
-        await stage.ready()
-        yield stage
+        for member in cluster.members:
+            await cluster.start(member.id)
+        await cluster.ready()
+        yield cluster
     finally:
-        await stage.close()
+        await cluster.close()
 
 
 @contextlib.asynccontextmanager
@@ -153,7 +153,7 @@ async def refused(kind: type[KvError], status: grpc.StatusCode) -> AsyncIterator
 # ── the session ──
 
 
-class Conversation:
+class RawSession:
     """One Session stream, spoken by hand."""
 
     def __init__(self, stub: kv_pb2_grpc.KvStub) -> None:
@@ -163,15 +163,15 @@ class Conversation:
         self.rings: list[Any] = []
         self.refused: KvError | None = None
 
-    async def say(self, hello: pb.SessionHello | None = None, calls: list[pb.Call] | None = None) -> None:
+    async def send(self, hello: pb.SessionHello | None = None, calls: list[pb.Call] | None = None) -> None:
         await self._stream.write(pb.SessionRequest(hello=hello, calls=calls or []))
 
     async def _read(self) -> Any:
         return await self._stream.read()
 
-    async def hear(self) -> bool:
+    async def receive(self) -> bool:
         """The next message; False when the stream is over."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             message = await self._read()
         if message is grpc.aio.EOF:
             return False
@@ -189,26 +189,26 @@ class Conversation:
 
     async def answers(self, *ids: int) -> list[pb.Reply]:
         while not all(number in self.replies for number in ids):
-            assert await self.hear(), f"the session ended: {self.refused}"
+            assert await self.receive(), f"the session ended: {self.refused}"
         return [self.replies[number] for number in ids]
 
     async def end(self) -> None:
         """Everything the other side has to say, until it closes."""
         await self._stream.done_writing()
-        while await self.hear():
+        while await self.receive():
             pass
 
     def cancel(self) -> None:
         self._stream.cancel()
 
 
-class FramedConversation(Conversation):
+class RawFramedSession(RawSession):
     """A session that moves to the framed endpoint after its hello."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
 
-    async def say(self, hello: pb.SessionHello | None = None, calls: list[pb.Call] | None = None) -> None:
+    async def send(self, hello: pb.SessionHello | None = None, calls: list[pb.Call] | None = None) -> None:
         if hello is not None:
             await self.open(hello)
             await self.connect()
@@ -221,8 +221,8 @@ class FramedConversation(Conversation):
     async def open(self, hello: pb.SessionHello) -> None:
         """Send the hello and read the welcome, over gRPC."""
         hello.wants_framed = True
-        await super().say(hello)
-        await self.hear()
+        await super().send(hello)
+        await self.receive()
 
     async def connect(self) -> None:
         """Connect to the endpoint and send the ticket."""

@@ -16,7 +16,7 @@ from kvstore.server.grpc_api import scan as scanning
 from kvstore.server.grpc_api import watch as watching
 from kvstore.v1 import admin_pb2, kv_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import PATIENCE_S, Stage, refused, staged
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
 
 MODES = ["leader", "leaderless", "multileader"]
 KEYS = [b"k%d" % i for i in range(8)]
@@ -25,14 +25,14 @@ UNAVAILABLE = grpc.StatusCode.UNAVAILABLE
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        yield cluster
 
 
 @pytest.fixture
-async def kv(stage: Stage) -> AsyncIterator[Any]:
-    listen = stage.config("n1").listen
+async def kv(cluster: InProcessCluster) -> AsyncIterator[Any]:
+    listen = cluster.config("n1").listen
     assert listen is not None
     async with grpc.aio.insecure_channel(listen.client) as channel:
         yield kv_pb2_grpc.KvStub(channel)
@@ -41,7 +41,7 @@ async def kv(stage: Stage) -> AsyncIterator[Any]:
 async def events_of(call: Any, count: int) -> list[pb.WatchReply]:
     """Replies with so many events."""
     replies: list[pb.WatchReply] = []
-    async with asyncio.timeout(PATIENCE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         while sum(len(reply.events) for reply in replies) < count:
             replies.append(await call.read())
     return replies
@@ -53,8 +53,8 @@ async def fill(kv: Any, keyspace: str) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_streams_come_in_messages_that_fit(stage: Stage, kv: Any, mode: str) -> None:
-    await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=2))
+async def test_streams_come_in_messages_that_fit(cluster: InProcessCluster, kv: Any, mode: str) -> None:
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=2))
     watch = kv.Watch(pb.WatchRequest(keyspace=mode))
     begun = await watch.read()
     await fill(kv, mode)
@@ -63,12 +63,12 @@ async def test_streams_come_in_messages_that_fit(stage: Stage, kv: Any, mode: st
     since = kv.Watch(pb.WatchRequest(keyspace=mode, since=begun.cursor))
     snapshot = kv.Watch(pb.WatchRequest(keyspace=mode, snapshot=True))
     for call in (watch, snapshot, *([since] if mode != "leaderless" else [])):  # there a log is remembered less long
-        told = [event.record.key for reply in await events_of(call, len(KEYS)) for event in reply.events]
-        assert sorted(told) == KEYS
+        reported = [event.record.key for reply in await events_of(call, len(KEYS)) for event in reply.events]
+        assert sorted(reported) == KEYS
 
 
 async def test_a_client_that_does_not_read_makes_the_node_keep_little(
-    stage: Stage, kv: Any, monkeypatch: pytest.MonkeyPatch
+    cluster: InProcessCluster, kv: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node asks for more only when gRPC has sent what it was given."""
     made = {"watch": 0, "scan": 0}
@@ -82,7 +82,7 @@ async def test_a_client_that_does_not_read_makes_the_node_keep_little(
 
     monkeypatch.setattr(watching.WatchCall, "_reply", counted("watch", watching.WatchCall._reply))
     monkeypatch.setattr(scanning.Scan, "_fetch_page", counted("scan", scanning.Scan._fetch_page))
-    await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="one", partitions=1))
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="one", partitions=1))
     watch = kv.Watch(pb.WatchRequest(keyspace="one"))
     await watch.read()
     rows = [b"%03d" % i for i in range(40)]
@@ -92,8 +92,8 @@ async def test_a_client_that_does_not_read_makes_the_node_keep_little(
     await scan.read()
     await asyncio.sleep(0.5)
     assert made["watch"] < 20 and made["scan"] < 20, f"of 40 replies, and as many pages: {made}"
-    told = [event.record.key for reply in await events_of(watch, len(rows)) for event in reply.events]
-    assert told == rows, "and nothing is lost"
+    reported = [event.record.key for reply in await events_of(watch, len(rows)) for event in reply.events]
+    assert reported == rows, "and nothing is lost"
 
 
 async def test_a_large_transaction_is_told_in_parts_that_say_so(kv: Any) -> None:
@@ -112,13 +112,13 @@ async def test_a_large_transaction_is_told_in_parts_that_say_so(kv: Any) -> None
     assert sum(len(reply.events) for reply in await events_of(kv.Watch(one), len(KEYS))) == len(KEYS)
 
 
-async def test_many_values_are_refused_with_the_way_out(stage: Stage, kv: Any) -> None:
+async def test_many_values_are_refused_with_the_way_out(cluster: InProcessCluster, kv: Any) -> None:
     await fill(kv, "")
-    async with refused(errors.RequestTooLarge, grpc.StatusCode.INVALID_ARGUMENT) as told:
+    async with refused(errors.RequestTooLarge, grpc.StatusCode.INVALID_ARGUMENT) as reported:
         await kv.GetMany(pb.GetManyRequest(keys=KEYS, reply_bytes_max=4 << 20))
-    assert "ask for fewer keys" in str(told[0])
+    assert "ask for fewer keys" in str(reported[0])
     assert len((await kv.GetMany(pb.GetManyRequest(keys=KEYS[:4], reply_bytes_max=4 << 20))).records) == 4
-    everything = await stage.kv().GetMany(pb.GetManyRequest(keys=KEYS))
+    everything = await cluster.kv().GetMany(pb.GetManyRequest(keys=KEYS))
     assert [record.value for record in everything.records] == [VALUE] * len(KEYS)
 
 
@@ -129,20 +129,20 @@ async def test_a_watch_on_a_node_that_is_cut_off_ends(
     """Until then it does not say that everything was looked at; and our own client is told that it is late."""
     monkeypatch.setattr(watching, "OUTAGE_S", 1.0)
     monkeypatch.setattr(watchers, "CUT_OFF_NOTICE_MS", 6_000)
-    async with staged(tmp_path, 3) as stage:
-        await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
-        call = stage.kv().Watch(pb.WatchRequest(keyspace=mode, progress_ms=50))
+    async with running_cluster(tmp_path, 3) as cluster:
+        await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
+        call = cluster.kv().Watch(pb.WatchRequest(keyspace=mode, progress_ms=50))
         await call.read()
-        listen = stage.config("n1").listen
+        listen = cluster.config("n1").listen
         assert listen is not None
-        client = AsyncClient(f"kv://{listen.client}", keyspace=mode, timeout=PATIENCE_S)
+        client = AsyncClient(f"kv://{listen.client}", keyspace=mode, timeout=TIMEOUT_S)
         async with client as db, db.watch(progress=0.5) as events:
             for name in ("n2", "n3"):
-                await stage.stop(name)
-            async with refused(errors.QuorumUnreachable, UNAVAILABLE), asyncio.timeout(PATIENCE_S):
+                await cluster.stop(name)
+            async with refused(errors.QuorumUnreachable, UNAVAILABLE), asyncio.timeout(TIMEOUT_S):
                 while True:
                     await call.read()
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 while (event := await anext(events)).kind != "lagging":
                     pass
             assert event.behind > 0
@@ -151,14 +151,14 @@ async def test_a_watch_on_a_node_that_is_cut_off_ends(
 async def test_a_call_without_a_deadline_has_an_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if it asks many partitions, one after the other."""
     monkeypatch.setattr(deadlines, "DEADLINE_MS_DEFAULT", 1_000)
-    async with staged(tmp_path, 3) as stage:
-        kv = stage.kv()
+    async with running_cluster(tmp_path, 3) as cluster:
+        kv = cluster.kv()
         for name in ("n2", "n3"):
-            await stage.stop(name)
+            await cluster.stop(name)
         keys = [b"%d" % i for i in range(50)]
         pairs = [pb.Pair(key=key, value=b"v") for key in keys]
         began = time.monotonic()
-        many = await asyncio.wait_for(kv.PutMany(pb.PutManyRequest(pairs=pairs)), PATIENCE_S)
+        many = await asyncio.wait_for(kv.PutMany(pb.PutManyRequest(pairs=pairs)), TIMEOUT_S)
         assert len(many.failures) == len(pairs)
         calls = [
             kv.Get(pb.GetRequest(key=b"k")),
@@ -167,5 +167,5 @@ async def test_a_call_without_a_deadline_has_an_end(tmp_path: Path, monkeypatch:
         ]
         for call in calls:
             with pytest.raises(grpc.aio.AioRpcError):
-                await asyncio.wait_for(call, PATIENCE_S)
+                await asyncio.wait_for(call, TIMEOUT_S)
         assert time.monotonic() - began < 6, "eight partitions must not take eight times as long"

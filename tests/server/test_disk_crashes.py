@@ -26,23 +26,23 @@ from kvstore.storage.lmdb_engine import WriteTransaction
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.server.disk_writer_fixture import (
     KIB,
-    Station,
+    WriterHarness,
     copied,
     entry,
+    harness_on,
     journal_of,
     put,
     rows_after_a_crash,
     rows_in,
-    station_on,
 )
-from tests.sigkill import last_said
+from tests.sigkill import last_output
 
 ROOT = Path(__file__).parents[2]
 G = GroupId(1)
 Rows = dict[bytes, bytes]
 
 
-class Life:
+class BatchHistory:
     """Random batches as a node makes them, and the rows after each."""
 
     def __init__(self, seed: int) -> None:
@@ -110,11 +110,11 @@ class Life:
         batch.put(deletion_key(group), mark)
 
 
-class Photographer:
+class FolderCopier:
     """Copies the folder at moments of the writing threads, while neither syncs anything."""
 
-    def __init__(self, folder: Path, pictures: Path, station: Station, rng: Random) -> None:
-        self._folder, self._pictures, self._station, self._rng = folder, pictures, station, rng
+    def __init__(self, folder: Path, copies: Path, harness: WriterHarness, rng: Random) -> None:
+        self._folder, self._copies, self._harness, self._rng = folder, copies, harness, rng
         self._standing_still = Lock()
         self.submitted = 0
         self.taken: list[tuple[Path, set[int], int]] = []
@@ -123,15 +123,15 @@ class Photographer:
     def take(self, chance: float, torn: bool = False) -> None:
         if self._rng.random() > chance:
             return
-        picture = copied(self._folder, self._pictures / f"{len(self.taken)}")
+        copy = copied(self._folder, self._copies / f"{len(self.taken)}")
         if torn:
-            self._tear(picture / "data" / "journal")
-        self.taken.append((picture, {done.ticket for done in self._station.completions}, self.submitted))
+            self._tear(copy / "data" / "journal")
+        self.taken.append((copy, {done.ticket for done in self._harness.completions}, self.submitted))
 
     def _tear(self, file: Path) -> None:
         """The record that is being written, up to anywhere."""
         data = bytearray(file.read_bytes())
-        start = journal_of(self._station).used_bytes
+        start = journal_of(self._harness).used_bytes
         length = 16 + int.from_bytes(data[start + 8 : start + 12], "big")
         kept = self._rng.randint(0, length)
         data[start + kept : start + length] = self._rng.choice((b"\0", b"\xaa")) * (length - kept)
@@ -154,7 +154,7 @@ def is_hot(key: bytes) -> bool:
     return key[:1] in (HARD_STATE, LOG)
 
 
-def explains(life: Life, found: Rows, reported: set[int], submitted: int) -> bool:
+def explains(history: BatchHistory, found: Rows, reported: set[int], submitted: int) -> bool:
     """Whether these are the rows of the journal's tables after so many batches, and of the others after so many.
 
     Both have what was reported. A batch for both files is in the journal first, and any other that is not for the
@@ -162,28 +162,28 @@ def explains(life: Life, found: Rows, reported: set[int], submitted: int) -> boo
     """
     hot_found = {key: value for key, value in found.items() if is_hot(key)}
     cold_found = {key: value for key, value in found.items() if not is_hot(key)}
-    hot_least = max((ticket for ticket in reported if not life.beside[ticket - 1]), default=0)
+    hot_least = max((ticket for ticket in reported if not history.beside[ticket - 1]), default=0)
     hots = [
         count
         for count in range(hot_least, submitted + 1)
-        if {key: value for key, value in life.rows[count].items() if is_hot(key)} == hot_found
+        if {key: value for key, value in history.rows[count].items() if is_hot(key)} == hot_found
     ]
     colds = [
         count
-        for count in range(_cold_least(life, reported), submitted + 1)
-        if {key: value for key, value in life.rows[count].items() if not is_hot(key)} == cold_found
+        for count in range(_cold_least(history, reported), submitted + 1)
+        if {key: value for key, value in history.rows[count].items() if not is_hot(key)} == cold_found
     ]
-    return any(_fit(life, hot, cold) for hot in hots for cold in colds)
+    return any(_fit(history, hot, cold) for hot in hots for cold in colds)
 
 
-def _cold_least(life: Life, reported: set[int]) -> int:
+def _cold_least(history: BatchHistory, reported: set[int]) -> int:
     """The last one reported that changes anything in the data file."""
-    return max((ticket for ticket in reported if life.ways[ticket - 1] is not Destination.JOURNAL), default=0)
+    return max((ticket for ticket in reported if history.ways[ticket - 1] is not Destination.JOURNAL), default=0)
 
 
-def _fit(life: Life, hot: int, cold: int) -> bool:
+def _fit(history: BatchHistory, hot: int, cold: int) -> bool:
     between = range(min(hot, cold), max(hot, cold))
-    ways = [life.ways[place] for place in between if not life.beside[place]]
+    ways = [history.ways[data_folder] for data_folder in between if not history.beside[data_folder]]
     return Destination.ENGINE not in ways and (hot >= cold or Destination.BOTH not in ways)
 
 
@@ -191,33 +191,31 @@ def _fit(life: Life, hot: int, cold: int) -> bool:
 async def test_a_crash_at_any_moment_leaves_what_was_reported(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    life, rng = Life(seed), Random(seed)
-    async with station_on(tmp_path, journal_bytes=2 * KIB) as station:
-        photographer = Photographer(tmp_path, tmp_path / "pictures", station, rng)
-        monkeypatch.setattr(
-            "kvstore.server.storage.journal.os.fdatasync", photographer.around(lambda _: None, torn=True)
-        )
-        monkeypatch.setattr(WriteTransaction, "commit", photographer.around(WriteTransaction.commit, torn=False))
-        while len(life.batches) < 100:
+    history, rng = BatchHistory(seed), Random(seed)
+    async with harness_on(tmp_path, journal_bytes=2 * KIB) as harness:
+        copier = FolderCopier(tmp_path, tmp_path / "pictures", harness, rng)
+        monkeypatch.setattr("kvstore.server.storage.journal.os.fdatasync", copier.around(lambda _: None, torn=True))
+        monkeypatch.setattr(WriteTransaction, "commit", copier.around(WriteTransaction.commit, torn=False))
+        while len(history.batches) < 100:
             for _ in range(rng.choice((1, 1, 2, 5))):
-                batch, ticket = life.next(), len(life.batches)
-                photographer.submitted = ticket
-                if life.beside[-1]:
-                    station.writer.submit_rows(batch, ticket)
+                batch, ticket = history.next(), len(history.batches)
+                copier.submitted = ticket
+                if history.beside[-1]:
+                    harness.writer.submit_rows(batch, ticket)
                 else:
-                    station.writer.submit(batch, ticket)
-            await station.heard(rng.randint(len(station.completions), len(life.batches)))
-        await station.heard(len(life.batches))
+                    harness.writer.submit(batch, ticket)
+            await harness.completed(rng.randint(len(harness.completions), len(history.batches)))
+        await harness.completed(len(history.batches))
         for beside in (False, True):  # each of both kinds in its order
-            tickets = [done.ticket for done in station.completions if life.beside[done.ticket - 1] is beside]
-            assert tickets == [place for place, it in enumerate(life.beside, 1) if it is beside]
-        assert set(station.errors.values()) == {None}
-        assert len(photographer.taken) > 20
-    for picture, reported, submitted in photographer.taken:
-        found = rows_after_a_crash(picture, 2 * KIB)
-        assert explains(life, found, reported, submitted), f"{picture.name}: {len(reported)} of {submitted} reported"
-    assert rows_after_a_crash(tmp_path, 2 * KIB) == life.rows[-1]
-    assert set(life.ways) == set(Destination)
+            tickets = [done.ticket for done in harness.completions if history.beside[done.ticket - 1] is beside]
+            assert tickets == [data_folder for data_folder, it in enumerate(history.beside, 1) if it is beside]
+        assert set(harness.errors.values()) == {None}
+        assert len(copier.taken) > 20
+    for copy, reported, submitted in copier.taken:
+        found = rows_after_a_crash(copy, 2 * KIB)
+        assert explains(history, found, reported, submitted), f"{copy.name}: {len(reported)} of {submitted} reported"
+    assert rows_after_a_crash(tmp_path, 2 * KIB) == history.rows[-1]
+    assert set(history.ways) == set(Destination)
 
 
 async def test_halves_of_one_batch_reach_the_disk_journal_first(
@@ -225,18 +223,18 @@ async def test_halves_of_one_batch_reach_the_disk_journal_first(
 ) -> None:
     batch = entry(1)
     batch.extend(put(meta_key(1), urgent=True))
-    pictures: list[Path] = []
+    copies: list[Path] = []
     real = WriteTransaction.commit
 
     def commit(transaction: WriteTransaction) -> None:
-        pictures.append(copied(tmp_path, tmp_path / f"{len(pictures)}"))
+        copies.append(copied(tmp_path, tmp_path / f"{len(copies)}"))
         real(transaction)
 
-    async with station_on(tmp_path, journal_bytes=64 * KIB) as station:
+    async with harness_on(tmp_path, journal_bytes=64 * KIB) as harness:
         monkeypatch.setattr(WriteTransaction, "commit", commit)
-        station.writer.submit(batch, 1)
-        await station.heard(1)
-    assert list(rows_after_a_crash(pictures[0])) == [log_key(G, Index(1))]
+        harness.writer.submit(batch, 1)
+        await harness.completed(1)
+    assert list(rows_after_a_crash(copies[0])) == [log_key(G, Index(1))]
 
 
 ACKNOWLEDGER = """
@@ -284,7 +282,7 @@ ACKNOWLEDGER = """
 def test_a_killed_process_loses_nothing_it_reported(tmp_path: Path) -> None:
     reported = 0
     for lines_wanted in (1, 400, 1):
-        reported = last_said(ACKNOWLEDGER, str(tmp_path / "data"), lines=lines_wanted, before=reported)
+        reported = last_output(ACKNOWLEDGER, str(tmp_path / "data"), lines=lines_wanted, before=reported)
         rows = rows_after_a_crash(tmp_path, 16 * KIB)
         last = int(rows[hard_state_key(G)])
         assert last >= reported
@@ -312,7 +310,7 @@ def test_a_killed_node_loses_nothing_it_acknowledged(tmp_path: Path) -> None:
     acknowledged = -1
     for lines_wanted in (1, 300):
         args = str(tmp_path / "db"), str(acknowledged + 1)
-        acknowledged = last_said(EMBEDDER, *args, lines=lines_wanted, before=acknowledged)
+        acknowledged = last_output(EMBEDDER, *args, lines=lines_wanted, before=acknowledged)
     with kvstore.open(tmp_path / "db") as db:
         for number in range(acknowledged + 1):
             assert db.get(b"key%06d" % number) == b"value%06d" % number

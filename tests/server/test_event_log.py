@@ -20,33 +20,33 @@ def node(up: dict[str, bool], leads: list[bool]) -> Node:
 
 
 @pytest.fixture(autouse=True)
-def heard(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def received(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
     caplog.set_level(logging.INFO, "kvstore.server.cluster")
 
 
 def test_peers_that_come_and_go(caplog: pytest.LogCaptureFixture) -> None:
-    chronicle = ClusterEventLog()
+    event_log = ClusterEventLog()
     for n2, n3 in ((False, False), (True, False), (True, True), (True, True), (False, True)):
-        chronicle.log_peers(node({"n2": n2, "n3": n3}, []))
+        event_log.log_peers(node({"n2": n2, "n3": n3}, []))
     assert caplog.messages == ["n2 is up", "n3 is up", "n2 is down"]
 
 
 def test_leadership_is_told_when_it_changed(caplog: pytest.LogCaptureFixture) -> None:
-    chronicle = ClusterEventLog()
+    event_log = ClusterEventLog()
     for leads in ([False, False], [True, False], [False, True], [True, True], [False, False]):
-        chronicle.log_leaderships(node({}, leads))
+        event_log.log_leaderships(node({}, leads))
     assert caplog.messages == ["leads 1 of 2 groups", "leads 2 of 2 groups", "leads 0 of 2 groups"]
 
 
 def test_a_disk_that_fills_is_told_before_and_when_it_is_full(caplog: pytest.LogCaptureFixture) -> None:
-    chronicle, gib = ClusterEventLog(), 1 << 30
+    event_log, gib = ClusterEventLog(), 1 << 30
     for free_bytes, full in ((5 * gib, False), (gib // 2, False), (gib // 4, False), (0, True), (5 * gib, False)):
         requests, engine = (
             SimpleNamespace(free_bytes=free_bytes, is_disk_full=full),
             SimpleNamespace(size_bytes=lambda: 9 * gib),
         )
-        chronicle.log_disk(cast(Node, SimpleNamespace(open_requests=requests, engine=engine)))
+        event_log.log_disk(cast(Node, SimpleNamespace(open_requests=requests, engine=engine)))
     assert caplog.messages == [
         "the disk is nearly full: 512 MiB are left, then only deletes are accepted",
         "the disk is full or the storage limit is reached: only deletes are accepted",
@@ -55,11 +55,11 @@ def test_a_disk_that_fills_is_told_before_and_when_it_is_full(caplog: pytest.Log
 
 
 def test_keys_with_many_siblings_are_told_once(caplog: pytest.LogCaptureFixture) -> None:
-    chronicle, crowding = ClusterEventLog(), SiblingCounter()
+    event_log, crowding = ClusterEventLog(), SiblingCounter()
     host = SimpleNamespace(group=7, replica=SimpleNamespace(sibling_counter=crowding))
     whole = cast(Node, SimpleNamespace(groups=SimpleNamespace(leaderless_partitions=lambda: iter([host]))))
     for count in range(2, 40):
         crowding.observe(b"cart:42", count)
-        chronicle.log_siblings(whole)
-    (said,) = caplog.messages
-    assert said.startswith("key 'cart:42' of group 7 has 25 siblings")
+        event_log.log_siblings(whole)
+    (output,) = caplog.messages
+    assert output.startswith("key 'cart:42' of group 7 has 25 siblings")

@@ -10,39 +10,39 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import PATIENCE_S, Stage, staged
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
 
 
-async def fetch(stage: Stage, name: str, path: str) -> tuple[int, str]:
-    listen = stage.config(name).listen
+async def fetch(cluster: InProcessCluster, name: str, path: str) -> tuple[int, str]:
+    listen = cluster.config(name).listen
     assert listen is not None
     async with aiohttp.ClientSession() as session, session.get(f"http://{listen.http}{path}") as response:
         return response.status, await response.text()
 
 
 async def test_a_node_that_waits_for_its_founding_lives_but_is_not_ready(tmp_path: Path) -> None:
-    stage = Stage(tmp_path, 3)
+    cluster = InProcessCluster(tmp_path, 3)
     try:
-        await stage.start("n1")
-        assert await fetch(stage, "n1", "/healthz") == (200, "ok\n")
-        status, text = await fetch(stage, "n1", "/readyz")
+        await cluster.start("n1")
+        assert await fetch(cluster, "n1", "/healthz") == (200, "ok\n")
+        status, text = await fetch(cluster, "n1", "/readyz")
         assert status == 503 and "waiting for the founding: no message of n2, n3" in text
-        _, document = await fetch(stage, "n1", "/api/v1/status")
+        _, document = await fetch(cluster, "n1", "/api/v1/status")
         assert '"founded":false' in document
         for name in ("n2", "n3"):
-            await stage.start(name)
-        await stage.ready()
-        assert await fetch(stage, "n1", "/readyz") == (200, "ready\n")
+            await cluster.start(name)
+        await cluster.ready()
+        assert await fetch(cluster, "n1", "/readyz") == (200, "ready\n")
     finally:
-        await stage.close()
+        await cluster.close()
 
 
 async def test_a_node_that_stops_is_not_ready_any_more(tmp_path: Path) -> None:
-    async with staged(tmp_path, 1) as stage:
-        await stage.one.transfer_leaderships()
-        status, text = await fetch(stage, "n1", "/readyz")
+    async with running_cluster(tmp_path, 1) as cluster:
+        await cluster.one.transfer_leaderships()
+        status, text = await fetch(cluster, "n1", "/readyz")
         assert status == 503 and text.startswith("not ready")
-        assert (await fetch(stage, "n1", "/healthz"))[0] == 200
+        assert (await fetch(cluster, "n1", "/healthz"))[0] == 200
 
 
 WANTED = {
@@ -74,11 +74,11 @@ WANTED = {
 
 
 async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
-    async with staged(tmp_path, 3) as stage:
-        leader = stage.leader_of(b"key")
+    async with running_cluster(tmp_path, 3) as cluster:
+        leader = cluster.leader_of(b"key")
         for _ in range(3):
-            await stage.kv(leader).Put(pb.PutRequest(key=b"key", value=b"v"))
-        status, text = await fetch(stage, leader, "/metrics")
+            await cluster.kv(leader).Put(pb.PutRequest(key=b"key", value=b"v"))
+        status, text = await fetch(cluster, leader, "/metrics")
         assert status == 200
         families = {family.name: family for family in text_string_to_metric_families(text)}
         assert set(families) >= WANTED
@@ -88,7 +88,7 @@ async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
             for family in families.values()
             for sample in family.samples
         }
-        partition = str(stage.group_of(b"key"))
+        partition = str(cluster.group_of(b"key"))
         [group] = [
             sample.labels["group"]
             for sample in families["kvstore_partition_group"].samples
@@ -109,13 +109,13 @@ async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
 
 
 async def test_leaderless_replicas_are_counted(tmp_path: Path) -> None:
-    async with staged(tmp_path, 1) as stage:
-        await stage.admin().CreateKeyspace(
+    async with running_cluster(tmp_path, 1) as cluster:
+        await cluster.admin().CreateKeyspace(
             admin_pb2.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=1)
         )
         for number in range(26):
-            await stage.kv().Put(pb.PutRequest(keyspace="carts", key=b"key", value=b"%d" % number))
-        _, text = await fetch(stage, "n1", "/metrics")
+            await cluster.kv().Put(pb.PutRequest(keyspace="carts", key=b"key", value=b"%d" % number))
+        _, text = await fetch(cluster, "n1", "/metrics")
         samples = {
             sample.name: sample.value
             for family in text_string_to_metric_families(text)
@@ -128,8 +128,8 @@ async def test_leaderless_replicas_are_counted(tmp_path: Path) -> None:
 
 
 async def test_the_status_document(tmp_path: Path) -> None:
-    async with staged(tmp_path, 1) as stage:
-        listen = stage.config("n1").listen
+    async with running_cluster(tmp_path, 1) as cluster:
+        listen = cluster.config("n1").listen
         assert listen is not None
         async with (
             aiohttp.ClientSession() as session,
@@ -140,34 +140,34 @@ async def test_the_status_document(tmp_path: Path) -> None:
         assert (report["node"], report["cluster"], report["healthy"], report["problems"]) == ("n1", "stage", True, [])
         assert report["leads"] == report["replicas"] == 8 and len(report["groups"]) == 9
         assert {group["role"] for group in report["groups"]} == {"leader"}
-        assert (await fetch(stage, "n1", "/"))[1].startswith("kvstore node n1: ")
+        assert (await fetch(cluster, "n1", "/"))[1].startswith("kvstore node n1: ")
 
 
 async def test_somebody_who_does_not_speak_http_is_not_worth_a_line(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with staged(tmp_path, 1) as stage:
+    async with running_cluster(tmp_path, 1) as cluster:
         monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
-        listen = stage.config("n1").listen
+        listen = cluster.config("n1").listen
         assert listen is not None
         host, port = listen.http.split(":")
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             reader, writer = await asyncio.open_connection(host, int(port))
             writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes(range(256)))
             await reader.read()
             writer.close()
-        assert (await fetch(stage, "n1", "/healthz"))[0] == 200
+        assert (await fetch(cluster, "n1", "/healthz"))[0] == 200
     assert not [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
 @pytest.mark.parametrize("path", ["/nothing", "/api/v2/status"])
 async def test_other_paths_are_not_found_and_nothing_can_be_changed(tmp_path: Path, path: str) -> None:
-    async with staged(tmp_path, 1) as stage:
-        assert (await fetch(stage, "n1", path))[0] == 404
-        listen = stage.config("n1").listen
+    async with running_cluster(tmp_path, 1) as cluster:
+        assert (await fetch(cluster, "n1", path))[0] == 404
+        listen = cluster.config("n1").listen
         assert listen is not None
         async with (
-            asyncio.timeout(PATIENCE_S),
+            asyncio.timeout(TIMEOUT_S),
             aiohttp.ClientSession() as session,
             session.post(f"http://{listen.http}/api/v1/status") as response,
         ):

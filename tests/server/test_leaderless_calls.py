@@ -17,24 +17,24 @@ from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
-from tests.server.real_nodes import DEADLINE_MS, Conversation, Stage, refused, staged, until
+from tests.server.real_nodes import DEADLINE_MS, InProcessCluster, RawSession, refused, running_cluster, until
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        made = await stage.admin().CreateKeyspace(
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        made = await cluster.admin().CreateKeyspace(
             admin_pb2.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=2)
         )
         assert made.mode == "leaderless"
-        yield stage
+        yield cluster
 
 
 @pytest.fixture
-def kv(stage: Stage) -> Any:
-    return stage.kv()
+def kv(cluster: InProcessCluster) -> Any:
+    return cluster.kv()
 
 
 async def get(kv: Any, key: bytes) -> pb.Record:
@@ -98,8 +98,8 @@ async def test_many_keys_and_scans(kv: Any) -> None:
     assert [len(record.siblings) for record in found.records] == [0, 2, 0]
     rows = [row async for reply in kv.Scan(pb.ScanRequest(keyspace="carts")) for row in reply.records]
     assert [row.key for row in rows] == [b"k%d" % number for number in range(10) if number != 3]
-    asked = pb.ScanRequest(keyspace="carts", keys_only=True, limit=3, start=b"k2")
-    keys = [row async for reply in kv.Scan(asked) for row in reply.records]
+    requested = pb.ScanRequest(keyspace="carts", keys_only=True, limit=3, start=b"k2")
+    keys = [row async for reply in kv.Scan(requested) for row in reply.records]
     assert [row.key for row in keys] == [b"k2", b"k4", b"k5"] and not any(row.value or row.siblings for row in keys)
 
 
@@ -119,15 +119,15 @@ async def test_wrong_terms_are_refused(kv: Any) -> None:
         ),
     ]
     for call, kind, words in cases:
-        async with refused(kind, INVALID) as told:
+        async with refused(kind, INVALID) as reported:
             await call
-        assert words in str(told[0]) and told[0].definite
+        assert words in str(reported[0]) and reported[0].definite
     assert (await get(kv, b"42")).value == b"milk"
 
 
-async def test_quorums_that_cannot_be_are_refused(stage: Stage) -> None:
+async def test_quorums_that_cannot_be_are_refused(cluster: InProcessCluster) -> None:
     """0 is the keyspace's own; a keyspace of one node has one replica."""
-    kv = stage.kv()
+    kv = cluster.kv()
     calls = [
         (kv.Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"x", write_quorum=2)), "a write quorum of 2"),
         (kv.Get(pb.GetRequest(keyspace="carts", key=b"42", read_quorum=2)), "a read quorum of 2"),
@@ -136,58 +136,58 @@ async def test_quorums_that_cannot_be_are_refused(stage: Stage) -> None:
             "a read quorum of 1048576",
         ),
         (
-            stage.admin().CreateKeyspace(
+            cluster.admin().CreateKeyspace(
                 admin_pb2.CreateKeyspaceRequest(name="more", mode="leaderless", replicas=1, read_quorum=2)
             ),
             "read_quorum",
         ),
     ]
     for call, words in calls:
-        async with refused(errors.InvalidRequest, INVALID) as told:
+        async with refused(errors.InvalidRequest, INVALID) as reported:
             await call
-        assert words in str(told[0]) and told[0].definite
+        assert words in str(reported[0]) and reported[0].definite
     assert not (await get(kv, b"42")).exists
 
 
 async def test_a_context_of_another_timeline_is_refused(kv: Any) -> None:
     mine = Version.parse((await put(kv, b"42", b"milk")).version)
     other = msgspec.structs.replace(mine, timeline=mine.timeline ^ 1)
-    async with refused(errors.WrongTimeline, INVALID) as told:
+    async with refused(errors.WrongTimeline, INVALID) as reported:
         await put(kv, b"42", b"tea", str(other))
-    assert told[0].definite and (await get(kv, b"42")).value == b"milk"
+    assert reported[0].definite and (await get(kv, b"42")).value == b"milk"
 
 
 @pytest.mark.parametrize("context", [b"\xc1", b"milk", b"\x91\x92\x01\x00", b"\x91\x92\x01\xff"])
-async def test_a_context_that_makes_no_sense_is_refused(stage: Stage, context: bytes) -> None:
+async def test_a_context_that_makes_no_sense_is_refused(cluster: InProcessCluster, context: bytes) -> None:
     """Sessions send contexts as they are, without the checksum of a token."""
-    talk = Conversation(stage.kv())
-    await talk.say(pb.SessionHello())
+    session = RawSession(cluster.kv())
+    await session.send(pb.SessionHello())
     command = Command(1, Kind.PUT.value, b"42", b"x", 0, 0, context)
-    call = pb.Call(id=1, group=stage.group_of(b"42", "carts"), deadline_ms=DEADLINE_MS)
+    call = pb.Call(id=1, group=cluster.group_of(b"42", "carts"), deadline_ms=DEADLINE_MS)
     call.write.commands = encode(CommandBatch(77, 0, False, [command]))
-    await talk.say(calls=[call])
-    (reply,) = await talk.answers(1)
+    await session.send(calls=[call])
+    (reply,) = await session.answers(1)
     error = decode_failure(reply.failure).error()
     assert type(error) is errors.InvalidRequest and "read the key again" in str(error) and error.definite
-    await talk.end()
-    assert not (await get(stage.kv(), b"42")).exists
+    await session.end()
+    assert not (await get(cluster.kv(), b"42")).exists
 
 
 async def test_siblings_have_an_end_and_a_way_out(kv: Any) -> None:
     for number in range(SIBLINGS_MAX):
         await put(kv, b"42", b"%d" % number)
-    async with refused(errors.SiblingsExceeded, grpc.StatusCode.FAILED_PRECONDITION) as told:
+    async with refused(errors.SiblingsExceeded, grpc.StatusCode.FAILED_PRECONDITION) as reported:
         await put(kv, b"42", b"one too many")
-    assert "100 unresolved siblings" in str(told[0]) and told[0].definite
+    assert "100 unresolved siblings" in str(reported[0]) and reported[0].definite
     known = await get(kv, b"42")
     assert sorted(int(sibling.value) for sibling in known.siblings) == list(range(SIBLINGS_MAX))
     await put(kv, b"42", b"all", known.version)
     assert (await get(kv, b"42")).value == b"all"
 
 
-async def test_an_atomic_batch_is_whole_and_stays_in_one_partition(stage: Stage, kv: Any) -> None:
+async def test_an_atomic_batch_is_whole_and_stays_in_one_partition(cluster: InProcessCluster, kv: Any) -> None:
     full = b"42"
-    groups = {key: stage.group_of(key, "carts") for key in (full, *(b"k%d" % number for number in range(50)))}
+    groups = {key: cluster.group_of(key, "carts") for key in (full, *(b"k%d" % number for number in range(50)))}
     near = next(key for key, group in groups.items() if group == groups[full] and key != full)
     far = next(key for key, group in groups.items() if group != groups[full])
     for number in range(SIBLINGS_MAX):
@@ -197,9 +197,9 @@ async def test_an_atomic_batch_is_whole_and_stays_in_one_partition(stage: Stage,
         pairs = [pb.Pair(key=key, value=b"v") for key in keys]
         return await kv.PutMany(pb.PutManyRequest(keyspace="carts", pairs=pairs, atomic=True))  # type: ignore[no-any-return]
 
-    told = await put_both(near, full)
-    assert list(told.versions) == ["", ""]
-    assert [failure.code for failure in told.failures] == ["InvalidRequest", "SiblingsExceeded"]
+    reported = await put_both(near, full)
+    assert list(reported.versions) == ["", ""]
+    assert [failure.code for failure in reported.failures] == ["InvalidRequest", "SiblingsExceeded"]
     assert not (await get(kv, near)).exists
     async with refused(errors.InvalidRequest, INVALID) as error:
         await put_both(near, far)
@@ -210,9 +210,9 @@ async def test_siblings_too_large_to_be_read_can_be_deleted(kv: Any, monkeypatch
     monkeypatch.setattr("kvstore.node.leaderless.partition.RECORD_BYTES_MAX", 1_000)
     await put(kv, b"42", b"l" * 600)
     await put(kv, b"42", b"r" * 600)
-    async with refused(errors.RequestTooLarge, INVALID) as told:
+    async with refused(errors.RequestTooLarge, INVALID) as reported:
         await get(kv, b"42")
-    assert "delete removes them" in str(told[0])
+    assert "delete removes them" in str(reported[0])
     assert (await kv.Delete(pb.DeleteRequest(keyspace="carts", key=b"42"))).found
     assert not (await get(kv, b"42")).exists
 
@@ -222,30 +222,30 @@ async def test_the_outcome_of_a_write(kv: Any) -> None:
     request = pb.PutRequest(keyspace="carts", key=b"42", value=b"1", operation=operation)
     first, again = await kv.Put(request), await kv.Put(request)
     assert len((await get(kv, b"42")).siblings) == 0 and first.found and again.found, "the same write, told twice"
-    told = await kv.Outcome(pb.OutcomeRequest(keyspace="carts", operation=operation))
-    assert told.outcome == pb.OutcomeReply.OUTCOME_WRITTEN
+    reported = await kv.Outcome(pb.OutcomeRequest(keyspace="carts", operation=operation))
+    assert reported.outcome == pb.OutcomeReply.OUTCOME_WRITTEN
 
 
 async def test_the_outcome_is_asked_of_all_replicas(tmp_path: Path) -> None:
     """Nobody tells the others of this write: no hints, no comparisons."""
     alone = LeaderlessConfig(hints_max=0, exchange_interval_ms=3_600_000)
-    async with staged(tmp_path, 2, leaderless=alone) as stage:
-        await stage.admin().CreateKeyspace(
+    async with running_cluster(tmp_path, 2, leaderless=alone) as cluster:
+        await cluster.admin().CreateKeyspace(
             admin_pb2.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=1, replicas=2, write_quorum=1)
         )
-        await until(lambda: all(len(each.node.ring.keyspaces) == 2 for each in stage.runtimes.values()), "no ring")  # type: ignore[union-attr]
-        await stage.stop("n2")
+        await until(lambda: all(len(each.node.ring.keyspaces) == 2 for each in cluster.runtimes.values()), "no ring")  # type: ignore[union-attr]
+        await cluster.stop("n2")
         operation = pb.OperationId(client=7, sequence=1)
-        await stage.kv("n1").Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"1", operation=operation))
-        await stage.start("n2")
-        await stage.ready()
-        kv, asked = stage.kv("n2"), pb.OutcomeRequest(keyspace="carts", operation=operation)
-        told = await kv.Outcome(asked)
-        assert told.outcome == pb.OutcomeReply.OUTCOME_WRITTEN
+        await cluster.kv("n1").Put(pb.PutRequest(keyspace="carts", key=b"42", value=b"1", operation=operation))
+        await cluster.start("n2")
+        await cluster.ready()
+        kv, requested = cluster.kv("n2"), pb.OutcomeRequest(keyspace="carts", operation=operation)
+        reported = await kv.Outcome(requested)
+        assert reported.outcome == pb.OutcomeReply.OUTCOME_WRITTEN
         unseen = pb.OutcomeRequest(keyspace="carts", operation=pb.OperationId(client=7, sequence=2))
         assert (await kv.Outcome(unseen)).outcome == pb.OutcomeReply.OUTCOME_NOT_SEEN
-        await stage.stop("n1")
-        await until(lambda: not stage.runtimes["n2"].node.liveness.is_up(NodeId("n1")), "n1 is still heard")
+        await cluster.stop("n1")
+        await until(lambda: not cluster.runtimes["n2"].node.liveness.is_up(NodeId("n1")), "n1 is still heard")
         async with refused(errors.NoLeader, grpc.StatusCode.UNAVAILABLE) as error:
-            await kv.Outcome(asked, timeout=2)
+            await kv.Outcome(requested, timeout=2)
         assert "no other replica has seen the write, but n1 may have" in str(error[0])

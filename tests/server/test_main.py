@@ -18,37 +18,39 @@ from kvstore.node.config import ClusterConfig, MemberConfig, NodeConfig, Storage
 from kvstore.node.config_schema import split_address
 from kvstore.server.main import Listeners, open_runtime, run
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import PATIENCE_S, Stage, config_of, members_on, staged, until
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, config_of, members_on, running_cluster, until
 
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("door", ["client", "peer", "http"])
-async def test_a_port_in_use_is_named_with_its_door(tmp_path: Path, door: str) -> None:
-    stage = Stage(tmp_path, 1)
-    address = getattr(stage.members[0], door)
+@pytest.mark.parametrize("listener", ["client", "peer", "http"])
+async def test_a_port_in_use_is_named_with_its_door(tmp_path: Path, listener: str) -> None:
+    cluster = InProcessCluster(tmp_path, 1)
+    address = getattr(cluster.members[0], listener)
     with socket.socket() as taken:
         taken.bind(split_address(address))
         taken.listen()
-        with pytest.raises(ConfigError, match=rf"listen\.{door}: cannot listen on {address} \(is the port in use\?\)"):
-            await stage.start("n1")
-        await stage.close()
-    async with staged(tmp_path, 1):
+        with pytest.raises(
+            ConfigError, match=rf"listen\.{listener}: cannot listen on {address} \(is the port in use\?\)"
+        ):
+            await cluster.start("n1")
+        await cluster.close()
+    async with running_cluster(tmp_path, 1):
         pass  # the directory was let go of, too
 
 
 async def test_a_second_node_on_the_same_data_is_refused(tmp_path: Path) -> None:
-    async with staged(tmp_path, 1) as stage:
+    async with running_cluster(tmp_path, 1) as cluster:
         with pytest.raises(Unavailable, match="another process"):
-            open_runtime(stage.config("n1"))
-        await stage.kv().Put(pb.PutRequest(key=b"key", value=b"v"))
+            open_runtime(cluster.config("n1"))
+        await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"v"))
 
 
 async def test_the_data_of_another_cluster_is_refused(tmp_path: Path) -> None:
-    stage = Stage(tmp_path, 1)
-    await stage.start("n1")
-    await stage.stop("n1")
-    config = stage.config("n1")
+    cluster = InProcessCluster(tmp_path, 1)
+    await cluster.start("n1")
+    await cluster.stop("n1")
+    config = cluster.config("n1")
     with pytest.raises(ForeignData, match="belongs to"):
         open_runtime(NodeConfig(
             node=config.node, listen=config.listen, cluster=ClusterConfig(id="another", nodes=config.cluster.nodes)
@@ -58,19 +60,19 @@ async def test_the_data_of_another_cluster_is_refused(tmp_path: Path) -> None:
 @pytest.mark.parametrize("listed", [["n1"], ["n1", "n2"], ["n1", "n2", "n3", "n4"], ["n1", "n2", "n4"]])
 async def test_a_cluster_is_not_changed_by_editing_the_list_of_nodes(tmp_path: Path, listed: list[str]) -> None:
     """The nodes listed vote on what the cluster is: another list would be another majority."""
-    async with staged(tmp_path, 3, storage=StorageConfig(flush_interval_ms=20)) as stage:
-        host = stage.one.node.groups.get(METADATA_GROUP)
+    async with running_cluster(tmp_path, 3, storage=StorageConfig(flush_interval_ms=20)) as cluster:
+        host = cluster.one.node.groups.get(METADATA_GROUP)
         await until(lambda: host is not None and host.state is not None and host.state.flushed.index > 1, "no flush")
-        await stage.stop("n1")
-        members = {member.id: member for member in (*stage.members, *members_on(free_ports(12))[3:])}
-        config = stage.config("n1")
+        await cluster.stop("n1")
+        members = {member.id: member for member in (*cluster.members, *members_on(free_ports(12))[3:])}
+        config = cluster.config("n1")
         edited = replace(config, cluster=ClusterConfig(id="stage", nodes=tuple(members[name] for name in listed)))
         with pytest.raises(
             ConfigError, match=r"cluster\.nodes: expected the nodes that founded the cluster \(n1, n2, n3\)"
         ):
             open_runtime(edited)
-        await stage.start("n1")  # and nothing is left open or changed
-        await stage.ready()
+        await cluster.start("n1")  # and nothing is left open or changed
+        await cluster.ready()
 
 
 def test_a_node_that_cannot_start_ends_with_1_and_says_why(
@@ -86,31 +88,31 @@ def test_a_node_that_cannot_start_ends_with_1_and_says_why(
 
 
 async def test_a_clean_shutdown_hands_every_leadership_over_first(tmp_path: Path) -> None:
-    async with staged(tmp_path, 3) as stage:
-        leader = stage.leader_of(b"key")
-        await stage.kv(leader).Put(pb.PutRequest(key=b"key", value=b"v"))
-        others = [runtime for name, runtime in stage.runtimes.items() if name != leader]
-        await stage.runtimes[leader].transfer_leaderships()
-        assert stage.runtimes[leader].node.leads_nothing
-        group = stage.group_of(b"key")
+    async with running_cluster(tmp_path, 3) as cluster:
+        leader = cluster.leader_of(b"key")
+        await cluster.kv(leader).Put(pb.PutRequest(key=b"key", value=b"v"))
+        others = [runtime for name, runtime in cluster.runtimes.items() if name != leader]
+        await cluster.runtimes[leader].transfer_leaderships()
+        assert cluster.runtimes[leader].node.leads_nothing
+        group = cluster.group_of(b"key")
         await until(lambda: any(runtime.node.leader_of(group) not in (None, leader) for runtime in others), "no heir")
-        await stage.stop(leader)
-        survivor = next(iter(stage.runtimes))
-        await until(lambda: stage.runtimes[survivor].node.is_ready, "the others never got ready")
-        assert (await stage.kv(survivor).Get(pb.GetRequest(key=b"key"))).record.value == b"v"
-        await stage.start(leader)
-        await stage.ready()
-        assert (await stage.kv(leader).Get(pb.GetRequest(key=b"key"))).record.value == b"v"
+        await cluster.stop(leader)
+        survivor = next(iter(cluster.runtimes))
+        await until(lambda: cluster.runtimes[survivor].node.is_ready, "the others never got ready")
+        assert (await cluster.kv(survivor).Get(pb.GetRequest(key=b"key"))).record.value == b"v"
+        await cluster.start(leader)
+        await cluster.ready()
+        assert (await cluster.kv(leader).Get(pb.GetRequest(key=b"key"))).record.value == b"v"
 
 
 async def test_what_was_acknowledged_is_there_after_a_restart(tmp_path: Path) -> None:
-    async with staged(tmp_path, 1) as stage:
+    async with running_cluster(tmp_path, 1) as cluster:
         pairs = [pb.Pair(key=b"%d" % i, value=b"v%d" % i) for i in range(500)]
-        written = await stage.kv().PutMany(pb.PutManyRequest(pairs=pairs))
-        await stage.stop("n1")
-        await stage.start("n1")
-        await stage.ready()
-        found = await stage.kv().GetMany(pb.GetManyRequest(keys=[pair.key for pair in pairs]))
+        written = await cluster.kv().PutMany(pb.PutManyRequest(pairs=pairs))
+        await cluster.stop("n1")
+        await cluster.start("n1")
+        await cluster.ready()
+        found = await cluster.kv().GetMany(pb.GetManyRequest(keys=[pair.key for pair in pairs]))
         assert [record.value for record in found.records] == [pair.value for pair in pairs]
         assert [record.version for record in found.records] == list(written.versions)
 
@@ -118,9 +120,9 @@ async def test_what_was_acknowledged_is_there_after_a_restart(tmp_path: Path) ->
 async def test_a_full_store_takes_deletes_only_says_so_and_recovers(tmp_path: Path) -> None:
     mib = 1 << 20
     storage = StorageConfig(map_bytes_max=8 * mib, map_bytes_start=mib, flush_interval_ms=50)
-    async with staged(tmp_path, 1, storage=storage) as stage:
-        kv, written = stage.kv(), 0
-        runtime = stage.one
+    async with running_cluster(tmp_path, 1, storage=storage) as cluster:
+        kv, written = cluster.kv(), 0
+        runtime = cluster.one
 
         async def put_once() -> bool:
             reply = await kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=b"%03d" % written, value=b"v" * (mib // 4))]))
@@ -151,31 +153,31 @@ async def is_ready(http: str) -> bool:
 
 @pytest.mark.cluster
 async def test_a_real_process_ends_with_0_when_asked_to_and_finds_everything_again(tmp_path: Path) -> None:
-    stage = Stage(tmp_path, 1)
-    member = stage.members[0]
+    cluster = InProcessCluster(tmp_path, 1)
+    member = cluster.members[0]
     (tmp_path / "n1.toml").write_text(toml_of(member))
     command = [sys.executable, "-m", "kvstore", "node", "run", "--config", str(tmp_path / "n1.toml")]
     for value in (b"first", b"second"):
         process = await asyncio.create_subprocess_exec(*command, cwd=ROOT, stderr=asyncio.subprocess.PIPE)
         try:
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 while not await is_ready(member.http):
                     assert process.returncode is None, "it ended before it was ready"
                     await asyncio.sleep(0.05)
-            kv = stage.kv()
-            await kv.Put(pb.PutRequest(key=value, value=value), wait_for_ready=True, timeout=PATIENCE_S)
+            kv = cluster.kv()
+            await kv.Put(pb.PutRequest(key=value, value=value), wait_for_ready=True, timeout=TIMEOUT_S)
             for harmless in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
                 process.send_signal(harmless)
             assert (await kv.Get(pb.GetRequest(key=b"first"))).record.value == b"first"
         finally:
             if process.returncode is None:
                 process.send_signal(signal.SIGTERM)
-            async with asyncio.timeout(PATIENCE_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 _, log = await process.communicate()
         assert process.returncode == 0, log.decode()
         assert "transferring leaderships" in log.decode() and "stderr is not a file" in log.decode()
         assert not re.findall(rb"^[EWF]\d{4} .*", log, re.MULTILINE), "gRPC complains"
-    await stage.close()
+    await cluster.close()
 
 
 def toml_of(member: MemberConfig) -> str:
@@ -184,8 +186,8 @@ def toml_of(member: MemberConfig) -> str:
 
 
 async def test_doors_that_never_opened_can_be_closed(tmp_path: Path) -> None:
-    stage = Stage(tmp_path, 1)
-    config = stage.config("n1")
+    cluster = InProcessCluster(tmp_path, 1)
+    config = cluster.config("n1")
     assert config.listen is not None
     runtime = open_runtime(config)
     await Listeners(runtime, config.listen).close()

@@ -22,7 +22,7 @@ from kvstore.server.peer_connections import OutgoingPeerConnection
 from kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import FRAME_BYTES_MAX, HEAD, encode_frame, encode_greeting
-from tests.server.real_nodes import PATIENCE_S, Stage, staged, until
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster, until
 
 MEMBERS = [NodeId("n1"), NodeId("n2"), NodeId("n3")]
 
@@ -33,18 +33,18 @@ def greeting(cluster: str, node: str, incarnation: int = 5, members: list[NodeId
 
 GOOD_GREETING = greeting("stage", "n2")
 FRAME = encode_frame([(GroupId(1), TimeoutNow(Term(3)))])
-PULSE = encode_frame([(NODE_LEVEL, NodeHeartbeat(Incarnation(5), 7, Millis(0), False, Incarnation(0)))])
+HEARTBEAT = encode_frame([(NODE_LEVEL, NodeHeartbeat(Incarnation(5), 7, Millis(0), False, Incarnation(0)))])
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
     """One node of three: its peers are played by the tests."""
-    stage = Stage(tmp_path, 3)
+    cluster = InProcessCluster(tmp_path, 3)
     try:
-        await stage.start("n1")
-        yield stage
+        await cluster.start("n1")
+        yield cluster
     finally:
-        await stage.close()
+        await cluster.close()
 
 
 def sealed(frame: pb.Frame) -> bytes:
@@ -57,9 +57,9 @@ def flipped(data: bytes, place: int) -> bytes:
 
 
 @contextlib.asynccontextmanager
-async def dialled(stage: Stage, data: bytes) -> AsyncIterator[asyncio.StreamReader]:
+async def dialled(cluster: InProcessCluster, data: bytes) -> AsyncIterator[asyncio.StreamReader]:
     """A connection to the peer port of n1 on which this was said."""
-    host, port = split_address(stage.members[0].peer)
+    host, port = split_address(cluster.members[0].peer)
     reader, writer = await asyncio.open_connection(host, port)
     writer.write(data)
     try:
@@ -73,14 +73,14 @@ async def dialled(stage: Stage, data: bytes) -> AsyncIterator[asyncio.StreamRead
 async def is_ended(reader: asyncio.StreamReader) -> bool:
     """Whether the other side has closed: it never says anything on a connection that was dialled to it."""
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             return await reader.read() == b""
     except ConnectionResetError:
         return True
 
 
-def malformed(stage: Stage) -> float:
-    value = stage.one.metrics.registry.get_sample_value("kvstore_peer_frames_malformed_total")
+def malformed(cluster: InProcessCluster) -> float:
+    value = cluster.one.metrics.registry.get_sample_value("kvstore_peer_frames_malformed_total")
     assert value is not None
     return value
 
@@ -106,12 +106,12 @@ BAD_STREAMS = {
 
 
 @pytest.mark.parametrize("data", BAD_STREAMS.values(), ids=BAD_STREAMS)
-async def test_what_makes_no_sense_ends_the_connection_and_is_counted(stage: Stage, data: bytes) -> None:
-    async with dialled(stage, data) as reader:
+async def test_what_makes_no_sense_ends_the_connection_and_is_counted(cluster: InProcessCluster, data: bytes) -> None:
+    async with dialled(cluster, data) as reader:
         assert await is_ended(reader)
-    assert malformed(stage) == 1
-    await until(lambda: not stage.one.peer_connections.incoming, "the connection is still known")
-    assert not stage.one.ended.done(), "the node goes on"
+    assert malformed(cluster) == 1
+    await until(lambda: not cluster.one.peer_connections.incoming, "the connection is still known")
+    assert not cluster.one.ended.done(), "the node goes on"
 
 
 MISPLACED = {
@@ -124,62 +124,62 @@ MISPLACED = {
 
 
 @pytest.mark.parametrize("data", MISPLACED.values(), ids=MISPLACED)
-async def test_what_is_well_formed_but_out_of_place_is_ignored(stage: Stage, data: bytes) -> None:
-    async with dialled(stage, GOOD_GREETING + data + PULSE) as reader:
-        await until(lambda: stage.one.node.liveness.peers[NodeId("n2")].boot == 7, "the frames never arrived")
-        assert not reader.at_eof() and malformed(stage) == 0 and not stage.one.ended.done()
+async def test_what_is_well_formed_but_out_of_place_is_ignored(cluster: InProcessCluster, data: bytes) -> None:
+    async with dialled(cluster, GOOD_GREETING + data + HEARTBEAT) as reader:
+        await until(lambda: cluster.one.node.liveness.peers[NodeId("n2")].boot == 7, "the frames never arrived")
+        assert not reader.at_eof() and malformed(cluster) == 0 and not cluster.one.ended.done()
 
 
-async def test_a_connection_that_is_cut_in_the_middle_of_a_frame_is_forgotten(stage: Stage) -> None:
-    async with dialled(stage, GOOD_GREETING + FRAME[:-1]):
-        await until(lambda: bool(stage.one.peer_connections.incoming), "the connection never arrived")
-    await until(lambda: not stage.one.peer_connections.incoming, "the connection is still known")
-    assert malformed(stage) == 0
+async def test_a_connection_that_is_cut_in_the_middle_of_a_frame_is_forgotten(cluster: InProcessCluster) -> None:
+    async with dialled(cluster, GOOD_GREETING + FRAME[:-1]):
+        await until(lambda: bool(cluster.one.peer_connections.incoming), "the connection never arrived")
+    await until(lambda: not cluster.one.peer_connections.incoming, "the connection is still known")
+    assert malformed(cluster) == 0
 
 
 async def test_a_cluster_under_fire_from_strangers_goes_on(tmp_path: Path) -> None:
-    async with staged(tmp_path, 3) as stage:
-        vote = encode_frame([(stage.group_of(b"key"), VoteRequest(Term(10**9), (0, 0)))])  # type: ignore[arg-type]
+    async with running_cluster(tmp_path, 3) as cluster:
+        vote = encode_frame([(cluster.group_of(b"key"), VoteRequest(Term(10**9), (0, 0)))])  # type: ignore[arg-type]
         for data in [*BAD_STREAMS.values(), greeting("another", "n2") + vote]:
-            async with dialled(stage, data) as reader:
+            async with dialled(cluster, data) as reader:
                 assert await is_ended(reader)
-        peers = stage.runtimes["n1"].node.liveness.peers.values()
+        peers = cluster.runtimes["n1"].node.liveness.peers.values()
         await until(lambda: all(peer.up for peer in peers), "a stranger's end was taken for a peer's, for ever")
-        written = await stage.kv().Put(kv_pb2.PutRequest(key=b"key", value=b"v"))
+        written = await cluster.kv().Put(kv_pb2.PutRequest(key=b"key", value=b"v"))
         assert written.receipt.term < 10**9, "a stranger had a say in an election"
-        assert (await stage.kv("n3").Get(kv_pb2.GetRequest(key=b"key"))).record.value == b"v"
+        assert (await cluster.kv("n3").Get(kv_pb2.GetRequest(key=b"key"))).record.value == b"v"
 
 
-async def test_only_the_end_of_a_peers_own_last_connection_is_its_end(stage: Stage) -> None:
+async def test_only_the_end_of_a_peers_own_last_connection_is_its_end(cluster: InProcessCluster) -> None:
     """Neither that of an earlier life, nor of a second connection, nor of a stranger under the peer's name."""
-    heard: list[LinkLost] = []
-    hear = stage.one.peer_connections.on_events
+    received: list[LinkLost] = []
+    on_events = cluster.one.peer_connections.on_events
 
     def listen(*events: object) -> None:
-        heard.extend(event for event in events if isinstance(event, LinkLost))
-        hear(*events)
+        received.extend(event for event in events if isinstance(event, LinkLost))
+        on_events(*events)
 
-    stage.one.peer_connections.on_events = listen
-    peer = stage.one.node.liveness.peers[NodeId("n2")]
-    async with dialled(stage, GOOD_GREETING + PULSE):
+    cluster.one.peer_connections.on_events = listen
+    peer = cluster.one.node.liveness.peers[NodeId("n2")]
+    async with dialled(cluster, GOOD_GREETING + HEARTBEAT):
         await until(lambda: peer.up, "n2 was never heard")
-        async with dialled(stage, GOOD_GREETING):
-            await until(lambda: len(stage.one.peer_connections.incoming) == 2, "the second connection never came")
-        await until(lambda: len(stage.one.peer_connections.incoming) == 1, "the second connection is still known")
-        assert heard == [], "the first one is still there"
-        async with dialled(stage, greeting("stage", "n2", 6) + FRAME):
-            await until(lambda: len(stage.one.peer_connections.incoming) == 2, "the stranger never came")
-        await until(lambda: bool(heard), "the stranger's end was not noticed")
-        stage.one._step()
-        assert heard == [LinkLost(NodeId("n2"), Incarnation(6))] and peer.up
+        async with dialled(cluster, GOOD_GREETING):
+            await until(lambda: len(cluster.one.peer_connections.incoming) == 2, "the second connection never came")
+        await until(lambda: len(cluster.one.peer_connections.incoming) == 1, "the second connection is still known")
+        assert received == [], "the first one is still there"
+        async with dialled(cluster, greeting("stage", "n2", 6) + FRAME):
+            await until(lambda: len(cluster.one.peer_connections.incoming) == 2, "the stranger never came")
+        await until(lambda: bool(received), "the stranger's end was not noticed")
+        cluster.one._step()
+        assert received == [LinkLost(NodeId("n2"), Incarnation(6))] and peer.up
     await until(lambda: not peer.up, "the peer's own end was not noticed")
-    assert heard[1:] == [LinkLost(NodeId("n2"), Incarnation(5))]
+    assert received[1:] == [LinkLost(NodeId("n2"), Incarnation(5))]
 
 
-async def test_a_peer_that_is_gone_without_a_word_is_found_out_by_the_kernel(stage: Stage) -> None:
-    async with dialled(stage, GOOD_GREETING + PULSE):
-        await until(lambda: bool(stage.one.peer_connections.incoming), "the connection never arrived")
-        [link] = stage.one.peer_connections.incoming
+async def test_a_peer_that_is_gone_without_a_word_is_found_out_by_the_kernel(cluster: InProcessCluster) -> None:
+    async with dialled(cluster, GOOD_GREETING + HEARTBEAT):
+        await until(lambda: bool(cluster.one.peer_connections.incoming), "the connection never arrived")
+        [link] = cluster.one.peer_connections.incoming
         assert link._transport is not None
         connection = link._transport.get_extra_info("socket")
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
@@ -261,47 +261,47 @@ async def test_a_name_whose_first_addresses_swallow_packets_is_connected(monkeyp
                 writer.transport.abort()
 
 
-async def report_of(stage: Stage, name: str) -> Any:
-    [report] = (await stage.admin(name).Status(admin_pb2.StatusRequest())).nodes_json
+async def report_of(cluster: InProcessCluster, name: str) -> Any:
+    [report] = (await cluster.admin(name).Status(admin_pb2.StatusRequest())).nodes_json
     return msgspec.json.decode(report)
 
 
 async def test_nodes_with_different_lists_do_not_found_a_cluster_and_say_why(tmp_path: Path) -> None:
     """n2 was not told of n3: it must not form a cluster of two with an n1 that waits for three."""
-    stage = Stage(tmp_path, 3)
+    cluster = InProcessCluster(tmp_path, 3)
     try:
-        short = replace(stage.config("n2"), cluster=replace(stage.config("n2").cluster, nodes=stage.members[:2]))
-        await stage.start("n1")
-        await stage.start("n2", short)
-        nodes = {name: runtime.node for name, runtime in stage.runtimes.items()}
+        short = replace(cluster.config("n2"), cluster=replace(cluster.config("n2").cluster, nodes=cluster.members[:2]))
+        await cluster.start("n1")
+        await cluster.start("n2", short)
+        nodes = {name: runtime.node for name, runtime in cluster.runtimes.items()}
         await until(lambda: all(node.refused_peers for node in nodes.values()), "they did not notice")
         assert nodes["n1"].refused_peers == {
             "n2": "n2 lists the nodes n1, n2, this node n1, n2, n3: cluster.nodes must be the same everywhere"
         }
-        reports = [await report_of(stage, name) for name in nodes]
+        reports = [await report_of(cluster, name) for name in nodes]
         assert all(any("cluster.nodes must be the same" in line for line in report["problems"]) for report in reports)
         assert not any(report["founded"] or report["healthy"] for report in reports)
-        sample = stage.runtimes["n1"].metrics.registry.get_sample_value
+        sample = cluster.runtimes["n1"].metrics.registry.get_sample_value
         assert (
             sample("kvstore_peer_refused", {"peer": "n2"}) == 1 and sample("kvstore_peer_refused", {"peer": "n3"}) == 0
         )
-        await stage.stop("n2")
-        await stage.start("n2")
-        await stage.start("n3")
-        await stage.ready()
+        await cluster.stop("n2")
+        await cluster.start("n2")
+        await cluster.start("n3")
+        await cluster.ready()
         await until(lambda: not nodes["n1"].refused_peers, "what was mended is still told")
     finally:
-        await stage.close()
+        await cluster.close()
 
 
 async def test_a_link_is_dialled_again_and_what_could_not_leave_was_counted(tmp_path: Path) -> None:
-    async with staged(tmp_path, 3) as stage:
-        await stage.stop("n3")
-        n1 = stage.runtimes["n1"]
+    async with running_cluster(tmp_path, 3) as cluster:
+        await cluster.stop("n3")
+        n1 = cluster.runtimes["n1"]
         await until(lambda: not n1.node.liveness.peers[NodeId("n3")].up, "n3 still seems to be up")
         dropped = n1.metrics.registry.get_sample_value("kvstore_peer_frames_dropped_total")
         assert dropped is not None and dropped > 0
-        await stage.kv().Put(kv_pb2.PutRequest(key=b"key", value=b"v"))
-        await stage.start("n3")
-        await stage.ready()
+        await cluster.kv().Put(kv_pb2.PutRequest(key=b"key", value=b"v"))
+        await cluster.start("n3")
+        await cluster.ready()
         await until(lambda: n1.node.liveness.peers[NodeId("n3")].up, "n3 never came back")

@@ -11,33 +11,33 @@ from kvstore import AsyncClient, errors
 from kvstore.core.transaction_messages import OPERATIONS_MAX
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import PATIENCE_S, Stage, refused, staged
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        yield cluster
 
 
-async def record(stage: Stage, key: bytes, keyspace: str = "", as_of: str = "") -> pb.Record:
+async def record(cluster: InProcessCluster, key: bytes, keyspace: str = "", as_of: str = "") -> pb.Record:
     request = pb.GetRequest(keyspace=keyspace, key=key)
     if as_of:
         request.as_of_version = as_of
-    return (await stage.kv().Get(request)).record
+    return (await cluster.kv().Get(request)).record
 
 
-def apart(stage: Stage) -> tuple[bytes, bytes]:
+def apart(cluster: InProcessCluster) -> tuple[bytes, bytes]:
     """Two keys in different partitions."""
     keys = [b"k%d" % number for number in range(100)]
-    return keys[0], next(key for key in keys if stage.group_of(key) != stage.group_of(keys[0]))
+    return keys[0], next(key for key in keys if cluster.group_of(key) != cluster.group_of(keys[0]))
 
 
-async def test_all_is_written_at_one_instant_over_partitions_and_keyspaces(stage: Stage) -> None:
-    await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="carts"))
-    kv, (a, b) = stage.kv(), apart(stage)
+async def test_all_is_written_at_one_instant_over_partitions_and_keyspaces(cluster: InProcessCluster) -> None:
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="carts"))
+    kv, (a, b) = cluster.kv(), apart(cluster)
     first = await kv.Put(pb.PutRequest(key=a, value=b"1"))
     await kv.Put(pb.PutRequest(key=b, value=b"1"))
     reply = await kv.Transact(
@@ -51,16 +51,18 @@ async def test_all_is_written_at_one_instant_over_partitions_and_keyspaces(stage
         )
     )
     assert reply.committed and not reply.HasField("otherwise")
-    assert [(await record(stage, key)).value for key in (a, b)] == [b"2", b""]
-    cart = await record(stage, a, "carts")
+    assert [(await record(cluster, key)).value for key in (a, b)] == [b"2", b""]
+    cart = await record(cluster, a, "carts")
     assert cart.value == b"3" and cart.expires_ms >= reply.committed_ms + 60_000
-    assert [(await record(stage, key, as_of=reply.version)).value for key in (a, b)] == [b"2", b""]
-    assert [(await record(stage, key, as_of=first.version)).value for key in (a, b)] == [b"1", b""]
+    assert [(await record(cluster, key, as_of=reply.version)).value for key in (a, b)] == [b"2", b""]
+    assert [(await record(cluster, key, as_of=first.version)).value for key in (a, b)] == [b"1", b""]
 
 
 @pytest.mark.parametrize("is_alone", [True, False], ids=["one partition", "two"])
-async def test_nothing_is_written_if_a_key_is_otherwise_and_the_reply_tells_it(stage: Stage, is_alone: bool) -> None:
-    kv, (a, b) = stage.kv(), apart(stage)
+async def test_nothing_is_written_if_a_key_is_otherwise_and_the_reply_tells_it(
+    cluster: InProcessCluster, is_alone: bool
+) -> None:
+    kv, (a, b) = cluster.kv(), apart(cluster)
     other = a if is_alone else b
     old = await kv.Put(pb.PutRequest(key=a, value=b"1"))
     new = await kv.Put(pb.PutRequest(key=a, value=b"2"))
@@ -71,22 +73,24 @@ async def test_nothing_is_written_if_a_key_is_otherwise_and_the_reply_tells_it(s
             )
         )
         assert not reply.committed and not reply.version
-        told = reply.otherwise.record
-        assert (told.key, told.value, told.version) == (a, b"2", new.version)
-    gone = await kv.Transact(pb.TransactRequest(compares=[pb.Compare(key=b, version=await version_of_gone(stage, b))]))
+        reported = reply.otherwise.record
+        assert (reported.key, reported.value, reported.version) == (a, b"2", new.version)
+    gone = await kv.Transact(
+        pb.TransactRequest(compares=[pb.Compare(key=b, version=await version_of_gone(cluster, b))])
+    )
     assert not gone.committed and gone.otherwise.record == pb.Record(key=b)
-    assert (await record(stage, a)).value == b"2" and not (await record(stage, b)).exists
+    assert (await record(cluster, a)).value == b"2" and not (await record(cluster, b)).exists
 
 
-async def version_of_gone(stage: Stage, key: bytes) -> str:
+async def version_of_gone(cluster: InProcessCluster, key: bytes) -> str:
     """The version of a value that is deleted again."""
-    written = await stage.kv().Put(pb.PutRequest(key=key, value=b"1"))
-    await stage.kv().Delete(pb.DeleteRequest(key=key))
+    written = await cluster.kv().Put(pb.PutRequest(key=key, value=b"1"))
+    await cluster.kv().Delete(pb.DeleteRequest(key=key))
     return written.version
 
 
-async def test_compares_alone_tell_whether_all_of_it_is_so(stage: Stage) -> None:
-    kv, (a, b) = stage.kv(), apart(stage)
+async def test_compares_alone_tell_whether_all_of_it_is_so(cluster: InProcessCluster) -> None:
+    kv, (a, b) = cluster.kv(), apart(cluster)
     written = await kv.Put(pb.PutRequest(key=a, value=b"1"))
     compares = [pb.Compare(key=a, version=written.version), pb.Compare(key=b)]
     assert (await kv.Transact(pb.TransactRequest(compares=compares))).committed
@@ -95,8 +99,8 @@ async def test_compares_alone_tell_whether_all_of_it_is_so(stage: Stage) -> None
     assert not reply.committed and reply.otherwise.record.key == b
 
 
-async def test_a_retry_with_an_operation_id_is_exact_and_its_outcome_is_known(stage: Stage) -> None:
-    kv, (a, b) = stage.kv(), apart(stage)
+async def test_a_retry_with_an_operation_id_is_exact_and_its_outcome_is_known(cluster: InProcessCluster) -> None:
+    kv, (a, b) = cluster.kv(), apart(cluster)
     operation, refusal = pb.OperationId(client=99, sequence=5), pb.OperationId(client=99, sequence=6)
     puts = [pb.TransactPut(key=key, value=b"1") for key in (a, b)]
     request = pb.TransactRequest(compares=[pb.Compare(key=a)], puts=puts, operation=operation)
@@ -108,14 +112,14 @@ async def test_a_retry_with_an_operation_id_is_exact_and_its_outcome_is_known(st
     assert not (await kv.Transact(request)).committed
     assert (await kv.Outcome(pb.OutcomeRequest(operation=refusal, key=a))).outcome == pb.OutcomeReply.OUTCOME_REFUSED
     await kv.Delete(pb.DeleteRequest(key=a))
-    async with refused(errors.TransactionConflict, grpc.StatusCode.ABORTED) as told:  # now it would be as compared
+    async with refused(errors.TransactionConflict, grpc.StatusCode.ABORTED) as reported:  # now it would be as compared
         await kv.Transact(request)
-    assert told[0].definite and "new operation id" in str(told[0])
-    assert not (await record(stage, a)).exists
+    assert reported[0].definite and "new operation id" in str(reported[0])
+    assert not (await record(cluster, a)).exists
 
 
-async def test_who_transfers_at_the_same_time_loses_nothing(stage: Stage) -> None:
-    kv, keys = stage.kv(), apart(stage)
+async def test_who_transfers_at_the_same_time_loses_nothing(cluster: InProcessCluster) -> None:
+    kv, keys = cluster.kv(), apart(cluster)
     await kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=key, value=b"100") for key in keys]))
 
     async def transfer(source: bytes, target: bytes) -> None:
@@ -128,16 +132,16 @@ async def test_who_transfers_at_the_same_time_loses_nothing(stage: Stage) -> Non
             committed = (await kv.Transact(pb.TransactRequest(compares=compares, puts=puts))).committed
 
     await asyncio.gather(*(transfer(*keys) for _ in range(6)), *(transfer(*reversed(keys)) for _ in range(3)))
-    assert [(await record(stage, key)).value for key in keys] == [b"97", b"103"]
+    assert [(await record(cluster, key)).value for key in keys] == [b"97", b"103"]
 
 
-async def test_who_meets_a_lock_is_tried_again_unless_the_operation_has_a_name(stage: Stage) -> None:
-    kv, (a, b) = stage.kv(), apart(stage)
+async def test_who_meets_a_lock_is_tried_again_unless_the_operation_has_a_name(cluster: InProcessCluster) -> None:
+    kv, (a, b) = cluster.kv(), apart(cluster)
     request = pb.TransactRequest(puts=[pb.TransactPut(key=key, value=b"1") for key in (a, b)])
     named = pb.TransactRequest(puts=request.puts, operation=pb.OperationId(client=99, sequence=1))
-    listen = stage.config("n1").listen
+    listen = cluster.config("n1").listen
     assert listen is not None
-    async with AsyncClient(f"kv://{listen.client}", timeout=PATIENCE_S) as db:
+    async with AsyncClient(f"kv://{listen.client}", timeout=TIMEOUT_S) as db:
         async with db.transaction(strategy="pessimistic") as tx:
             await tx.get_for_update(b)
             async with refused(errors.TransactionConflict, grpc.StatusCode.ABORTED):
@@ -146,12 +150,12 @@ async def test_who_meets_a_lock_is_tried_again_unless_the_operation_has_a_name(s
             await asyncio.sleep(0.02)
             assert not waiting.done()
         assert (await waiting).committed
-    assert (await record(stage, b)).value == b"1"
+    assert (await record(cluster, b)).value == b"1"
 
 
-async def test_what_makes_no_sense_is_refused_by_name_and_changes_nothing(stage: Stage) -> None:
-    await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="free", mode="leaderless"))
-    kv, (a, b) = stage.kv(), apart(stage)
+async def test_what_makes_no_sense_is_refused_by_name_and_changes_nothing(cluster: InProcessCluster) -> None:
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="free", mode="leaderless"))
+    kv, (a, b) = cluster.kv(), apart(cluster)
     put = pb.TransactPut(key=a, value=b"1")
     cases = [
         (pb.TransactRequest(), errors.InvalidRequest),
@@ -166,9 +170,9 @@ async def test_what_makes_no_sense_is_refused_by_name_and_changes_nothing(stage:
         (pb.TransactRequest(puts=[put] * (OPERATIONS_MAX + 1)), errors.TransactionTooLarge),
     ]
     for request, kind in cases:
-        async with refused(kind, INVALID) as told:
+        async with refused(kind, INVALID) as reported:
             await kv.Transact(request)
-        assert told[0].definite
+        assert reported[0].definite
     async with refused(errors.UnknownKeyspace, grpc.StatusCode.NOT_FOUND):
         await kv.Transact(pb.TransactRequest(puts=[put, pb.TransactPut(keyspace="nobody", key=a)]))
-    assert not (await record(stage, a)).exists
+    assert not (await record(cluster, a)).exists

@@ -10,7 +10,7 @@ import pytest
 from kvstore.core import errors
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import refused, staged
+from tests.server.real_nodes import refused, running_cluster
 
 KINDS: dict[type, str] = {int: "whole", str: "text", bytes: "data", float: "number", bool: "truth"}
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
@@ -18,10 +18,10 @@ INVALID = grpc.StatusCode.INVALID_ARGUMENT
 
 @pytest.fixture(params=["default", "merging"])
 async def kv(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator["Kv"]:
-    async with staged(tmp_path, 1) as stage:
+    async with running_cluster(tmp_path, 1) as cluster:
         made = admin_pb2.CreateKeyspaceRequest(name="merging", mode="leaderless", partitions=2, conflicts="crdt")
-        await stage.admin().CreateKeyspace(made)
-        yield Kv(stage.kv(), request.param)
+        await cluster.admin().CreateKeyspace(made)
+        yield Kv(cluster.kv(), request.param)
 
 
 class Kv:

@@ -14,7 +14,7 @@ from kvstore.server.storage.data_directory import ENGINE_FOLDER, LOCK_FILE
 from kvstore.server.storage.verify import TABLES, verify_directory
 from kvstore.storage.keys import META
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
-from tests.server.real_nodes import staged, until
+from tests.server.real_nodes import running_cluster, until
 
 SOON = {
     "storage": StorageConfig(flush_interval_ms=20),
@@ -52,15 +52,15 @@ def folders(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
 
 
 async def use_all_modes(folder: Path) -> list[Path]:
-    async with staged(folder, 3, **SOON) as stage:
-        url = f"kv://{stage.members[0].client}"
+    async with running_cluster(folder, 3, **SOON) as cluster:
+        url = f"kv://{cluster.members[0].client}"
         async with AsyncClient(url) as db:
             for mode in MODES:
                 await write(db, mode)
             async with await kvstore.open_async(folder / "laptop", join=url, keyspace="multileader") as laptop:
                 await laptop.put("note", b"written outside")
                 await laptop.sync()
-        engines = [runtime.engine for runtime in stage.runtimes.values()]
+        engines = [runtime.engine for runtime in cluster.runtimes.values()]
         rounds = lambda engine: any(len(key) > 5 for key, _ in engine.scan(META, bytes([META[0] + 1])))  # noqa: E731
         await until(lambda: all(map(rounds, engines)), "no tombstone was collected")
     return [folder / name for name in ("n1", "n2", "n3", "laptop")]

@@ -13,7 +13,7 @@ from kvstore.core.causality import encode_context
 from kvstore.core.change_feed import Cursor
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import PATIENCE_S, Stage, refused, staged, until
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster, until
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
 PUT, DELETE, CONFLICT, SNAPSHOT = (
@@ -24,27 +24,27 @@ MODES = ["leader", "leaderless", "multileader"]
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        yield cluster
 
 
-async def keyspace_of(stage: Stage, mode: str) -> str:
-    await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=4))
+async def keyspace_of(cluster: InProcessCluster, mode: str) -> str:
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=4))
     return mode
 
 
 class Watcher:
     """One call, and what it has told so far."""
 
-    def __init__(self, stage: Stage, **asked: Any) -> None:
-        self._call = stage.kv().Watch(pb.WatchRequest(**asked))
+    def __init__(self, cluster: InProcessCluster, **requested: Any) -> None:
+        self._call = cluster.kv().Watch(pb.WatchRequest(**requested))
         self.events: list[pb.Event] = []
         self.cursor = ""
 
-    async def hear(self) -> pb.WatchReply:
+    async def receive(self) -> pb.WatchReply:
         """The next reply. Raises what ended the call."""
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             reply = await self._call.read()
         assert reply is not grpc.aio.EOF, "there is no end"
         self.events += reply.events
@@ -57,13 +57,13 @@ class Watcher:
     async def until(self, count: int) -> list[tuple[int, bytes, bytes]]:
         """Kind, key and value of as many events."""
         while len(self.events) < count:
-            await self.hear()
+            await self.receive()
         return [(event.kind, event.record.key, event.record.value) for event in self.events]
 
 
-async def test_every_write_is_told_once_with_its_version_and_operation(stage: Stage) -> None:
-    kv, watcher = stage.kv(), Watcher(stage, prefix=b"k")
-    first = await watcher.hear()
+async def test_every_write_is_told_once_with_its_version_and_operation(cluster: InProcessCluster) -> None:
+    kv, watcher = cluster.kv(), Watcher(cluster, prefix=b"k")
+    first = await watcher.receive()
     assert first.cursor and not first.events, "it says that it has begun"
     put = await kv.Put(
         pb.PutRequest(key=b"k", value=b"1", ttl_ms=60_000, operation=pb.OperationId(client=9, sequence=1))
@@ -78,10 +78,10 @@ async def test_every_write_is_told_once_with_its_version_and_operation(stage: St
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_a_snapshot_is_followed_by_what_is_written_after_it(stage: Stage, mode: str) -> None:
-    kv, keyspace = stage.kv(), await keyspace_of(stage, mode)
+async def test_a_snapshot_is_followed_by_what_is_written_after_it(cluster: InProcessCluster, mode: str) -> None:
+    kv, keyspace = cluster.kv(), await keyspace_of(cluster, mode)
     await kv.PutMany(pb.PutManyRequest(keyspace=keyspace, pairs=[pb.Pair(key=key, value=b"1") for key in KEYS]))
-    watcher = Watcher(stage, keyspace=keyspace, snapshot=True)
+    watcher = Watcher(cluster, keyspace=keyspace, snapshot=True)
     assert await watcher.until(len(KEYS)) == [(SNAPSHOT, key, b"1") for key in KEYS]
     context = watcher.events[0].record.version if mode != "leader" else ""
     await kv.Put(pb.PutRequest(keyspace=keyspace, key=KEYS[0], value=b"2", context=context))
@@ -89,90 +89,90 @@ async def test_a_snapshot_is_followed_by_what_is_written_after_it(stage: Stage, 
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_cursors_are_those_of_our_own_client(stage: Stage, mode: str) -> None:
-    kv, keyspace = stage.kv(), await keyspace_of(stage, mode)
-    watcher = Watcher(stage, keyspace=keyspace, key=b"a")
-    await watcher.hear()
+async def test_cursors_are_those_of_our_own_client(cluster: InProcessCluster, mode: str) -> None:
+    kv, keyspace = cluster.kv(), await keyspace_of(cluster, mode)
+    watcher = Watcher(cluster, keyspace=keyspace, key=b"a")
+    await watcher.receive()
     await kv.Put(pb.PutRequest(keyspace=keyspace, key=b"a", value=b"1"))
     await watcher.until(1)
     await kv.Delete(pb.DeleteRequest(keyspace=keyspace, key=b"a"))
-    listen = stage.config("n1").listen
+    listen = cluster.config("n1").listen
     assert listen is not None
-    async with AsyncClient(f"kv://{listen.client}", keyspace=keyspace, timeout=PATIENCE_S) as db:
+    async with AsyncClient(f"kv://{listen.client}", keyspace=keyspace, timeout=TIMEOUT_S) as db:
         async with db.watch("a", since=watcher.cursor) as events:
             event = await anext(events)
             assert (event.kind, event.key) == ("delete", b"a")
         await db.put("a", b"3")
-    again = Watcher(stage, keyspace=keyspace, key=b"a", since=event.cursor)
+    again = Watcher(cluster, keyspace=keyspace, key=b"a", since=event.cursor)
     assert await again.until(1) == [(PUT, b"a", b"3")]
 
 
-async def test_values_written_at_the_same_time_are_a_conflict(stage: Stage) -> None:
-    kv, keyspace = stage.kv(), await keyspace_of(stage, "leaderless")
-    watcher = Watcher(stage, keyspace=keyspace)
-    await watcher.hear()
+async def test_values_written_at_the_same_time_are_a_conflict(cluster: InProcessCluster) -> None:
+    kv, keyspace = cluster.kv(), await keyspace_of(cluster, "leaderless")
+    watcher = Watcher(cluster, keyspace=keyspace)
+    await watcher.receive()
     for value in (b"milk", b"tea"):
         await kv.Put(pb.PutRequest(keyspace=keyspace, key=b"42", value=value))
     assert await watcher.until(2) == [(PUT, b"42", b"milk"), (CONFLICT, b"42", b"")]
     assert [one.value for one in watcher.events[1].record.siblings] == [b"milk", b"tea"]
 
 
-async def test_who_wants_it_hears_how_far_everything_was_looked_at(stage: Stage) -> None:
-    watcher = Watcher(stage, key=b"a", progress_ms=50)
+async def test_who_wants_it_hears_how_far_everything_was_looked_at(cluster: InProcessCluster) -> None:
+    watcher = Watcher(cluster, key=b"a", progress_ms=50)
     for _ in range(3):
-        reply = await watcher.hear()
+        reply = await watcher.receive()
         assert reply.cursor and not reply.events
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless"])
 async def test_it_goes_on_while_nodes_go_and_come(tmp_path: Path, mode: str) -> None:
-    async with staged(tmp_path, 3) as stage:
-        kv, keyspace = stage.kv(), await keyspace_of(stage, mode)
-        watcher = Watcher(stage, keyspace=keyspace)
-        await watcher.hear()
+    async with running_cluster(tmp_path, 3) as cluster:
+        kv, keyspace = cluster.kv(), await keyspace_of(cluster, mode)
+        watcher = Watcher(cluster, keyspace=keyspace)
+        await watcher.receive()
         for number, name in enumerate(("", "n2", "n3")):
             if name:
-                await stage.stop(name)
+                await cluster.stop(name)
             for key in KEYS[number::3]:
-                await kv.Put(pb.PutRequest(keyspace=keyspace, key=key, value=b"1"), timeout=PATIENCE_S)
+                await kv.Put(pb.PutRequest(keyspace=keyspace, key=key, value=b"1"), timeout=TIMEOUT_S)
             if name:
-                await stage.start(name)
-                await stage.ready()
+                await cluster.start(name)
+                await cluster.ready()
         assert sorted(await watcher.until(len(KEYS))) == [(PUT, key, b"1") for key in KEYS]
 
 
-async def test_partitions_are_asked_no_longer_than_the_call_lasts(stage: Stage) -> None:
+async def test_partitions_are_asked_no_longer_than_the_call_lasts(cluster: InProcessCluster) -> None:
     def is_asking() -> bool:
         return any("WatchCall._request_feed" in repr(task.get_coro()) for task in asyncio.all_tasks())
 
-    watcher = Watcher(stage)
-    await watcher.hear()
+    watcher = Watcher(cluster)
+    await watcher.receive()
     await until(is_asking, "nobody was asked")
     watcher.quit()
     await until(lambda: not is_asking(), "they are still asked")
 
 
-async def test_what_the_log_has_lost_is_said_or_made_up_for_by_a_snapshot(stage: Stage) -> None:
-    kv, keyspace = stage.kv(), await keyspace_of(stage, "leaderless")
+async def test_what_the_log_has_lost_is_said_or_made_up_for_by_a_snapshot(cluster: InProcessCluster) -> None:
+    kv, keyspace = cluster.kv(), await keyspace_of(cluster, "leaderless")
     await kv.Put(pb.PutRequest(keyspace=keyspace, key=b"a", value=b"1"))
-    watcher = Watcher(stage, keyspace=keyspace)
-    await watcher.hear()
+    watcher = Watcher(cluster, keyspace=keyspace)
+    await watcher.receive()
     cursor = Cursor.parse(watcher.cursor)
     forgotten = cursor._replace(positions=dict.fromkeys(cursor.positions, encode_context({0: 1, 1: 12345})))
     async with refused(errors.FeedCompacted, grpc.StatusCode.OUT_OF_RANGE):
-        late = Watcher(stage, keyspace=keyspace, since=str(forgotten))
+        late = Watcher(cluster, keyspace=keyspace, since=str(forgotten))
         while True:
-            await late.hear()
-    late = Watcher(stage, keyspace=keyspace, since=str(forgotten), snapshot=True)
-    while not (await late.hear()).begins_again:
+            await late.receive()
+    late = Watcher(cluster, keyspace=keyspace, since=str(forgotten), snapshot=True)
+    while not (await late.receive()).begins_again:
         assert not late.events
     assert await late.until(1) == [(SNAPSHOT, b"a", b"1")]
 
 
-async def test_what_makes_no_sense_is_refused_by_name(stage: Stage) -> None:
-    one_key = Watcher(stage, key=b"a")
-    await one_key.hear()
-    for asked, kind, status in (
+async def test_what_makes_no_sense_is_refused_by_name(cluster: InProcessCluster) -> None:
+    one_key = Watcher(cluster, key=b"a")
+    await one_key.receive()
+    for requested, kind, status in (
         ({"keyspace": "nobody"}, errors.UnknownKeyspace, grpc.StatusCode.NOT_FOUND),
         ({"key": b""}, errors.EmptyKey, INVALID),
         ({"prefix": b"k" * 482}, errors.KeyTooLarge, INVALID),
@@ -180,4 +180,4 @@ async def test_what_makes_no_sense_is_refused_by_name(stage: Stage) -> None:
         ({"since": one_key.cursor}, errors.InvalidRequest, INVALID),
     ):
         async with refused(kind, status):
-            await Watcher(stage, **asked).hear()
+            await Watcher(cluster, **requested).receive()

@@ -298,7 +298,7 @@ class Seen:
     snapshot: Snapshot | None = None
     scan: Iterator[Row] | None = None
     reverse: bool = False
-    lives: bool = True
+    is_open: bool = True
 
 
 class EngineMachine(RuleBasedStateMachine):
@@ -338,7 +338,7 @@ class EngineMachine(RuleBasedStateMachine):
     @rule(view=views, start=KEYS, end=KEYS, reverse=st.booleans())
     def look_back(self, view: Seen, start: bytes, end: bytes, reverse: bool) -> None:
         assert view.snapshot is not None
-        if view.lives:
+        if view.is_open:
             assert list(view.snapshot.scan(start, end, reverse=reverse)) == in_order(view.rows, start, end, reverse)
             assert view.snapshot.get(start) == view.rows.get(start)
         else:
@@ -359,7 +359,7 @@ class EngineMachine(RuleBasedStateMachine):
     @rule(seen=consumes(scans))
     def end_scan(self, seen: Seen) -> None:
         assert seen.scan is not None
-        if seen.lives:
+        if seen.is_open:
             assert list(seen.scan) == in_order(seen.rows, b"", END, seen.reverse)
         else:
             with pytest.raises(Unavailable):
@@ -429,7 +429,7 @@ class LmdbMachine(EngineMachine):
     def reopen(self) -> None:
         self.engine.close()
         for seen in self.given_out:
-            seen.lives = False
+            seen.is_open = False
         self.engine = self.open()
 
     def teardown(self) -> None:

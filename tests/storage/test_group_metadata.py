@@ -35,8 +35,8 @@ BUSY = GroupMetadata(2, LogPosition(Term(2), Index(17)), 1).with_staging(9, MARK
 
 def engine_with(places: dict[int, GroupMetadata]) -> MemoryEngine:
     engine, batch = MemoryEngine(), Batch()
-    for group, place in places.items():
-        put_metadata(batch, GroupId(group), place)
+    for group, metadata in places.items():
+        put_metadata(batch, GroupId(group), metadata)
     engine.commit(batch)
     return engine
 
@@ -56,11 +56,11 @@ def test_a_group_that_left() -> None:
 
 
 def test_the_steps_of_a_snapshot() -> None:
-    place = BUSY.with_voter_status(0).with_log_start(LogPosition(Term(2), Index(20)))
-    assert (place.voter_status, place.log_start.index, place.staging) == (0, 20, 9)
-    installed = place.with_installed_snapshot(MARK)
+    metadata = BUSY.with_voter_status(0).with_log_start(LogPosition(Term(2), Index(20)))
+    assert (metadata.voter_status, metadata.log_start.index, metadata.staging) == (0, 20, 9)
+    installed = metadata.with_installed_snapshot(MARK)
     assert installed == GroupMetadata(9, MARK)
-    assert place.with_staging(0) == GroupMetadata(2, LogPosition(Term(2), Index(20)))
+    assert metadata.with_staging(0) == GroupMetadata(2, LogPosition(Term(2), Index(20)))
     assert PLAIN.log_start == PLAIN.staging_mark == LOG_START
 
 

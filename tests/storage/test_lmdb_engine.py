@@ -21,7 +21,7 @@ from kvstore.core.errors import Corruption, KvError, RequestTooLarge, StorageFul
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import Batch
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine, WriteTransaction, translated
-from tests.sigkill import last_said
+from tests.sigkill import last_output
 
 ROOT = Path(__file__).parents[2]
 MIB = 1 << 20
@@ -110,7 +110,7 @@ COMMITTER = """
 def test_a_killed_process_loses_nothing_it_acknowledged(folder: Path, open_engine: Open) -> None:
     acknowledged = 0
     for lines_wanted in (1, 40, 150):
-        acknowledged = last_said(COMMITTER, str(folder), lines=lines_wanted, before=acknowledged)
+        acknowledged = last_output(COMMITTER, str(folder), lines=lines_wanted, before=acknowledged)
         engine = open_engine()
         latest = int(engine.get(b"latest") or b"0")
         rows = [int(key[3:]) for key, _ in engine.scan(b"row", b"rox")]
@@ -319,17 +319,17 @@ def test_a_file_that_was_cut_off_is_refused(open_engine: Open, folder: Path) -> 
 
 def test_a_file_that_lacks_only_free_pages_is_whole(open_engine: Open, folder: Path) -> None:
     """LMDB does not write a page that was taken at the end of the file and given back in the same transaction."""
-    engine, dice = open_engine(disk_reserve_bytes=0), Random(1)
+    engine, rng = open_engine(disk_reserve_bytes=0), Random(1)
 
     def lacks_pages() -> bool:
         info = engine._environment.info()
         return (folder / DATA_FILE).stat().st_size < (info["last_pgno"] + 1) * engine._page_bytes
 
     for _ in range(30):
-        rows = {f"row{dice.randrange(400):05}": dice.randbytes(dice.choice((10, 100, 900, 9_000))) for _ in range(100)}
+        rows = {f"row{rng.randrange(400):05}": rng.randbytes(rng.choice((10, 100, 900, 9_000))) for _ in range(100)}
         batch = put(**rows)
         for _ in range(100):
-            batch.delete(b"row%05d" % dice.randrange(400))
+            batch.delete(b"row%05d" % rng.randrange(400))
         engine.commit(batch)
         if lacks_pages():
             break
@@ -402,10 +402,10 @@ DISK_FAILS = """
 
 def test_after_a_failed_write_every_later_one_is_refused(folder: Path) -> None:
     command = [sys.executable, "-c", dedent(DISK_FAILS), str(folder)]
-    told = subprocess.run(command, capture_output=True, cwd=ROOT, text=True, check=True).stdout.splitlines()
-    assert told[0].startswith("unknown: a commit failed")
-    assert told[1].startswith("refused: ") and "takes no more writes" in told[1]
-    assert told[2] == "b'1' None None"
+    reported = subprocess.run(command, capture_output=True, cwd=ROOT, text=True, check=True).stdout.splitlines()
+    assert reported[0].startswith("unknown: a commit failed")
+    assert reported[1].startswith("refused: ") and "takes no more writes" in reported[1]
+    assert reported[2] == "b'1' None None"
 
 
 DISK_IS_FULL = """
@@ -451,9 +451,9 @@ def test_a_disk_that_is_really_full(tmp_path: Path) -> None:
         pytest.skip("this machine lets us mount no file system")
     script = dedent(DISK_IS_FULL)
     command = shlex.join([sys.executable, "-c", script, str(tmp_path)])
-    told = subprocess.run([*private, mount + command], capture_output=True, cwd=ROOT, text=True)
-    assert told.returncode == 0, told.stderr
-    full, count = told.stdout.splitlines()
+    reported = subprocess.run([*private, mount + command], capture_output=True, cwd=ROOT, text=True)
+    assert reported.returncode == 0, reported.stderr
+    full, count = reported.stdout.splitlines()
     assert "delete something" in full
     assert count == "1000"
 

@@ -82,8 +82,8 @@ def test_a_newer_format_is_refused_whatever_else_it_holds() -> None:
         parse(b'{"format": 3, "soul": {"weight_g": 21}}', "here")
 
 
-@pytest.mark.parametrize(("cluster", "node", "told"), [("c2", "n1", "cluster 'c1'"), ("c1", "n2", "node 'n1'")])
-def test_another_owner_is_refused(cluster: str, node: str, told: str) -> None:
+@pytest.mark.parametrize(("cluster", "node", "reported"), [("c2", "n1", "cluster 'c1'"), ("c1", "n2", "node 'n1'")])
+def test_another_owner_is_refused(cluster: str, node: str, reported: str) -> None:
     check_owner(PLAIN, ClusterId("c1"), NodeId("n1"), "here")
-    with pytest.raises(ForeignData, match=f"here belongs to {told}"):
+    with pytest.raises(ForeignData, match=f"here belongs to {reported}"):
         check_owner(PLAIN, ClusterId(cluster), NodeId(node), "here")

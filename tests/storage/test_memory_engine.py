@@ -73,7 +73,7 @@ def test_a_crash_forgets_what_the_lost_batches_would_have_done() -> None:
 
 
 def test_the_same_seed_crashes_in_the_same_way() -> None:
-    def life(seed: int) -> list[int]:
+    def history(seed: int) -> list[int]:
         rng, engine, survivors = Random(seed), MemoryEngine(), []
         for _ in range(20):
             for number in range(rng.randrange(5)):
@@ -81,7 +81,7 @@ def test_the_same_seed_crashes_in_the_same_way() -> None:
             survivors.append(engine.crash(rng))
         return survivors
 
-    assert life(7) == life(7) != life(8)
+    assert history(7) == history(7) != history(8)
 
 
 def test_reopening_is_the_next_life_on_the_same_disk() -> None:

@@ -141,7 +141,7 @@ def find_session(db: Any, token: Any) -> None:
     assert db.session(token).get("session") == b"mine"
 
 
-DEEDS: dict[str, tuple[Callable[[Any], Any], Callable[[Any, Any], None]]] = {
+FEATURES: dict[str, tuple[Callable[[Any], Any], Callable[[Any, Any], None]]] = {
     "values": (write_values, find_values),
     "values that expire": (write_brief, find_brief),
     "the past": (write_past, find_past),
@@ -171,7 +171,7 @@ def main(folder: Path, end: str) -> None:
     """Write everything that this revision can, then stop, or die in the middle."""
     facts = {}
     with kvstore.open(folder / "db") as db:
-        for name, (write, _) in DEEDS.items():
+        for name, (write, _) in FEATURES.items():
             with left_out(name):
                 facts[name] = write(db)
         (folder / FACTS).write_text(json.dumps(facts), encoding="utf-8")

@@ -14,7 +14,7 @@ import pytest
 
 import kvstore
 from kvstore.core.errors import VersionSkew
-from tests.upgrade.fixtures import DEEDS, FACTS
+from tests.upgrade.fixtures import FACTS, FEATURES
 from tests.upgrade.make_fixture import DATA, ENDS
 
 FIXTURES = sorted(DATA.glob("*.tar.xz"))
@@ -34,8 +34,8 @@ def test_everything_is_there(unpacked: Path, end: str) -> None:
     facts: dict[str, Any] = json.loads((unpacked / end / FACTS).read_text(encoding="utf-8"))
     assert "values" in facts
     with kvstore.open(unpacked / end / "db") as db:
-        for name, told in facts.items():
-            DEEDS[name][1](db, told)
+        for name, reported in facts.items():
+            FEATURES[name][1](db, reported)
 
 
 def test_what_cannot_be_read_is_refused(tmp_path: Path) -> None:
@@ -53,4 +53,4 @@ def test_every_deed_was_done_by_some_revision() -> None:
             facts = packed.extractfile(f"./{ENDS[0]}/{FACTS}")
             assert facts is not None
             done |= json.loads(facts.read()).keys()
-    assert done == DEEDS.keys()
+    assert done == FEATURES.keys()

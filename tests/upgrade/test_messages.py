@@ -8,22 +8,22 @@ from kvstore.node.effects import Forward
 from kvstore.node.requests import WriteRequest, Written
 from kvstore.storage.entry_log import load
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 
 def test_a_batch_with_more_fields_than_we_know_reaches_every_log_as_it_was_sent() -> None:
-    trio = Trio()
-    trio.run(3_000)
-    request = trio.put(b"key", b"value")
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    request = cluster.put(b"key", b"value")
     newer = msgspec.msgpack.encode([*msgspec.msgpack.decode(request.commands), [], "a field of tomorrow"])
     forward = Forward(1, 5_000, WriteRequest(request.group, newer))
     [frame] = FrameReader().feed(encode_frame([(GroupId(0), forward)]))
-    [(_, heard)] = decode_messages(frame)
-    assert heard == forward
-    follower = next(name for name in trio.names if name != trio.leader_of(b"key"))
-    assert isinstance(trio.answer(NodeId(follower), forward.request), Written)
-    trio.run(1_000)
-    group = trio.nodes[follower].groups.raft_group(request.group).group
-    for engine in trio.engines.values():
+    [(_, received)] = decode_messages(frame)
+    assert received == forward
+    follower = next(name for name in cluster.names if name != cluster.leader_of(b"key"))
+    assert isinstance(cluster.answer(NodeId(follower), forward.request), Written)
+    cluster.run(1_000)
+    group = cluster.nodes[follower].groups.raft_group(request.group).group
+    for engine in cluster.engines.values():
         entries = load(engine, group, 0)
         assert newer in [batch for entry in entries if entry.payload for batch in batches_of(entry.payload)]

@@ -33,12 +33,12 @@ ONE: list[Addressed] = [(GroupId(3), VoteReply(Term(2), True))]
 @given(TICKS, st.randoms(use_true_random=False))
 def test_any_cutting_of_the_stream_gives_the_same_frames(ticks: list[list[Addressed]], rng: object) -> None:
     stream = b"".join(encode_frame(tick) for tick in ticks)
-    reader, heard, at = FrameReader(), [], 0
+    reader, received, at = FrameReader(), [], 0
     while at < len(stream):
         step = rng.randint(1, 40)  # type: ignore[attr-defined]
-        heard += [decode_messages(frame) for frame in reader.feed(stream[at : at + step])]
+        received += [decode_messages(frame) for frame in reader.feed(stream[at : at + step])]
         at += step
-    assert heard == ticks
+    assert received == ticks
     assert reader.feed(b"") == []
 
 
@@ -48,10 +48,10 @@ def test_any_flipped_bit_is_malformed_or_nothing(data: st.DataObject) -> None:
     frame = bytearray(encode_frame([*ONE, (GroupId(9), TimeoutNow(Term(77)))]))
     frame[data.draw(st.integers(0, len(frame) - 1))] ^= 1 << data.draw(st.integers(0, 7))
     try:
-        heard = FrameReader().feed(bytes(frame))
+        received = FrameReader().feed(bytes(frame))
     except MalformedFrame:
         return
-    assert heard == []
+    assert received == []
 
 
 @given(st.data())
@@ -62,10 +62,10 @@ def test_who_damages_a_length_is_not_waited_for(data: st.DataObject) -> None:
     damaged[data.draw(st.integers(0, 3))] ^= 1 << data.draw(st.integers(0, 7))
     reader = FrameReader()
     with pytest.raises(MalformedFrame):
-        for said in (damaged, frame, frame):
-            middle = data.draw(st.integers(0, len(said)))
-            assert reader.feed(said[:middle]) == []
-            assert reader.feed(said[middle:]) == []
+        for output in (damaged, frame, frame):
+            middle = data.draw(st.integers(0, len(output)))
+            assert reader.feed(output[:middle]) == []
+            assert reader.feed(output[middle:]) == []
 
 
 def test_a_long_frame_is_looked_into_and_waited_for() -> None:
@@ -73,8 +73,8 @@ def test_a_long_frame_is_looked_into_and_waited_for() -> None:
     ticks = [(GroupId(i), VoteReply(Term(1 << i), True)) for i in range(60)]
     body = encode_frame(ticks)[HEAD.size :] + newer
     reader, stream = FrameReader(), HEAD.pack(len(body), crc32(body)) + body
-    heard = [frame for at in range(0, len(stream), 7) for frame in reader.feed(stream[at : at + 7])]
-    assert [decode_messages(frame) for frame in heard] == [ticks]
+    received = [frame for at in range(0, len(stream), 7) for frame in reader.feed(stream[at : at + 7])]
+    assert [decode_messages(frame) for frame in received] == [ticks]
 
 
 @given(st.binary(max_size=60))
@@ -93,10 +93,10 @@ def test_bytes_that_are_no_frame_of_ours(body: bytes) -> None:
 def test_garbage_gives_no_message(garbage: bytes) -> None:
     length, checksum = Struct(">II").unpack_from(garbage)
     try:
-        heard = FrameReader().feed(garbage)
+        received = FrameReader().feed(garbage)
     except MalformedFrame:
         return
-    assert heard == [] or crc32(garbage[8 : 8 + length]) == checksum
+    assert received == [] or crc32(garbage[8 : 8 + length]) == checksum
 
 
 @pytest.mark.parametrize("length", [FRAME_BYTES_MAX + 1, (1 << 32) - 1])

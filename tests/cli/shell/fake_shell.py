@@ -10,7 +10,7 @@ from kvstore.cli.shell.interpreter import Shell
 from tests.cli.fake_client import CommandLine
 
 
-class Speaking:
+class ShellDriver:
     """`say` runs a line and returns what it printed; errors come back too."""
 
     def __init__(self, line: CommandLine | None = None, is_terminal: bool = False, color: bool = False) -> None:
@@ -24,7 +24,7 @@ class Speaking:
     def rows(self) -> dict[bytes, bytes]:
         return {key: value for key, (value, _) in self.line.client.rows.items()}
 
-    def say(self, text: str) -> str:
+    def run_line(self, text: str) -> str:
         self.code = self.shell.run(text)
         return self._taken(self.shell.context.terminal.stdout) + self._taken(self.shell.context.terminal.stderr)
 

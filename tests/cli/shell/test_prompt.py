@@ -23,7 +23,7 @@ from kvstore.cli.shell.prompt import PrivateHistory, RegistryCompleter, prompt_t
 from kvstore.cli.shell.prompt_context import HealthWatch, health_of
 from kvstore.core.errors import NotConnected
 from tests.cli.fake_client import CommandLine, report
-from tests.cli.shell.fake_shell import Speaking
+from tests.cli.shell.fake_shell import ShellDriver
 
 ENTER, CTRL_C, CTRL_D = "\r", "\x03", "\x04"
 
@@ -34,7 +34,7 @@ def keyboard() -> Iterator[PipeInput]:
         yield keys
 
 
-def talk(shell: Speaking, keys: str, keep_history: bool = False) -> str:
+def session(shell: ShellDriver, keys: str, keep_history: bool = False) -> str:
     """Type, to the end; what was printed comes back."""
     with keyboard() as typed:
         typed.send_text(keys)
@@ -44,30 +44,30 @@ def talk(shell: Speaking, keys: str, keep_history: bool = False) -> str:
 
 
 @pytest.fixture
-def shell() -> Speaking:
-    return Speaking()
+def shell() -> ShellDriver:
+    return ShellDriver()
 
 
-def test_a_conversation(shell: Speaking) -> None:
-    shown = talk(shell, f"put a 1{ENTER}get a{ENTER}{CTRL_D}")
+def test_a_conversation(shell: ShellDriver) -> None:
+    shown = session(shell, f"put a 1{ENTER}get a{ENTER}{CTRL_D}")
     assert shown.startswith("connected to kv://127.0.0.1:1\nfake 3/3 up\n\\? lists all commands")
     assert "\n1\n" in shown
     assert shell.line.client.store.closed == 1
 
 
-def test_an_open_line_goes_on_below(shell: Speaking) -> None:
-    talk(shell, f'put a {{"x":{ENTER}1}}{ENTER}put b <<END{ENTER}one{ENTER}END{ENTER}{CTRL_D}')
+def test_an_open_line_goes_on_below(shell: ShellDriver) -> None:
+    session(shell, f'put a {{"x":{ENTER}1}}{ENTER}put b <<END{ENTER}one{ENTER}END{ENTER}{CTRL_D}')
     assert shell.line.client.store.keyspaces["default"].keys() == {b"a", b"b"}
     assert shell.rows == {b"a": b'{"x":\n1}', b"b": b"one"}
 
 
-def test_ctrl_c_clears_the_line(shell: Speaking) -> None:
-    talk(shell, f"put a 1{CTRL_C}put b 'open{ENTER}{CTRL_C}put c 1{ENTER}{CTRL_D}")
+def test_ctrl_c_clears_the_line(shell: ShellDriver) -> None:
+    session(shell, f"put a 1{CTRL_C}put b 'open{ENTER}{CTRL_C}put c 1{ENTER}{CTRL_D}")
     assert set(shell.rows) == {b"c"}
 
 
-def test_leaving_by_command(shell: Speaking) -> None:
-    talk(shell, f"put a 1{ENTER}\\q{ENTER}")
+def test_leaving_by_command(shell: ShellDriver) -> None:
+    session(shell, f"put a 1{ENTER}\\q{ENTER}")
     assert set(shell.rows) == {b"a"}
 
 
@@ -76,23 +76,23 @@ def pasted(text: str) -> str:
     return f"\x1b[200~{text}\x1b[201~"
 
 
-def test_each_pasted_line_is_a_command(shell: Speaking) -> None:
-    shell.say("put b old")
-    shown = talk(shell, pasted("del a\nput b 2\r\n\n# it's a remark\nput c 3") + f"0{ENTER}{CTRL_D}")
+def test_each_pasted_line_is_a_command(shell: ShellDriver) -> None:
+    shell.run_line("put b old")
+    shown = session(shell, pasted("del a\nput b 2\r\n\n# it's a remark\nput c 3") + f"0{ENTER}{CTRL_D}")
     assert shell.rows == {b"b": b"2", b"c": b"30"}, shown
 
 
-def test_a_pasted_line_without_a_newline_is_not_run(shell: Speaking) -> None:
-    talk(shell, pasted("put a 1") + CTRL_C + pasted("put b 1\nput c 1") + CTRL_C + CTRL_D)
+def test_a_pasted_line_without_a_newline_is_not_run(shell: ShellDriver) -> None:
+    session(shell, pasted("put a 1") + CTRL_C + pasted("put b 1\nput c 1") + CTRL_C + CTRL_D)
     assert set(shell.rows) == {b"b"}
 
 
-def test_a_pasted_quote_or_block_goes_on_below(shell: Speaking) -> None:
-    talk(shell, pasted("put a 'one\ntwo'\nput b <<END\nthree\n") + f"four{ENTER}END{ENTER}{CTRL_D}")
+def test_a_pasted_quote_or_block_goes_on_below(shell: ShellDriver) -> None:
+    session(shell, pasted("put a 'one\ntwo'\nput b <<END\nthree\n") + f"four{ENTER}END{ENTER}{CTRL_D}")
     assert shell.rows == {b"a": b"one\ntwo", b"b": b"three\nfour"}
 
 
-def test_a_pasted_block_ends_at_an_error_and_the_rest_is_in_the_history(shell: Speaking) -> None:
+def test_a_pasted_block_ends_at_an_error_and_the_rest_is_in_the_history(shell: ShellDriver) -> None:
     watch = HealthWatch(Health)
     with keyboard() as keys:
         session = prompt.make_session(shell.shell, watch, InMemoryHistory(), keys, DummyOutput())
@@ -100,18 +100,18 @@ def test_a_pasted_block_ends_at_an_error_and_the_rest_is_in_the_history(shell: S
         prompt.read_and_run(shell.shell, session, watch)
         keys.send_text(f"put f 6{ENTER}")
         prompt.read_and_run(shell.shell, session, watch)
-    assert set(shell.rows) == {b"a", b"f"} and "2 pasted commands not run" in shell.say("")
+    assert set(shell.rows) == {b"a", b"f"} and "2 pasted commands not run" in shell.run_line("")
     entries = ["get nobody", "put a 1", "putt b 2", "put c 3\nput d 4\nput e 5", "put f 6"]
     assert session.history.get_strings() == entries
 
 
-def test_lines_written_in_an_editor_are_commands_too(shell: Speaking) -> None:
+def test_lines_written_in_an_editor_are_commands_too(shell: ShellDriver) -> None:
     escape_enter = "\x1b\r"  # a newline, whatever stands before it
-    talk(shell, f"put a 1{escape_enter}put b 2{ENTER}{CTRL_D}")
+    session(shell, f"put a 1{escape_enter}put b 2{ENTER}{CTRL_D}")
     assert shell.rows == {b"a": b"1", b"b": b"2"}
 
 
-def test_vi_keys(shell: Speaking) -> None:
+def test_vi_keys(shell: ShellDriver) -> None:
     watch = HealthWatch(Health)
     with keyboard() as keys:
         session = prompt.make_session(shell.shell, watch, InMemoryHistory(), keys, DummyOutput())
@@ -123,21 +123,21 @@ def test_vi_keys(shell: Speaking) -> None:
     assert set(shell.rows) == {b"a"}
 
 
-def test_a_mistake_of_ours_does_not_end_the_conversation(shell: Speaking, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_mistake_of_ours_does_not_end_the_conversation(shell: ShellDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object) -> None:
         raise ZeroDivisionError
 
     monkeypatch.setattr(shell.line.client, "read", broken)
-    shown = talk(shell, f"get a{ENTER}put b 1{ENTER}{CTRL_D}")
+    shown = session(shell, f"get a{ENTER}put b 1{ENTER}{CTRL_D}")
     assert "this is a bug in the shell" in shown
     monkeypatch.undo()
-    assert shell.say("put b 1 -o raw")
+    assert shell.run_line("put b 1 -o raw")
     assert set(shell.rows) == {b"b"}
 
 
 def test_without_a_cluster_the_shell_says_so_and_stays() -> None:
-    shell = Speaking(CommandLine(unreachable=True))
-    shown = talk(shell, f"help quoting{ENTER}{CTRL_D}")
+    shell = ShellDriver(CommandLine(unreachable=True))
+    shown = session(shell, f"help quoting{ENTER}{CTRL_D}")
     assert shown.startswith("not connected: no node could be reached")
     assert "start a cluster with: local up" in shown
     assert "Quoting in the shell" in shown
@@ -146,38 +146,38 @@ def test_without_a_cluster_the_shell_says_so_and_stays() -> None:
 # ── the prompt and the line at the bottom ───────────────────────────────────────────────────────────────────────────
 
 
-def shown_prompt(shell: Speaking) -> str:
+def shown_prompt(shell: ShellDriver) -> str:
     return "".join(piece[1] for piece in prompt_text(shell.shell))
 
 
-def test_the_prompt_names_cluster_keyspace_and_mode(shell: Speaking) -> None:
+def test_the_prompt_names_cluster_keyspace_and_mode(shell: ShellDriver) -> None:
     assert shown_prompt(shell) == "(not connected)> "
-    shell.say("scan")
+    shell.run_line("scan")
     assert shown_prompt(shell) == "fake[leader]> "
-    shell.say("keyspace create carts")
-    shell.say("use carts")
+    shell.run_line("keyspace create carts")
+    shell.run_line("use carts")
     assert shown_prompt(shell) == "fake/carts[leader]> "
 
 
-def test_the_prompt_survives_a_cluster_that_is_gone(shell: Speaking) -> None:
-    shell.say("\\c")
+def test_the_prompt_survives_a_cluster_that_is_gone(shell: ShellDriver) -> None:
+    shell.run_line("\\c")
     shell.shell.context.connection._names.clear()
     shell.line.client.store.error = NotConnected("gone")
     assert shown_prompt(shell) == "127.0.0.1:1> "
 
 
-def toolbar_of(shell: Speaking, text: str, health: Health) -> str:
+def toolbar_of(shell: ShellDriver, text: str, health: Health) -> str:
     pieces = prompt.bottom_line(shell.shell, text, health, columns=80)
     return "".join(piece[1] for piece in pieces) if pieces is not None else "none"
 
 
-def test_the_line_at_the_bottom(shell: Speaking) -> None:
+def test_the_line_at_the_bottom(shell: ShellDriver) -> None:
     healthy = Health("demo 3/3 up", "good")
     line = toolbar_of(shell, "where ", healthy)
     assert (line[:12], line[-11:], len(line)) == ("where KEY...", "demo 3/3 up", 80)
     assert toolbar_of(shell, "", healthy).startswith("Tab completes")
     assert toolbar_of(shell, "keyspace create ", healthy).startswith("keyspace create NAME [--mode")  # no room for both
-    shell.say("\\set hints off")
+    shell.run_line("\\set hints off")
     assert toolbar_of(shell, "where ", healthy) == "none"
 
 
@@ -190,8 +190,8 @@ def state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "kvstore" / "history"
 
 
-def test_history_is_kept_privately(shell: Speaking, state: Path) -> None:
-    talk(shell, f"put a 1{ENTER} put secret 1{ENTER}{CTRL_D}", keep_history=True)
+def test_history_is_kept_privately(shell: ShellDriver, state: Path) -> None:
+    session(shell, f"put a 1{ENTER} put secret 1{ENTER}{CTRL_D}", keep_history=True)
     assert stat.S_IMODE(state.stat().st_mode) == 0o600
     text = state.read_text()
     assert "+put a 1\n" in text
@@ -206,15 +206,15 @@ def test_a_file_others_could_read_is_closed(state: Path) -> None:
     assert stat.S_IMODE(state.stat().st_mode) == 0o600
 
 
-def test_no_history(shell: Speaking, state: Path) -> None:
-    talk(shell, f"put a 1{ENTER}{CTRL_D}", keep_history=False)
+def test_no_history(shell: ShellDriver, state: Path) -> None:
+    session(shell, f"put a 1{ENTER}{CTRL_D}", keep_history=False)
     assert not state.exists()
 
 
-def test_history_that_cannot_be_written_is_kept_in_memory(shell: Speaking, state: Path) -> None:
+def test_history_that_cannot_be_written_is_kept_in_memory(shell: ShellDriver, state: Path) -> None:
     state.parent.parent.mkdir(parents=True, exist_ok=True)
     state.parent.write_text("a file where the folder should be")
-    talk(shell, f"put a 1{ENTER}{CTRL_D}", keep_history=True)
+    session(shell, f"put a 1{ENTER}{CTRL_D}", keep_history=True)
     assert set(shell.rows) == {b"a"}
 
 
@@ -227,28 +227,28 @@ def test_the_usual_place(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Non
 # ── completion ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def completed(shell: Speaking, text: str) -> list[tuple[str, int]]:
+def completed(shell: ShellDriver, text: str) -> list[tuple[str, int]]:
     completer = RegistryCompleter(shell.shell)
     found = completer.get_completions(Document(text), CompleteEvent(completion_requested=True))
     return [(completion.text, completion.start_position) for completion in found]
 
 
-def test_keyspaces_and_recent_keys_complete(shell: Speaking) -> None:
+def test_keyspaces_and_recent_keys_complete(shell: ShellDriver) -> None:
     assert completed(shell, "use ") == []  # nothing is connected for a Tab
-    shell.say("put user:1 x")
-    shell.say("put user:2 x")
-    shell.say("keyspace create carts")
+    shell.run_line("put user:1 x")
+    shell.run_line("put user:2 x")
+    shell.run_line("keyspace create carts")
     assert completed(shell, "get us") == [("user:2", -2), ("user:1", -2)]
     assert completed(shell, "use ") == [("carts", 0), ("default", 0)]
     shell.line.client.store.error = NotConnected("gone")
     assert completed(shell, "use ") == []
 
 
-def test_keys_that_exist_complete(shell: Speaking) -> None:
+def test_keys_that_exist_complete(shell: ShellDriver) -> None:
     for key in (b"user:1", b"user:2", b"cart:1"):
         shell.line.client.write(key, b"x")
     assert completed(shell, "get us") == []  # nothing is connected for a Tab
-    shell.say("get user:2")
+    shell.run_line("get user:2")
     assert completed(shell, "get us") == [("user:2", -2), ("user:1", -2)], "the one used last comes first"
     assert completed(shell, "scan c") == [("cart:1", -1)]
     shell.line.client.store.error = NotConnected("gone")
@@ -258,9 +258,9 @@ def test_keys_that_exist_complete(shell: Speaking) -> None:
 # ── health ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_health_in_words(shell: Speaking) -> None:
+def test_health_in_words(shell: ShellDriver) -> None:
     assert health_of(shell.shell) == Health("not connected", "bad")
-    shell.say("\\c")
+    shell.run_line("\\c")
     store = shell.line.client.store
     assert health_of(shell.shell) == Health("fake 3/3 up", "good")
     first = report("n1")
@@ -275,7 +275,7 @@ def test_health_in_words(shell: Speaking) -> None:
 
 def test_health_is_looked_up_in_the_background() -> None:
     seen, changed = iter([Health("a"), Health("a"), Health("b")]), threading.Event()
-    told: list[Health] = []
+    reported: list[Health] = []
 
     def probe() -> Health:
         return next(seen, Health("b"))
@@ -283,7 +283,7 @@ def test_health_is_looked_up_in_the_background() -> None:
     watch = HealthWatch(probe, period_s=0.001)
 
     def on_change() -> None:
-        told.append(watch.latest)
+        reported.append(watch.latest)
         if watch.latest == Health("b"):
             changed.set()
 
@@ -292,4 +292,4 @@ def test_health_is_looked_up_in_the_background() -> None:
     watch.pause()
     watch.resume()
     watch.stop()
-    assert told == [Health("a"), Health("b")]
+    assert reported == [Health("a"), Health("b")]

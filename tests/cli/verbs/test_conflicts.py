@@ -8,7 +8,7 @@ import pytest
 from kvstore.client.sync.client import Client
 from tests.cli.fake_client import CommandLine
 from tests.cli.leaderless import leaderless_line
-from tests.cli.shell.fake_shell import Speaking
+from tests.cli.shell.fake_shell import ShellDriver
 from tests.client.fake_leaderless import LeaderlessCluster
 from tests.client.test_conflicts import lost
 
@@ -76,6 +76,6 @@ def test_they_are_counted_and_a_silent_node_is_told(line: Line) -> None:
 
 
 def test_in_the_shell(line: Line) -> None:
-    shell = Speaking(line[0], is_terminal=True)
-    assert "7f3a-1" in shell.say("conflicts list user:")
-    assert shell.say("CONFLICTS COUNT").startswith("2 lost values\n")
+    shell = ShellDriver(line[0], is_terminal=True)
+    assert "7f3a-1" in shell.run_line("conflicts list user:")
+    assert shell.run_line("CONFLICTS COUNT").startswith("2 lost values\n")

@@ -77,8 +77,8 @@ def test_what_is_left_of_a_value_that_expires(kvstore: CommandLine) -> None:
     assert ended[0].split() == ["key", "value", "version", "written", "expires"] and ended[1].endswith("in 1 min")
     expires = kvstore.client.read(b"user:1").expires
     assert expires is not None
-    told = json.loads(kvstore("get", "user:1", "-o", "json").text)["expires"]
-    assert told.startswith(expires.isoformat(timespec="seconds")[:19]) and told.endswith("Z")
+    reported = json.loads(kvstore("get", "user:1", "-o", "json").text)["expires"]
+    assert reported.startswith(expires.isoformat(timespec="seconds")[:19]) and reported.endswith("Z")
     assert kvstore("get", "user:1", "user:2", "--meta").text.endswith("\t\n"), "the other one stays"
     assert "is not a duration" in kvstore("put", "user:1", "Ada", "--ttl", "soon").err
 
@@ -218,7 +218,7 @@ def test_other_keyspaces_and_levels_reach_the_client(kvstore: CommandLine) -> No
     kvstore("keyspace", "create", "carts")
     kvstore("put", "k", "v", "-k", "carts", "--acks", "all", "--timeout", "2s")
     assert kvstore.client.store.keyspaces["carts"].keys() == {b"k"}
-    assert kvstore.client.store.asked[-1] == ("carts", {"acks": "all", "timeout": 2.0})
+    assert kvstore.client.store.requested[-1] == ("carts", {"acks": "all", "timeout": 2.0})
     unknown = kvstore("get", "k", "-k", "none")
     assert unknown.code == 2
     assert "kvstore keyspace list" in unknown.err

@@ -15,8 +15,8 @@ def kvstore() -> CommandLine:
 def with_measured(kvstore: CommandLine, *measured: dict[str, object]) -> None:
     kvstore.client.store.leaderless = {"read_quorum": 1, "write_quorum": 2, "conflicts": "siblings"}
     kvstore.client.store.reports = [report(node) for node in NODES]
-    for found, told in zip(measured, kvstore.client.store.reports, strict=False):
-        told["groups"][1]["staleness"] = found
+    for found, reported in zip(measured, kvstore.client.store.reports, strict=False):
+        reported["groups"][1]["staleness"] = found
 
 
 def test_leader_mode_in_words(kvstore: CommandLine) -> None:

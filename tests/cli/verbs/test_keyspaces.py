@@ -31,7 +31,7 @@ def test_limits_reach_the_cluster(kvstore: CommandLine) -> None:
         "keyspace", "create", "a", "--value-bytes-max", "64KiB", "--history", "10m", "--history-versions", "3",
         "--wait-for", "all",
     )  # fmt: skip
-    assert kvstore.client.store.asked[-1] == (
+    assert kvstore.client.store.requested[-1] == (
         "a",
         {"value_bytes_max": 65536, "history_seconds": 600, "history_versions": 3, "acks": "all"},
     )
@@ -39,7 +39,7 @@ def test_limits_reach_the_cluster(kvstore: CommandLine) -> None:
 
 def test_a_topology_reaches_the_cluster_and_is_described(kvstore: CommandLine) -> None:
     kvstore("keyspace", "create", "logs", "--topology", "star", "--hub", "n2")
-    assert kvstore.client.store.asked[-1] == ("logs", {"topology": "star", "hub": "n2"})
+    assert kvstore.client.store.requested[-1] == ("logs", {"topology": "star", "hub": "n2"})
     assert kvstore("keyspace", "create", "logs", "--topology", "mesh").code == 2
     kvstore.client.store.leaderless = {"read_quorum": 1, "write_quorum": 1, "conflicts": "lww"} | {
         "mode": "multileader", "topology": "star", "hub": "n2",

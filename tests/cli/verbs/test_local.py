@@ -15,7 +15,7 @@ from kvstore.local import cluster as processes
 from kvstore.local import clusters
 from kvstore.local.clusters import ClusterStatus, NodeStatus
 from tests.cli.fake_client import CommandLine
-from tests.cli.shell.fake_shell import Speaking
+from tests.cli.shell.fake_shell import ShellDriver
 
 
 @dataclass
@@ -93,10 +93,10 @@ class Cluster:
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
     found = Cluster(tmp_path)
-    asked: list[object] = []
+    requested: list[object] = []
 
     def attach(name: str | None = None) -> Cluster:
-        asked.append(name)
+        requested.append(name)
         if name not in (None, "demo"):
             raise NotConnected(f"no local cluster is called {name}")
         return found
@@ -141,17 +141,17 @@ def test_no_nodes_are_not_three(kvstore: CommandLine, cluster: Cluster) -> None:
 
 
 def test_up_in_a_shell_that_is_nowhere_connects_it(cluster: Cluster) -> None:
-    shell = Speaking(is_terminal=True)
-    assert "the shell is now connected to fake" in shell.say("local up")
+    shell = ShellDriver(is_terminal=True)
+    assert "the shell is now connected to fake" in shell.run_line("local up")
     assert [settings.cluster for settings in shell.line.settings] == ["demo"]
-    assert "\\c demo connects to it" in shell.say("local up")
+    assert "\\c demo connects to it" in shell.run_line("local up")
 
 
 def test_up_in_a_shell_whose_cluster_had_these_addresses_connects_it_anew(cluster: Cluster) -> None:
-    shell = Speaking(is_terminal=True)
-    shell.say("get a")
+    shell = ShellDriver(is_terminal=True)
+    shell.run_line("get a")
     cluster.url = f"kv://{','.join(shell.shell.context.connection.endpoints)}"
-    assert "the shell is now connected to fake" in shell.say("local up")
+    assert "the shell is now connected to fake" in shell.run_line("local up")
     assert [settings.cluster for settings in shell.line.settings] == [None, "demo"]
     assert shell.line.client.store.closed == 1
 
@@ -177,7 +177,7 @@ def test_acts_on_nodes(kvstore: CommandLine, cluster: Cluster, verb: str, did: s
 
 
 @pytest.mark.parametrize(
-    ("words", "done", "said"),
+    ("words", "done", "output"),
     [
         (["1", "/", "2,3"], "partition n1 | n2 n3", "the network is partitioned: n1 | n2 n3"),
         (["1|2", "3"], "partition n1 | n2 n3", "the network is partitioned: n1 | n2 n3"),
@@ -185,10 +185,10 @@ def test_acts_on_nodes(kvstore: CommandLine, cluster: Cluster, verb: str, did: s
     ],
 )
 def test_the_network_is_cut_and_healed(
-    kvstore: CommandLine, cluster: Cluster, words: list[str], done: str, said: str
+    kvstore: CommandLine, cluster: Cluster, words: list[str], done: str, output: str
 ) -> None:
     ran = kvstore("local", "partition", *words)
-    assert ran.code == 0 and said in ran.out.decode() + ran.err
+    assert ran.code == 0 and output in ran.out.decode() + ran.err
     assert kvstore("local", "heal").code == 0
     assert cluster.done == [done, "heal"]
 

@@ -60,10 +60,10 @@ def test_it_is_renewed_and_the_command_is_ended_when_that_fails(
             sleep(0.01)
         db.delete("jobs")
 
-    thief = Thread(target=steal)
-    thief.start()
+    competitor = Thread(target=steal)
+    competitor.start()
     run = line("lock", "jobs", "--ttl", "3s", "--", "sh", "-c", f"touch {tmp_path}/begun; sleep 60; true")
-    thief.join()
+    competitor.join()
     assert run.code == 4 and "the lock was lost, so the command was ended" in run.err
 
 

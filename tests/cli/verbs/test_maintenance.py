@@ -31,7 +31,7 @@ def test_equal_replicas(kvstore: CommandLine) -> None:
         "\n"
         "2 pairs equal\n"
     )
-    assert kvstore.client.store.asked[-1] == ("carts", {"partition": None, "check": False})
+    assert kvstore.client.store.requested[-1] == ("carts", {"partition": None, "check": False})
 
 
 def test_what_was_mended_is_told(kvstore: CommandLine) -> None:
@@ -39,7 +39,7 @@ def test_what_was_mended_is_told(kvstore: CommandLine) -> None:
     run = kvstore("cluster", "repair", "-o", "table", "--partition", "3", "--timeout", "9s")
     assert run.code == 0 and "n3    mended" in run.text
     assert run.text.endswith("1 pair equal · 5 keys differed, 5 updated\n")
-    assert kvstore.client.store.asked[-1] == ("", {"partition": 3, "check": False, "timeout": 9.0})
+    assert kvstore.client.store.requested[-1] == ("", {"partition": 3, "check": False, "timeout": 9.0})
 
 
 def test_a_check_that_finds_something_ends_with_1(kvstore: CommandLine) -> None:

@@ -8,7 +8,7 @@ import pytest
 from kvstore.client.sync.client import Client
 from tests.cli.fake_client import CommandLine
 from tests.cli.leaderless import leaderless_line
-from tests.cli.shell.fake_shell import Speaking
+from tests.cli.shell.fake_shell import ShellDriver
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_leaderless import LeaderlessCluster
 
@@ -142,8 +142,8 @@ def test_looking(line: Line) -> None:
     assert json.loads(kvstore("latency", "--seconds", "50ms", "-o", "json").text)["consistency"] == "read=2"
     put = json.loads(kvstore("put", "c", "1", "-o", "json").text)
     assert kvstore("outcome", put["operation"]).text == "written\n"
-    told = kvstore("keyspace", "describe", "default", is_terminal=True).text
-    assert "from 2 replicas" in told and "concurrent values are kept" in told
+    reported = kvstore("keyspace", "describe", "default", is_terminal=True).text
+    assert "from 2 replicas" in reported and "concurrent values are kept" in reported
     assert kvstore("keyspace", "list", is_terminal=True).text.splitlines()[0].split()[:7] == [
         "name", "mode", "n", "partitions", "r", "w", "conflicts",
     ]  # fmt: skip
@@ -151,42 +151,46 @@ def test_looking(line: Line) -> None:
 
 def test_in_the_shell(line: Line) -> None:
     kvstore, db, cluster = line
-    shell = Speaking(kvstore, is_terminal=True)
-    assert shell.say("get cart:42").startswith("! cart:42 has 2 siblings\n") and shell.code == 4
-    peeked = shell.say("\\peek cart:42")
+    shell = ShellDriver(kvstore, is_terminal=True)
+    assert shell.run_line("get cart:42").startswith("! cart:42 has 2 siblings\n") and shell.code == 4
+    peeked = shell.run_line("\\peek cart:42")
     assert "2 siblings, shown below" in peeked and '2  {"tea": 2}' in peeked and "any of them serves requests" in peeked
-    assert "value      Ada" in shell.say("\\peek user:1")
-    assert shell.say("\\cl read=one write=2 sloppy=yes") == "read=one  write=2  sloppy=yes\n"
-    shell.say("put b 1")
+    assert "value      Ada" in shell.run_line("\\peek user:1")
+    assert shell.run_line("\\cl read=one write=2 sloppy=yes") == "read=one  write=2  sloppy=yes\n"
+    shell.run_line("put b 1")
     calls = [call for node in cluster.nodes for call in cluster.calls(node) if call.HasField("write")]
     assert (2, 1) in [(call.write.write_quorum, call.write.sloppy) for call in calls]
-    refused = shell.say("\\cl read=follower")
+    refused = shell.run_line("\\cl read=follower")
     assert "not valid for a leaderless keyspace" in refused and "sloppy=yes|no" in refused
     cluster.keyspaces["led"] = FakeCluster.add_keyspace(cluster, "led")
     cluster.publish()
-    assert shell.say("use led") == "keyspace led (leader); consistency levels were reset to its defaults, see \\cl\n"
-    assert shell.say("\\cl") == "read=linearizable (default)  write=setting of the keyspace (default)\n"
-    assert shell.say("use default") == "keyspace default (leaderless)\n"
-    assert shell.say("\\cl").startswith("read=2 (default)  write=2 (default)  sloppy=no (default)")
-    assert shell.say("resolve cart:42 --pick 1").startswith('OK  {"milk": 1}') and db.get("cart:42") == b'{"milk": 1}'
+    assert (
+        shell.run_line("use led") == "keyspace led (leader); consistency levels were reset to its defaults, see \\cl\n"
+    )
+    assert shell.run_line("\\cl") == "read=linearizable (default)  write=setting of the keyspace (default)\n"
+    assert shell.run_line("use default") == "keyspace default (leaderless)\n"
+    assert shell.run_line("\\cl").startswith("read=2 (default)  write=2 (default)  sloppy=no (default)")
+    assert (
+        shell.run_line("resolve cart:42 --pick 1").startswith('OK  {"milk": 1}') and db.get("cart:42") == b'{"milk": 1}'
+    )
 
 
 def test_a_put_in_the_shell_replaces_what_was_shown_last(line: Line) -> None:
     command, db, _ = line
-    shell = Speaking(command)
-    assert shell.say("get user:1") == "Ada\n"
-    shell.say("put user:1 Eve")
-    shell.say("put user:1 Grace")
-    assert shell.say("get user:1") == "Grace\n"
+    shell = ShellDriver(command)
+    assert shell.run_line("get user:1") == "Ada\n"
+    shell.run_line("put user:1 Eve")
+    shell.run_line("put user:1 Grace")
+    assert shell.run_line("get user:1") == "Grace\n"
     db.put("user:1", b"Ada again")  # by somebody who has not seen that
-    shell.say("put user:1 Joan")
-    assert shell.say("get user:1 -o json").count('"value"') == 2, "nothing is lost that was not shown"
+    shell.run_line("put user:1 Joan")
+    assert shell.run_line("get user:1 -o json").count('"value"') == 2, "nothing is lost that was not shown"
 
 
 def test_a_put_does_not_replace_siblings_that_were_shown(line: Line) -> None:
-    shell = Speaking(line[0])
-    shell.say("get cart:42")
-    shell.say("put cart:42 more")
+    shell = ShellDriver(line[0])
+    shell.run_line("get cart:42")
+    shell.run_line("put cart:42 more")
     assert len(line[1].read("cart:42").siblings) == 3
 
 

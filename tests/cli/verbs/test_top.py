@@ -36,9 +36,9 @@ def test_once(kvstore: CommandLine) -> None:
 
 def test_what_is_counted_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     counted = [{"n1": MetricsSample(at, {"read": 1.0}, {"read": 1.0}, {})} for at in (1.0, 2.0)]
-    for looks, said in ((LOOKS, top.IN_CALLS + "\n"), (counted, "")):
+    for looks, output in ((LOOKS, top.IN_CALLS + "\n"), (counted, "")):
         monkeypatch.setattr(top, "_sample_all", partial(lambda left, context: next(left), iter(looks)))
-        assert CommandLine()("top", "--once", "--interval", "1ms").err == said
+        assert CommandLine()("top", "--once", "--interval", "1ms").err == output
 
 
 def test_once_as_json(kvstore: CommandLine) -> None:

@@ -11,7 +11,7 @@ from kvstore.cli.shell.interpreter import run_commands
 from kvstore.cli.shell.prompt import prompt_text
 from tests.cli.fake_client import CommandLine
 from tests.cli.real_client import command_line_on
-from tests.cli.shell.fake_shell import Speaking
+from tests.cli.shell.fake_shell import ShellDriver
 
 PAGE = Path(__file__).parents[3] / "docs" / "transactions.md"
 
@@ -37,79 +37,79 @@ def line(db: kvstore.Client) -> CommandLine:
 
 
 @pytest.fixture
-def shell(line: CommandLine) -> Speaking:
-    return Speaking(line, is_terminal=True)
+def shell(line: CommandLine) -> ShellDriver:
+    return ShellDriver(line, is_terminal=True)
 
 
-def prompt(shell: Speaking) -> str:
+def prompt(shell: ShellDriver) -> str:
     return "".join(piece[1] for piece in prompt_text(shell.shell)).partition("[")[2]
 
 
-def test_the_transcript_of_the_docs(shell: Speaking, db: kvstore.Client) -> None:
+def test_the_transcript_of_the_docs(shell: ShellDriver, db: kvstore.Client) -> None:
     db.put("acct:a", b"70")
     (transcript,) = re.findall(r"```console\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
-    shown = shell.say("\\c").partition("connected")[0]
+    shown = shell.run_line("\\c").partition("connected")[0]
     for line in transcript.splitlines(keepends=True):
-        asked = re.fullmatch(r"demo\[(.*?> )(.*)\n", line)
-        if asked is None:
+        requested = re.fullmatch(r"demo\[(.*?> )(.*)\n", line)
+        if requested is None:
             shown = shown.removeprefix(line)
             continue
-        assert shown == "" and prompt(shell) == asked[1] and db.get("acct:b") is None
-        shown = shell.say(asked[2])
+        assert shown == "" and prompt(shell) == requested[1] and db.get("acct:b") is None
+        shown = shell.run_line(requested[2])
     assert shown == "" and prompt(shell) == "leader]> " and db.get("acct:b") == b"40"
 
 
-def test_a_conflict_says_which_key_and_ends_with_7(shell: Speaking, db: kvstore.Client) -> None:
-    shell.say("begin serializable")
-    shell.say("get acct:a")
+def test_a_conflict_says_which_key_and_ends_with_7(shell: ShellDriver, db: kvstore.Client) -> None:
+    shell.run_line("begin serializable")
+    shell.run_line("get acct:a")
     db.put("acct:a", b"1")
-    shell.say("put acct:b 1")
-    shown = shell.say("commit")
+    shell.run_line("put acct:b 1")
+    shown = shell.run_line("commit")
     assert shown == "error: acct:a changed since it was read; nothing was written\n  run the whole transaction again\n"
     assert shell.code == 7 and prompt(shell) == "leader]> " and not db.exists("acct:b")
 
 
-def test_verbs_within(shell: Speaking, db: kvstore.Client) -> None:
+def test_verbs_within(shell: ShellDriver, db: kvstore.Client) -> None:
     db.put_many({"a": b"1", "b": b"2", "c:1": b"3"})
-    shell.say("begin snapshot pessimistic")
-    assert shell.say("get a nobody -o jsonl") == '{"key":"a","value":"1"}\n{"key":"nobody","value":null}\n'
-    assert shell.say("get nobody") == "error: there is no key nobody\n" and shell.code == 3
-    shell.say("del a b")
-    shell.say("del --prefix c:")
-    shell.say("counter visits add 2")
-    shell.say("counter visits subtract")
-    assert shell.say("counter visits") == "1\n"
-    assert "visits  1\n" in shell.say("scan") and shell.say("scan --keys --limit 1 -o raw") == "visits\n"
-    shell.say("use orders")
-    shell.say("put 17 tea")
+    shell.run_line("begin snapshot pessimistic")
+    assert shell.run_line("get a nobody -o jsonl") == '{"key":"a","value":"1"}\n{"key":"nobody","value":null}\n'
+    assert shell.run_line("get nobody") == "error: there is no key nobody\n" and shell.code == 3
+    shell.run_line("del a b")
+    shell.run_line("del --prefix c:")
+    shell.run_line("counter visits add 2")
+    shell.run_line("counter visits subtract")
+    assert shell.run_line("counter visits") == "1\n"
+    assert "visits  1\n" in shell.run_line("scan") and shell.run_line("scan --keys --limit 1 -o raw") == "visits\n"
+    shell.run_line("use orders")
+    shell.run_line("put 17 tea")
     for refused in ("get a --meta", "put a 1 --if-absent", "del a --if-version 1", "counter v add --field x", "begin"):
-        assert shell.say(refused).startswith("error: ") and shell.code == 2, refused
+        assert shell.run_line(refused).startswith("error: ") and shell.code == 2, refused
     for past in ("get a --as-of 1s", "scan --as-of 1s"):
-        assert "--as-of cannot be part of a transaction" in shell.say(past) and shell.code == 2
-    assert "import cannot be part of a transaction; only get, put" in shell.say("import x")
-    assert "while a transaction is open" in shell.say("\\c elsewhere")
-    assert "keyspace" in shell.say("keyspace list")
-    shell.say("commit")
+        assert "--as-of cannot be part of a transaction" in shell.run_line(past) and shell.code == 2
+    assert "import cannot be part of a transaction; only get, put" in shell.run_line("import x")
+    assert "while a transaction is open" in shell.run_line("\\c elsewhere")
+    assert "keyspace" in shell.run_line("keyspace list")
+    shell.run_line("commit")
     assert db.counter("visits").value() == 1 and db.keyspace("orders").get("17") == b"tea" and not db.exists("a")
-    assert "no transaction is open" in shell.say("commit")
-    assert "snapshot and serializable" in shell.say("begin snapshot serializable")
-    assert "dirty is not one of" in shell.say("begin dirty")
+    assert "no transaction is open" in shell.run_line("commit")
+    assert "snapshot and serializable" in shell.run_line("begin snapshot serializable")
+    assert "dirty is not one of" in shell.run_line("begin dirty")
 
 
-def test_rollback_and_leaving(shell: Speaking, db: kvstore.Client) -> None:
-    shell.say("begin")
-    shell.say("put a 1")
-    assert shell.say("rollback") == "rolled back: nothing was written\n"
-    shell.say("begin")
-    shell.say("put a 1")
-    shown = shell.say("\\q")
+def test_rollback_and_leaving(shell: ShellDriver, db: kvstore.Client) -> None:
+    shell.run_line("begin")
+    shell.run_line("put a 1")
+    assert shell.run_line("rollback") == "rolled back: nothing was written\n"
+    shell.run_line("begin")
+    shell.run_line("put a 1")
+    shown = shell.run_line("\\q")
     assert "will be rolled back. Quit anyway? [y/N]" in shown and not shell.shell.has_quit
-    shell.say("\\q --yes")
+    shell.run_line("\\q --yes")
     assert shell.shell.has_quit and not db.exists("a")
 
 
 def test_half_a_transaction_of_a_script_is_none(line: CommandLine, db: kvstore.Client) -> None:
-    shell = Speaking(line)
+    shell = ShellDriver(line)
     assert (
         run_commands(shell.shell, ["begin", "put a 1", "get nobody", "putt b 1", "put c 1", "commit", "put d 1"]) == 2
     )

@@ -33,10 +33,10 @@ EVENTS = [
 class Watched(FakeClient):
     """Tells these events; then somebody presses Ctrl-C."""
 
-    asked: dict[str, Any]
+    requested: dict[str, Any]
 
-    def watch(self, *key: bytes, **asked: Any) -> Self:
-        self.asked = {"key": key, **asked}
+    def watch(self, *key: bytes, **requested: Any) -> Self:
+        self.requested = {"key": key, **requested}
         self.told = 0
         return self
 
@@ -83,14 +83,14 @@ def test_for_programs(kvstore: CommandLine) -> None:
     assert rows[2]["siblings"] == ["tea", {"b64": "/w=="}]
     assert [row["cursor"] for row in rows] == [str(cursor(number)) for number in (1, 2, 3)]
     assert isinstance(kvstore.client, Watched)
-    assert kvstore.client.asked == {"key": (), "prefix": b"c", "since": "x", "snapshot": False, "group": None}
+    assert kvstore.client.requested == {"key": (), "prefix": b"c", "since": "x", "snapshot": False, "group": None}
 
 
 def test_a_command_gets_each_event(kvstore: CommandLine, tmp_path: Any) -> None:
-    told = tmp_path / "told"
-    command = f'echo "$KVSTORE_EVENT $KVSTORE_KEY $(cat)" >> {told}; test "$KVSTORE_EVENT" = put'
+    reported = tmp_path / "told"
+    command = f'echo "$KVSTORE_EVENT $KVSTORE_KEY $(cat)" >> {reported}; test "$KVSTORE_EVENT" = put'
     run = kvstore("watch", "--exec", command)
-    assert told.read_text() == "put a 1\ndelete a \n"
+    assert reported.read_text() == "put a 1\ndelete a \n"
     assert run.code == 1 and f"--since {cursor(1)}" in run.err, "the event of the command that failed comes again"
 
 

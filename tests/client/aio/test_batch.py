@@ -22,7 +22,7 @@ def stored(cluster: FakeCluster) -> dict[bytes, bytes]:
 
 
 def test_a_batch_is_sent_at_the_end_of_its_block() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("gone", b"x")
         async with db.batch() as b:
             for i in range(3000):
@@ -35,11 +35,11 @@ def test_a_batch_is_sent_at_the_end_of_its_block() -> None:
         assert stored(cluster) == {b"row:%d" % i: b"%d" % i for i in range(3000)}
         assert repr(b) == "<AsyncBatch 3002 applied, 0 failed>"
 
-    play(scene)
+    play(scenario)
 
 
 def test_nothing_is_sent_if_the_block_raises() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         with pytest.raises(ZeroDivisionError):
             async with db.batch() as b:
                 b.put("a", b"1")
@@ -50,22 +50,22 @@ def test_nothing_is_sent_if_the_block_raises() -> None:
         with pytest.raises(InvalidRequest, match="new one"):
             await b.send()
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_empty_batch_sends_nothing() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         async with db.batch():
             ...
         async with db.batch(atomic=True):
             ...
         assert cluster.dials == []
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_later_write_to_the_same_key_replaces_the_earlier_one() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         async with db.batch() as b:
             b.put("a", b"1")
             b.delete(b"a")
@@ -75,11 +75,11 @@ def test_a_later_write_to_the_same_key_replaces_the_earlier_one() -> None:
                 b.put("b", b"2")
         assert stored(cluster) == {b"a": b"2", b"b": b"1"} and b.applied == 2
 
-    play(scene)
+    play(scenario)
 
 
 def test_failures_are_told_by_key_and_raised() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("taken", b"x")
         with pytest.raises(PreconditionFailed) as caught:
             async with db.batch() as b:
@@ -90,11 +90,11 @@ def test_failures_are_told_by_key_and_raised() -> None:
         assert stored(cluster) == {b"taken": b"x", b"free": b"1"}
         assert caught.value.current.version == (await db.read("taken")).version
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_atomic_batch_happens_or_does_not() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         first, second, third = cluster.keys_of_group(2, 3)
         async with db.batch(atomic=True) as b:
             b.put(first, b"1")
@@ -115,11 +115,11 @@ def test_an_atomic_batch_happens_or_does_not() -> None:
             b.put(second, b"3")
         assert stored(cluster) == {second: b"3"}
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_atomic_batch_needs_one_partition() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         (ours,), (theirs,) = cluster.keys_of_group(2, 1), cluster.keys_of_group(3, 1)
         with pytest.raises(InvalidRequest, match=r"one partition, but .* in p01 and .* in p02 .* a transaction writes"):
             async with db.batch(atomic=True) as b:
@@ -127,11 +127,11 @@ def test_an_atomic_batch_needs_one_partition() -> None:
                 b.put(theirs, b"1")
         assert stored(cluster) == {}
 
-    play(scene)
+    play(scenario)
 
 
 def test_bad_input_changes_nothing() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         with pytest.raises(EmptyKey):
             async with db.batch() as b:
                 b.put("a", b"1")
@@ -151,31 +151,31 @@ def test_bad_input_changes_nothing() -> None:
             db.batch(acks="two")
         assert stored(cluster) == {}
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_atomic_batch_has_a_size() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         keys = cluster.keys_of_group(2, 17)
         with pytest.raises(RequestTooLarge):
             async with db.batch(atomic=True) as b:
                 for key in keys:
                     b.put(key, b"x" * (1 << 20))
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_batch_of_a_space() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         async with db.space("user:", codec=codecs.text).batch(acks="leader", timeout=2) as b:
             b.put("1", "Ada")
         assert stored(cluster) == {b"user:1": b"Ada"} and list(b.versions) == ["1"]
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_node_that_fails_fails_only_its_keys() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         (ours,), (theirs,) = cluster.keys_of_group(2, 1), cluster.keys_of_group(3, 1)
         for node in cluster.nodes.values():
             node.always = lambda call: StorageFull() if call.group == 3 else False
@@ -185,4 +185,4 @@ def test_a_node_that_fails_fails_only_its_keys() -> None:
                 b.put(theirs, b"1")
         assert list(b.versions) == [ours] and list(b.failed) == [theirs]
 
-    play(scene)
+    play(scenario)

@@ -17,16 +17,16 @@ from kvstore.core.ids import ClientId
 from tests.client import virtual_client
 from tests.client.fake_feeds import FeedCluster
 
-Scene = Callable[[FeedCluster, AsyncClient], Awaitable[Any]]
+Scenario = Callable[[FeedCluster, AsyncClient], Awaitable[Any]]
 LEASE_S = AsyncGroupWatch.lease_s
 KEYS = [b"k%02d" % number for number in range(24)]
 
 
-def play(scene: Scene) -> None:
-    virtual_client.play(scene, FeedCluster(partitions=8))  # type: ignore[arg-type]
+def play(scenario: Scenario) -> None:
+    virtual_client.play(scenario, FeedCluster(partitions=8))  # type: ignore[arg-type]
 
 
-class Stranger(virtual_client.LabClient):
+class OtherClient(virtual_client.VirtualClient):
     """A client with an id of its own."""
 
     def _create_dispatcher(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> RequestDispatcher:
@@ -61,7 +61,7 @@ def bury(cluster: FeedCluster) -> None:
 
 
 def test_each_event_goes_to_one_of_them() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         consumers = [Consumer(db) for _ in range(3)]
         await asyncio.sleep(2 * LEASE_S)
         for key in KEYS:
@@ -78,11 +78,11 @@ def test_each_event_goes_to_one_of_them() -> None:
         for each in consumers:
             await each.stop()
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_was_written_while_nobody_was_there_comes_first() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         first = Consumer(db)
         await asyncio.sleep(1)
         await first.stop()
@@ -93,12 +93,12 @@ def test_what_was_written_while_nobody_was_there_comes_first() -> None:
         assert sorted(second.handled) == KEYS
         await second.stop()
 
-    play(scene)
+    play(scenario)
 
 
 def test_who_dies_loses_its_partitions_and_they_come_again_from_where_they_were_handled() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
-        async with Stranger(cluster.url, link=cluster.link) as other:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        async with OtherClient(cluster.url, link=cluster.link) as other:
             dying = Consumer(other, slow_s=1.0)
             await asyncio.sleep(1)
             for key in KEYS:
@@ -107,18 +107,18 @@ def test_who_dies_loses_its_partitions_and_they_come_again_from_where_they_were_
             before = list(dying.handled)
             assert 0 < len(before) < len(KEYS)
         bury(cluster)  # its client is gone without a word
-        heir = Consumer(db)
+        successor = Consumer(db)
         await asyncio.sleep(LEASE_S / 2)
-        assert heir.handled == [], "it may still be there"
+        assert successor.handled == [], "it may still be there"
         await asyncio.sleep(2 * LEASE_S)
-        assert set(before) | set(heir.handled) == set(KEYS)
-        await heir.stop()
+        assert set(before) | set(successor.handled) == set(KEYS)
+        await successor.stop()
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_event_whose_handling_failed_comes_again() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         with pytest.raises(ZeroDivisionError):
             async with db.watch("k", group="mailer") as events:
                 cluster.write((b"k", b"1"))
@@ -132,11 +132,11 @@ def test_an_event_whose_handling_failed_comes_again() -> None:
             cluster.write((b"k", b"3"))
             assert (await anext(events)).value == b"3", "the block ended well: 2 is handled"
 
-    play(scene)
+    play(scenario)
 
 
 def test_who_cannot_reach_the_claims_stops_before_others_take_over() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("k", group="mailer") as events:
             cluster.write((b"k", b"1"))
             await anext(events)
@@ -153,11 +153,11 @@ def test_who_cannot_reach_the_claims_stops_before_others_take_over() -> None:
             assert (await waiting).value == b"1", "that it was handled could not be written down"
             assert (await anext(events)).value == b"2"
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_a_log_has_lost_is_an_event() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("k", group="mailer"):
             pass
         cluster.write((b"k", b"1"))
@@ -167,15 +167,15 @@ def test_what_a_log_has_lost_is_an_event() -> None:
             cluster.write((b"k", b"2"))
             assert (await anext(events)).value == b"2"
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_group_needs_a_name_and_takes_no_snapshot() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         for wrong in ({"group": ""}, {"group": "a/b"}, {"group": "a", "snapshot": True}):
             with pytest.raises(InvalidRequest):
                 db.watch(**wrong)  # type: ignore[arg-type]
         with pytest.raises(InvalidRequest, match="with"):
             await anext(db.watch(group="mailer"))  # who would leave it?
 
-    play(scene)
+    play(scenario)

@@ -30,7 +30,7 @@ from tests.client.virtual_time import now
 
 
 def test_every_way_to_write_takes_a_ttl() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"", ttl=2)
         await db.write("b", b"", ttl="1.5m")
         await db.put_many({"c": b"", "d": b""}, ttl=timedelta(hours=1))
@@ -47,11 +47,11 @@ def test_every_way_to_write_takes_a_ttl() -> None:
             with pytest.raises(InvalidRequest, match="ttl"):
                 await db.put("a", b"", ttl=ttl)
 
-    play(scene)
+    play(scenario)
 
 
 def test_put_get_delete() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         assert await db.get("user:1") is None
         assert await db.get("user:1", b"?") == b"?"
         assert await db.get("user:1", 7) == 7
@@ -63,11 +63,11 @@ def test_put_get_delete() -> None:
         assert await db.delete("user:1") is False
         assert not await db.exists("user:1")
 
-    play(scene)
+    play(scenario)
 
 
 def test_records_tell_version_and_time() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         record = await db.read("a")
         assert (record.key, record.exists, record.value, record.version) == (b"a", True, b"1", version)
@@ -77,11 +77,11 @@ def test_records_tell_version_and_time() -> None:
         assert (missing.exists, missing.value, missing.version, missing.written) == (False, None, None, None)
         assert repr(missing) == "<Record b'b' does not exist>" and "b'1'" in repr(record)
 
-    play(scene)
+    play(scenario)
 
 
 def test_full_forms_tell_operation_and_receipt() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         users = db.space("user:", codec=codecs.text)
         written = await users.write("1", "Ada", acks="all")
         assert written.key == b"1" and written.operation == OperationId(CLIENT, 1)
@@ -93,11 +93,11 @@ def test_full_forms_tell_operation_and_receipt() -> None:
         assert not gone.found and gone.version is None
         assert str((await db.outcome(gone)).verdict) == "refused"
 
-    play(scene)
+    play(scenario)
 
 
 def test_compare_and_set() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         first = await db.put("a", b"1", if_absent=True)
         with pytest.raises(PreconditionFailed) as caught:
             await db.put("a", b"x", if_absent=True)
@@ -119,21 +119,21 @@ def test_compare_and_set() -> None:
             await db.put("a", b"x", if_version=second)
         assert caught.value.current.exists is False
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_update_reads_changes_and_writes() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         visits = db.space("visits:", codec=codecs.json)
         assert await visits.update("home", lambda n: (n or 0) + 1) == 1
         assert await visits.update("home", lambda n: n + 1) == 2
         assert await visits.get("home") == 2
 
-    play(scene)
+    play(scenario)
 
 
 def test_no_update_is_lost_when_many_change_the_same_key() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         visits = db.space("visits:", codec=codecs.json)
         seen: list[int | None] = []
 
@@ -145,32 +145,32 @@ def test_no_update_is_lost_when_many_change_the_same_key() -> None:
         assert await visits.get("home") == 20
         assert len(seen) > 20, "some were called again"
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_update_whose_change_raises_changes_nothing() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         with pytest.raises(ZeroDivisionError):
             await db.update("a", lambda _: bytes(1 // 0))
         assert (await db.read("a")).version == version
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_is_there_now_is_told_in_the_view_s_own_terms() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         users = db.space("user:", codec=codecs.json)
         await users.put("1", {"name": "Ada"})
         with pytest.raises(PreconditionFailed) as caught:
             await users.put("1", {}, if_absent=True)
         assert caught.value.current.value == {"name": "Ada"} and caught.value.current.key == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_refusal_stands_even_if_what_is_there_cannot_be_read() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         for node in cluster.nodes.values():
             node.always = lambda call: NoLeader() if call.HasField("read") else False
@@ -179,11 +179,11 @@ def test_a_refusal_stands_even_if_what_is_there_cannot_be_read() -> None:
         current = caught.value.current
         assert (current.exists, current.version, current.value) == (True, version, None)
 
-    play(scene)
+    play(scenario)
 
 
 def test_bad_input_is_caught_before_anything_is_sent() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         sent = sum(len(node.requests) for node in cluster.nodes.values())
         foreign = Version(TimelineId(version.timeline + 1), version.group, version.stamp)
@@ -208,11 +208,11 @@ def test_bad_input_is_caught_before_anything_is_sent() -> None:
                 await call
         assert sum(len(node.requests) for node in cluster.nodes.values()) == sent
 
-    play(scene, FakeCluster(value_bytes_max=1000))
+    play(scenario, FakeCluster(value_bytes_max=1000))
 
 
 def test_options_of_a_view_and_of_a_call() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         seen: list[int] = []
 
         def note(call: pb.Call) -> bool:
@@ -231,22 +231,22 @@ def test_options_of_a_view_and_of_a_call() -> None:
         assert seen == [pb.ACKS_LEADER, pb.ACKS_ALL, *(pb.READ_LEVEL_LEADER, pb.READ_LEVEL_FOLLOWER),
                         pb.READ_LEVEL_LINEARIZABLE, pb.READ_LEVEL_LEADER]  # fmt: skip
 
-    play(scene)
+    play(scenario)
 
 
 def test_follower_reads_need_no_leader() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         cluster.kill(cluster.group_of(b"a").leader)
         assert await db.get("a", consistency="follower", max_staleness=5, timeout=1) == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_one_deadline_for_a_block() -> None:
     """In real time, for the block's clock is the real one."""
 
-    async def scene() -> None:
+    async def scenario() -> None:
         cluster = FakeCluster()
         db = AsyncClient(cluster.url, link=cluster.link)
         async with db:
@@ -255,13 +255,13 @@ def test_one_deadline_for_a_block() -> None:
                 await db.get("a")
             assert await db.get("a") == b"1"
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_a_block_shortens_the_timeout_of_a_call() -> None:
     """In real time, for the block's clock is the real one."""
 
-    async def scene() -> float:
+    async def scenario() -> float:
         cluster = FakeCluster()
         db = AsyncClient(cluster.url, link=cluster.link)
         async with db:
@@ -273,13 +273,13 @@ def test_a_block_shortens_the_timeout_of_a_call() -> None:
                 await db.get("a", timeout=60)
             return now() - began
 
-    assert asyncio.run(scene()) < 30
+    assert asyncio.run(scenario()) < 30
 
 
 def test_modes_of_the_future_are_not_pretended() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.keyspaces["default"].mode = "telepathy"
         with pytest.raises(NotYetAvailable, match="telepathy"):
             await db.get("a")
 
-    play(scene)
+    play(scenario)

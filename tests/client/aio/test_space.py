@@ -30,7 +30,7 @@ class User(msgspec.Struct):
 
 
 def test_put_many_and_get_many() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         items = {f"key:{i}": b"%d" % i for i in range(5000)}
         versions = await db.put_many(items)
         assert list(versions) == list(items)
@@ -41,11 +41,11 @@ def test_put_many_and_get_many() -> None:
         assert await db.put_many({}) == {} and await db.get_many([]) == {}
         assert db._dispatcher.in_flight_limit.operations_free == 10_000
 
-    play(scene)
+    play(scenario)
 
 
 def test_bulks_larger_than_the_room_pass_through_it() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         cluster = FakeCluster()
         async with client_of(cluster, operations_max=1500) as db:
             items = {f"key:{i}": b"x" for i in range(10_000)}
@@ -53,11 +53,11 @@ def test_bulks_larger_than_the_room_pass_through_it() -> None:
             assert await db.get_many(items) == items
             assert db._dispatcher.in_flight_limit.operations_free == 1500
 
-    run(scene())
+    run(scenario())
 
 
 def test_nothing_is_sent_if_anything_is_bad() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         items: dict[str, Any] = {f"key:{i}": b"x" for i in range(3000)}
         for bad, kind in (("text", InvalidRequest), (b"x" * 2000, ValueTooLarge)):
@@ -65,11 +65,11 @@ def test_nothing_is_sent_if_anything_is_bad() -> None:
                 await db.put_many({**items, "bad": bad})
         assert sum(len(group.rows) for group in cluster.groups.values()) == 1
 
-    play(scene, FakeCluster(value_bytes_max=1000))
+    play(scenario, FakeCluster(value_bytes_max=1000))
 
 
 def test_some_failures_are_never_silent() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         items = {f"key:{i}": b"%d" % i for i in range(100)}
         broken = {key for key in items if cluster.group_of(key.encode()).number == 2}
@@ -87,11 +87,11 @@ def test_some_failures_are_never_silent() -> None:
         assert len(set(operations)) == len(operations)
         assert set(await db.get_many([*items])) == set(items) - broken if not broken else True
 
-    play(scene)
+    play(scenario)
 
 
 def test_the_error_that_leaves_doubt_comes_first() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         answers = {1: StorageFull(), 2: None, 3: StorageFull()}
         for node in cluster.nodes.values():
@@ -102,22 +102,22 @@ def test_the_error_that_leaves_doubt_comes_first() -> None:
         kinds = {type(failure) for failure in caught.value.facts["failed"].values()}
         assert kinds == {StorageFull, DeadlineExceeded}
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_read_of_many_that_fails_says_so() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put_many({f"key:{i}": b"x" for i in range(50)})
         for node in cluster.nodes.values():
             node.always = lambda call: NoLeader() if call.group == 2 else False
         with pytest.raises(NoLeader):
             await db.get_many([f"key:{i}" for i in range(50)], timeout=1)
 
-    play(scene)
+    play(scenario)
 
 
 def test_spaces_put_a_prefix_before_keys_and_a_codec_around_values() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         users = db.space("user:", codec=codecs.msgpack(User))
         await users.put("1", User("Ada", 36))
         await users.put_many({"2": User("Bob"), "3": User("Cy")})
@@ -131,11 +131,11 @@ def test_spaces_put_a_prefix_before_keys_and_a_codec_around_values() -> None:
         assert await db.exists("user:x:1")
         assert repr(nested).startswith("<AsyncSpace keyspace='default' prefix=b'user:x:' codecs.msgpack(User)")
 
-    play(scene)
+    play(scenario)
 
 
 def test_keyspaces() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         made = await db.create_keyspace("carts", partitions=16, value_bytes_max=10)
         assert (made.name, made.partitions, made.mode) == ("carts", 16, "leader")
         carts = db.keyspace("carts")
@@ -157,11 +157,11 @@ def test_keyspaces() -> None:
         with pytest.raises(InvalidRequest, match="partitions"):
             await db.create_keyspace("x", partitions=-1)
 
-    play(scene)
+    play(scenario)
 
 
 def test_requests_about_the_cluster_go_to_whoever_can_answer() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         status = await db.status()
         assert status.healthy and len(status.nodes) == 3
         cluster.kill("n1")
@@ -173,40 +173,40 @@ def test_requests_about_the_cluster_go_to_whoever_can_answer() -> None:
         await db.put("a", b"1")
         assert (await db.read("a")).receipt is not None
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_may_have_been_done_is_not_asked_for_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
-        from tests.client.fake_cluster import FakeLink
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        from tests.client.fake_cluster import FakeTransport
 
-        asked: list[str] = []
+        requested: list[str] = []
         ends: list[KvError] = []
 
-        async def create(self: FakeLink, request: Any, timeout_s: float) -> Any:
-            asked.append(request.name)
-            raise ends[min(len(asked), len(ends)) - 1]
+        async def create(self: FakeTransport, request: Any, timeout_s: float) -> Any:
+            requested.append(request.name)
+            raise ends[min(len(requested), len(ends)) - 1]
 
-        monkeypatch.setattr(FakeLink, "create_keyspace", create)
+        monkeypatch.setattr(FakeTransport, "create_keyspace", create)
         ends[:] = [OutcomeUnknown("lost")]
         with pytest.raises(OutcomeUnknown):
             await db.create_keyspace("carts")
-        assert asked == ["carts"]
-        asked.clear()
+        assert requested == ["carts"]
+        requested.clear()
         ends[:] = [NoLeader(), NoLeader(), KeyspaceExists("there")]
         with pytest.raises(KeyspaceExists):
             await db.create_keyspace("carts")
-        assert len(asked) == 3
-        asked.clear()
+        assert len(requested) == 3
+        requested.clear()
         ends[:] = [OutcomeUnknown("lost"), KeyspaceExists("there")]
         with pytest.raises(KeyspaceExists):
             await db.create_keyspace("carts", if_absent=True)
 
-    play(scene)
+    play(scenario)
 
 
 def test_where_and_partitions() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         users = db.space("user:")
         where = await users.where("1")
         assert where == await db.where("user:1")
@@ -214,11 +214,11 @@ def test_where_and_partitions() -> None:
         assert len(await db.partitions()) == 4
         assert [node.id for node in await db.nodes()] == sorted(cluster.nodes)
 
-    play(scene)
+    play(scenario)
 
 
 def test_outcomes() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         for named in (written, written.operation, str(written.operation)):
             outcome = await db.outcome(named)
@@ -230,11 +230,11 @@ def test_outcomes() -> None:
             with pytest.raises(InvalidRequest):
                 await db.outcome(wrong)  # type: ignore[arg-type]
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_outcome_is_not_claimed_while_a_partition_is_silent() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         silent = written.receipt.group
         for node in cluster.nodes.values():
@@ -242,13 +242,13 @@ def test_an_outcome_is_not_claimed_while_a_partition_is_silent() -> None:
         with pytest.raises(NoLeader):
             await db.outcome(written.operation, timeout=1)
 
-    play(scene)
+    play(scenario)
 
 
 def test_the_client_names_itself_without_secrets() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         assert repr(AsyncClient(cluster.url)) == f"<AsyncClient {cluster.url}/>"
         await db.close()
         assert repr(db).endswith("(closed)>")
 
-    play(scene)
+    play(scenario)

@@ -46,7 +46,7 @@ def test_it_behaves_like_a_dict_that_nobody_else_touches_or_fails(
 ) -> None:
     """Somebody else writes `other` after the first read: that is never seen, and a conflict if it was read."""
 
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         for key, value in before.items():
             cluster.put(key, value)
         model, read, perhaps_read = dict(before), {b"first"}, set[bytes]()
@@ -82,15 +82,15 @@ def test_it_behaves_like_a_dict_that_nobody_else_touches_or_fails(
                 assert await db.get(key) == written.get(key, outside)
 
     cluster = TransactionalCluster()
-    play(scene, cluster)  # type: ignore[arg-type]
+    play(scenario, cluster)  # type: ignore[arg-type]
 
 
-def scene_of(scene: Any, partitions: int = 4) -> Any:
-    return play(scene, TransactionalCluster(partitions))
+def scene_of(scenario: Any, partitions: int = 4) -> Any:
+    return play(scenario, TransactionalCluster(partitions))
 
 
 def test_keyspaces_prefixes_and_codecs_in_one_transaction() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         cluster.add_keyspace("orders")
         async with db.transaction() as tx:
             users = tx.space("user:", codec=codecs.json)
@@ -103,11 +103,11 @@ def test_keyspaces_prefixes_and_codecs_in_one_transaction() -> None:
         (end,) = cluster.ended
         assert isinstance(end, Commit) and len(end.shares) == len(dict(end.shares))
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_one_partition_is_one_share_and_nothing_is_sent_if_the_block_raises() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         async with db.transaction() as tx:
             await tx.put("a", b"1")
             await tx.put("a", b"2")
@@ -125,13 +125,13 @@ def test_one_partition_is_one_share_and_nothing_is_sent_if_the_block_raises() ->
         with pytest.raises(InvalidRequest, match="was rolled back: begin another one"):
             await tx.get("a")
 
-    scene_of(scene, partitions=1)
+    scene_of(scenario, partitions=1)
 
 
 def test_levels_write_skew_passes_at_snapshot_only() -> None:
     """Each of two doctors goes off duty, because the other one is on."""
 
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         for level in ("snapshot", "serializable"):
             await db.put_many({"ada": b"on", "eve": b"on"})
             one, other = db.transaction(level=level), db.transaction(level=level)
@@ -146,11 +146,11 @@ def test_levels_write_skew_passes_at_snapshot_only() -> None:
                 await other.commit()
             assert caught.value.key == b"ada" and not caught.value.maybe_applied
 
-    scene_of(scene, partitions=1)
+    scene_of(scenario, partitions=1)
 
 
 def test_at_snapshot_the_first_committer_wins_and_for_update_holds_what_was_read() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         tx = db.transaction(level="snapshot")
         assert await tx.get("a") is None
         cluster.put(b"a", b"other")
@@ -164,11 +164,11 @@ def test_at_snapshot_the_first_committer_wins_and_for_update_holds_what_was_read
         with pytest.raises(TransactionConflict):
             await tx.commit()
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_who_only_reads_sends_nothing_at_snapshot_and_is_checked_over_partitions_when_serializable() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         cluster.put(b"a", b"1")
         cluster.put(b"b", b"1")
         for level in ("snapshot", "serializable"):
@@ -190,13 +190,13 @@ def test_who_only_reads_sends_nothing_at_snapshot_and_is_checked_over_partitions
                 await tx.commit()
         assert not cluster.ended
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_what_came_and_went_while_it_was_confirmed_is_a_conflict() -> None:
     """Locks are no promise: here they are lost."""
 
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         old = b"a"
         new = next(key for key in (b"n%d" % i for i in range(50)) if cluster.leader_of(key) != cluster.leader_of(old))
 
@@ -214,11 +214,11 @@ def test_what_came_and_went_while_it_was_confirmed_is_a_conflict() -> None:
         with pytest.raises(TransactionConflict):
             await tx.commit()
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_counters() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         await db.put("plain", b"x")
         async with db.transaction() as tx:
             visits = tx.counter("visits")
@@ -240,11 +240,11 @@ def test_counters() -> None:
             async with db.transaction() as tx:
                 await tx.counter("plain").add()
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_what_is_not_kept_any_more_is_a_conflict() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         from kvstore.core.errors import HistoryGone
 
         async with db.transaction() as tx:
@@ -256,13 +256,13 @@ def test_what_is_not_kept_any_more_is_a_conflict() -> None:
                 await tx.get("a")
             await tx.rollback()
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_limits_are_told_and_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_write_set, "OPERATIONS_MAX", 3)
 
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         tx = db.transaction(timeout=10)
         await tx.get("a")
         await tx.get("a")
@@ -285,21 +285,21 @@ def test_limits_are_told_and_kept(monkeypatch: pytest.MonkeyPatch) -> None:
         with pytest.raises(InvalidRequest, match="cannot be used in a session"):
             db.session().transaction()
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_other_modes_are_refused_with_what_to_use() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         cluster.add_keyspace("carts").mode = "leaderless"
         with pytest.raises(WrongMode, match=r"batch\(atomic=True\)"):
             async with db.transaction() as tx:
                 await tx.keyspace("carts").put("42", b"tea")
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_a_commit_whose_answer_is_lost_is_done_once_and_outcome_tells() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         leader = cluster.leader_of(b"a")
 
         def swallow(call: Any) -> bool | None:
@@ -318,11 +318,11 @@ def test_a_commit_whose_answer_is_lost_is_done_once_and_outcome_tells() -> None:
         assert (await db.outcome(caught.value)).verdict == "written" == (await db.outcome(tx.operation)).verdict
         assert await db.counter("a").value() == 1
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_conflicts_are_run_again_and_nothing_else() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         tries = 0
 
         @db.transactional(retries=3)
@@ -352,11 +352,11 @@ def test_conflicts_are_run_again_and_nothing_else() -> None:
             await fail()
         assert tries == 5
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_pessimistic_ones_lock_what_they_touch_and_give_it_back() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         tx = db.transaction(strategy="pessimistic")
         await asyncio.gather(tx.get("a"), tx.get_for_update("b"), tx.put("c", b"1"))
         assert cluster.locks.held == {b"a", b"b", b"c"} and cluster.locks.exclusive == {b"b", b"c"}
@@ -370,11 +370,11 @@ def test_pessimistic_ones_lock_what_they_touch_and_give_it_back() -> None:
             await asyncio.sleep(1)
             assert not cluster.locks.held
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_of_two_that_want_a_key_the_older_one_gets_it() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         old, young = db.transaction(strategy="pessimistic"), db.transaction(strategy="pessimistic")
         await old.get("x")
         cluster.now += 1
@@ -385,11 +385,11 @@ def test_of_two_that_want_a_key_the_older_one_gets_it() -> None:
         await old.commit()
         assert await db.get("a") == b"old"
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_a_transaction_that_was_forgotten_gives_its_locks_back() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         await db.transaction(strategy="pessimistic", timeout=2).get("a")
         assert cluster.locks.held
         await asyncio.sleep(3)
@@ -397,11 +397,11 @@ def test_a_transaction_that_was_forgotten_gives_its_locks_back() -> None:
         await db.put("b", b"1")
         assert cluster.group_of(b"b").batches[-1][0] > 1, "its number does not keep others from being forgotten"
 
-    scene_of(scene)
+    scene_of(scenario)
 
 
 def test_a_client_that_is_closed_gives_the_locks_of_its_transactions_back() -> None:
-    async def scene(cluster: TransactionalCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         rolled_back, forgotten = db.transaction(strategy="pessimistic"), db.transaction(strategy="pessimistic")
         await rolled_back.get("a")
         await forgotten.put("b", b"1")
@@ -411,4 +411,4 @@ def test_a_client_that_is_closed_gives_the_locks_of_its_transactions_back() -> N
         with pytest.raises(ClientClosed):
             await forgotten.commit()
 
-    scene_of(scene)
+    scene_of(scenario)

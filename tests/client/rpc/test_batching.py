@@ -24,7 +24,7 @@ def forget(cluster: FakeCluster) -> None:
 
 
 def test_one_turn_makes_one_request_for_each_node_and_one_call_for_each_group() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
         forget(cluster)
         await asyncio.gather(*(db.put(f"key:{i}", b"x") for i in range(100)))
@@ -33,11 +33,11 @@ def test_one_turn_makes_one_request_for_each_node_and_one_call_for_each_group() 
         assert sorted(call.group for call in calls) == [1, 2, 3, 4]
         assert sum(len(decode_batch(call.write.commands).commands) for call in calls) == 100
 
-    play(scene)
+    play(scenario)
 
 
 def test_reads_of_one_turn_travel_together_if_they_ask_alike() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         forget(cluster)
         stale = db.with_options(consistency="follower", max_staleness=2)
@@ -53,11 +53,11 @@ def test_reads_of_one_turn_travel_together_if_they_ask_alike() -> None:
             (pb.READ_LEVEL_FOLLOWER, 5000, 1),
         ]
 
-    play(scene)
+    play(scenario)
 
 
 def test_writes_with_different_acks_do_not_mix() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         forget(cluster)
         await asyncio.gather(
@@ -69,11 +69,11 @@ def test_writes_with_different_acks_do_not_mix() -> None:
             pb.ACKS_ALL,
         ]
 
-    play(scene)
+    play(scenario)
 
 
 def test_puts_travel_by_columns_and_whatever_else_there_is_one_by_one() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("gone", b"0")
         forget(cluster)
         await asyncio.gather(*(db.put(f"key:{i}", b"x") for i in range(10)), db.put_many({"a": b"1", "b": b"2"}))
@@ -89,11 +89,11 @@ def test_puts_travel_by_columns_and_whatever_else_there_is_one_by_one() -> None:
             (0, b"new", b"1", 1), (0, b"old", b"2", 0), (1, b"gone", b"", 0), (1, b"never", b"", 0)
         ]  # fmt: skip
 
-    play(scene, FakeCluster(partitions=1))
+    play(scenario, FakeCluster(partitions=1))
 
 
 def test_while_the_link_is_busy_more_gathers() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
         forget(cluster)
         leader = cluster.leader_of(b"a")
@@ -110,11 +110,11 @@ def test_while_the_link_is_busy_more_gathers() -> None:
         (call,) = request.calls
         assert len(decode_batch(call.write.commands).commands) == 5
 
-    play(scene)
+    play(scenario)
 
 
 def test_calls_are_split_by_count_and_by_bytes() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         forget(cluster)
         await asyncio.gather(*(db.put(f"small:{i}", b"") for i in range(4 * CALL_OPERATIONS_MAX)))
@@ -126,25 +126,25 @@ def test_calls_are_split_by_count_and_by_bytes() -> None:
         sizes = [len(call.write.commands) for call in calls_of(cluster)]
         assert sum(sizes) > 40 * len(large) and max(sizes) < CALL_BYTES_MAX + 2 * len(large)
 
-    play(scene, FakeCluster(partitions=4))
+    play(scenario, FakeCluster(partitions=4))
 
 
 def test_a_request_is_not_filled_without_bound() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         forget(cluster)
         await asyncio.gather(*(db.put(f"large:{i}", b"x" * (1 << 20)) for i in range(40)))
         sizes = [request.ByteSize() for node in cluster.nodes.values() for request in node.requests]
         assert max(sizes) < 6 << 20 and sum(sizes) > 40 << 20
 
-    play(scene, FakeCluster(nodes=1, partitions=4))
+    play(scenario, FakeCluster(nodes=1, partitions=4))
 
 
 @given(st.lists(st.tuples(st.sampled_from("pgd"), st.integers(0, 12)), max_size=80), st.integers(1, 3))
 def test_everybody_gets_their_own_answer(steps: list[tuple[str, int]], partitions: int) -> None:
     """Operations on one key wait for each other here, those on different keys do not: like a dict for each key."""
 
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         model: dict[int, bytes] = {}
         pending: dict[int, list[tuple[str, bytes]]] = {}
         for number, (verb, key) in enumerate(steps):
@@ -163,11 +163,11 @@ def test_everybody_gets_their_own_answer(steps: list[tuple[str, int]], partition
         await asyncio.gather(*(user(key) for key in pending))
         assert {key: value async for key, value in db.scan()} == {b"%d" % key: v for key, v in model.items()}
 
-    play(scene, FakeCluster(partitions=2**partitions))
+    play(scenario, FakeCluster(partitions=2**partitions))
 
 
 def test_answered_below_follows_the_answers() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for i in range(3):
             await db.put("a", b"%d" % i)
         cluster.leader_of(b"a").before = [lambda call: None]  # the fourth is never answered
@@ -181,4 +181,4 @@ def test_answered_below_follows_the_answers() -> None:
         await db.put("a", b"after")
         assert cluster.group_of(b"a").batches[-1][0] == 8
 
-    play(scene)
+    play(scenario)

@@ -21,7 +21,7 @@ def watch(deadlines: list[float]) -> tuple[DeadlineTimer, list[float]]:
 
 
 def test_it_goes_off_in_time_and_then_rests() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         began = now()
         alarm, seen = watch([began + 0.1, began + 0.6])
         alarm.wake_by(began + 0.1)
@@ -29,11 +29,11 @@ def test_it_goes_off_in_time_and_then_rests() -> None:
         assert [round(instant - began, 3) for instant in seen] == [0.1, 0.35, 0.6]
         assert alarm.fires_at == inf
 
-    run(scene())
+    run(scenario())
 
 
 def test_a_nearer_deadline_moves_it_and_a_later_one_does_not() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         began = now()
         alarm, seen = watch([began + 5])
         alarm.wake_by(began + 5)
@@ -43,11 +43,11 @@ def test_a_nearer_deadline_moves_it_and_a_later_one_does_not() -> None:
         assert [round(instant - began, 3) for instant in seen] == [0.05]
         alarm.stop()
 
-    run(scene())
+    run(scenario())
 
 
 def test_it_does_not_ring_without_pause_nor_rest_for_long() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         began = now()
         alarm, seen = watch([began + 100])
         alarm.wake_by(began - 1)
@@ -60,11 +60,11 @@ def test_it_does_not_ring_without_pause_nor_rest_for_long() -> None:
         await asyncio.sleep(2)
         assert len(seen) == count
 
-    run(scene())
+    run(scenario())
 
 
 def test_after_a_stop_of_the_process_it_waits_a_little() -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         alarm, seen = watch([now() + 0.2])
         alarm.wake_by(now() + 0.2)
         loop = asyncio.get_running_loop()
@@ -76,4 +76,4 @@ def test_after_a_stop_of_the_process_it_waits_a_little() -> None:
         await asyncio.sleep(LATE_GRACE_S * 1.1)
         assert len(seen) == 1 and seen[0] - woken < LATE_GRACE_S * 1.01
 
-    run(scene())
+    run(scenario())

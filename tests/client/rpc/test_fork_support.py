@@ -35,7 +35,7 @@ FORKING = """
 """
 
 
-def said(program: str, argument: object, **environment: str) -> list[str]:
+def output(program: str, argument: object, **environment: str) -> list[str]:
     """What Python text prints; it ends well, in time, and without a word to stderr but Python's own about forks."""
     command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", dedent(FORKING) + dedent(program)]
     ended = subprocess.run(
@@ -58,7 +58,7 @@ def test_a_client_and_its_views_connect_anew_in_a_child(setting: str) -> None:
         db.put("parent", b"1")
     """
     with served(FakeCluster()) as cluster:
-        lines = said(program, cluster.url, **({"GRPC_ENABLE_FORK_SUPPORT": setting} if setting else {}))
+        lines = output(program, cluster.url, **({"GRPC_ENABLE_FORK_SUPPORT": setting} if setting else {}))
     assert lines == ["b'Ada'", "(b'Ada', b'seen', 0)", "0"] * 3 + ["True", "0"]
     writers = [name for group in cluster.groups.values() for name in group.executed]
     assert len(writers) == 4 and len({client for client, _ in writers}) == 2, "processes share no operation ids"
@@ -83,14 +83,14 @@ def test_what_was_begun_before_a_fork_stays_the_parents() -> None:
         print(len(list(scan)), db.get("a"))
     """
     with served(FakeCluster()) as cluster:
-        lines = said(program, cluster.url)
+        lines = output(program, cluster.url)
     assert lines == [
         "(True, None, None)", "LockLost", "0 0", "InvalidRequest", "InvalidRequest", "0 0", "9 b'1'",
     ]  # fmt: skip
 
 
 def test_a_watch_goes_on_in_both_processes() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, FeedCluster)
         async with db.watch() as events:
             cluster.write((b"a", b"1"))
@@ -99,7 +99,7 @@ def test_a_watch_goes_on_in_both_processes() -> None:
             cluster.write((b"a", b"2"))
             assert (await anext(events)).value == b"2"
 
-    play(scene, FeedCluster())
+    play(scenario, FeedCluster())
 
 
 def test_an_embedded_database_says_at_once_that_it_is_the_parents(tmp_path: Path) -> None:
@@ -120,4 +120,4 @@ def test_an_embedded_database_says_at_once_that_it_is_the_parents(tmp_path: Path
         os.write(writer, b".")
         os.wait()
     """
-    assert said(program, tmp_path / "data") == ["ClientClosed", "ClientClosed", "Unavailable", "0 0 0", "1"]
+    assert output(program, tmp_path / "data") == ["ClientClosed", "ClientClosed", "Unavailable", "0 0 0", "1"]

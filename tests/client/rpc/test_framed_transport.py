@@ -15,14 +15,14 @@ from kvstore.core.errors import MalformedFrame, NotConnected, RequestTooLarge
 from kvstore.node import config
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import testing_pb2
-from tests.client.rpc.test_grpc_transport import Heard, swallowing
-from tests.server.real_nodes import PATIENCE_S, Stage, get, staged, until
+from tests.client.rpc.test_grpc_transport import RecordingListener, swallowing
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, get, running_cluster, until
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1, testing=config.TestingConfig(faults=True)) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1, testing=config.TestingConfig(faults=True)) as cluster:
+        yield cluster
 
 
 def client_of(address: str) -> tuple[AsyncClient, list[FramedTransport]]:
@@ -33,23 +33,23 @@ def client_of(address: str) -> tuple[AsyncClient, list[FramedTransport]]:
         transports.append(FramedTransport(address))
         return transports[-1]
 
-    return AsyncClient(f"kv://{address}", timeout=PATIENCE_S, link=create), transports
+    return AsyncClient(f"kv://{address}", timeout=TIMEOUT_S, link=create), transports
 
 
-async def moved(stage: Stage) -> tuple[FramedTransport, Heard]:
-    transport, heard = FramedTransport(stage.members[0].client), Heard()
-    transport.open(pb.SessionHello(), heard)
-    await heard.replies.get()
-    await until(lambda: b"framed_sessions_total 1" in stage.one.metrics.text(), "the session did not move")
-    return transport, heard
+async def moved(cluster: InProcessCluster) -> tuple[FramedTransport, RecordingListener]:
+    transport, received = FramedTransport(cluster.members[0].client), RecordingListener()
+    transport.open(pb.SessionHello(), received)
+    await received.replies.get()
+    await until(lambda: b"framed_sessions_total 1" in cluster.one.metrics.text(), "the session did not move")
+    return transport, received
 
 
 @pytest.mark.parametrize("forked", [False, True])
 async def test_a_client_moves_under_load_and_again_after_a_restart(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch, forked: bool
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch, forked: bool
 ) -> None:
     monkeypatch.setattr(grpc_transport, "core_is_unusable", lambda: forked)
-    db, transports = client_of(stage.members[0].client)
+    db, transports = client_of(cluster.members[0].client)
     async with db:
         await asyncio.gather(*(db.put(f"key:{number}", b"%d" % number) for number in range(200)))
         await until(lambda: transports[0].is_framed, "the session did not move")
@@ -57,18 +57,18 @@ async def test_a_client_moves_under_load_and_again_after_a_restart(
         await db.put_many(large)
         assert await asyncio.gather(*map(db.get, large)) == list(large.values())
         assert len(transports) == 1 and (await db.status()).healthy
-        await stage.stop("n1")
-        await stage.start("n1")
+        await cluster.stop("n1")
+        await cluster.start("n1")
         assert await db.get("key:7") == b"7"
         await until(lambda: transports[-1].is_framed, "the new session did not move")
-    await until(lambda: not stage.doors["n1"].framed.connections, "the connection outlived its client")
+    await until(lambda: not cluster.listeners["n1"].framed.connections, "the connection outlived its client")
 
 
 @pytest.mark.parametrize("there", ["nothing", "silence", "another node"])
 async def test_a_client_stays_with_grpc_if_the_port_does_not_lead_to_its_node(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, there: str
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, there: str
 ) -> None:
-    monkeypatch.setattr(framed_transport, "CONNECT_S_MAX", 0.05 if there == "silence" else PATIENCE_S)
+    monkeypatch.setattr(framed_transport, "CONNECT_S_MAX", 0.05 if there == "silence" else TIMEOUT_S)
     received: asyncio.Queue[bytes] = asyncio.Queue()
 
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -78,11 +78,11 @@ async def test_a_client_stays_with_grpc_if_the_port_does_not_lead_to_its_node(
 
     with socket.socket() as other:
         other.bind(("127.0.0.1", 0))
-        stage.doors["n1"].framed.port = other.getsockname()[1]
+        cluster.listeners["n1"].framed.port = other.getsockname()[1]
         if there == "silence":
             other.listen()
         server = await asyncio.start_server(greet, sock=other.dup()) if there == "another node" else None
-        db, transports = client_of(stage.members[0].client)
+        db, transports = client_of(cluster.members[0].client)
         async with db:
             await db.put("a", b"1")
             await transports[0]._connecting
@@ -93,71 +93,75 @@ async def test_a_client_stays_with_grpc_if_the_port_does_not_lead_to_its_node(
     assert not [record for record in caplog.records if record.levelno > logging.INFO]
 
 
-async def test_a_client_does_not_bypass_a_proxy(stage: Stage) -> None:
-    async with swallowing(stage.members[0].client) as (proxy, _):
+async def test_a_client_does_not_bypass_a_proxy(cluster: InProcessCluster) -> None:
+    async with swallowing(cluster.members[0].client) as (proxy, _):
         db, transports = client_of(proxy)
         async with db:
             await db.put("a", b"1")
             await transports[0]._connecting
-            assert not transports[0].is_framed and not stage.doors["n1"].framed.connections
+            assert not transports[0].is_framed and not cluster.listeners["n1"].framed.connections
 
 
-async def test_a_node_that_stops_answering_pings_is_lost(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_that_stops_answering_pings_is_lost(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The framed connection stays open and silent, as with a stopped process."""
     often = {"grpc.keepalive_time_ms": 100, "grpc.http2.ping_timeout_ms": 200}
     monkeypatch.setattr(grpc_transport, "OPTIONS", list((dict(grpc_transport.OPTIONS) | often).items()))
-    stage.doors["n1"].framed._grpc_port = 0
-    async with swallowing(stage.members[0].client) as (proxy, vanish):
-        transport, heard = FramedTransport(proxy), Heard()
-        transport.open(pb.SessionHello(), heard)
-        await until(lambda: transport.is_framed or heard.lost.done(), "the session did not move")
-        for connection in stage.doors["n1"].framed.connections:
+    cluster.listeners["n1"].framed._grpc_port = 0
+    async with swallowing(cluster.members[0].client) as (proxy, vanish):
+        transport, received = FramedTransport(proxy), RecordingListener()
+        transport.open(pb.SessionHello(), received)
+        await until(lambda: transport.is_framed or received.lost.done(), "the session did not move")
+        for connection in cluster.listeners["n1"].framed.connections:
             monkeypatch.setattr(connection, "close", lambda broken: None)
         vanish.set()
-        assert isinstance(await heard.lost, NotConnected) and not transport.writable
+        assert isinstance(await received.lost, NotConnected) and not transport.writable
         await transport.close()
 
 
 @pytest.mark.parametrize(
     ("sent", "error"), [(b"", NotConnected), (b"\0\0\0\1\xff", MalformedFrame), (b"\xff" * 4, RequestTooLarge)]
 )
-async def test_a_broken_framed_connection_ends_the_transport(stage: Stage, sent: bytes, error: type) -> None:
-    transport, heard = await moved(stage)
-    (connection,) = stage.doors["n1"].framed.connections
+async def test_a_broken_framed_connection_ends_the_transport(
+    cluster: InProcessCluster, sent: bytes, error: type
+) -> None:
+    transport, received = await moved(cluster)
+    (connection,) = cluster.listeners["n1"].framed.connections
     connection._transport.write(sent) if sent else connection.abort()
-    assert type(await heard.lost) is error
-    await until(lambda: transport._channel is None and not stage.one._ring_watchers, "the gRPC stream stayed open")
+    assert type(await received.lost) is error
+    await until(lambda: transport._channel is None and not cluster.one._ring_watchers, "the gRPC stream stayed open")
     await transport.close()
 
 
 async def test_replies_still_count_after_the_grpc_stream_has_ended(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(framed_transport, "LAST_REPLIES_S", PATIENCE_S)
-    transport, heard = await moved(stage)
-    (connection,) = stage.doors["n1"].framed.connections
+    monkeypatch.setattr(framed_transport, "LAST_REPLIES_S", TIMEOUT_S)
+    transport, received = await moved(cluster)
+    (connection,) = cluster.listeners["n1"].framed.connections
     connection._session._streams.remove(connection)
     connection._session.close()
     await until(lambda: not transport.writable, "the gRPC stream did not end")
     connection.write(pb.SessionReply(replies=[pb.Reply(id=7)]))
     connection.close()
-    await heard.lost
-    assert heard.replies.get_nowait().replies[0].id == 7
+    await received.lost
+    assert received.replies.get_nowait().replies[0].id == 7
     await transport.close()
 
 
-async def test_injected_faults_reach_the_framed_connection(stage: Stage) -> None:
-    transport, heard = await moved(stage)
-    injector, group = stage.doors["n1"].fault_injector, stage.group_of(b"a")
+async def test_injected_faults_reach_the_framed_connection(cluster: InProcessCluster) -> None:
+    transport, received = await moved(cluster)
+    injector, group = cluster.listeners["n1"].fault_injector, cluster.group_of(b"a")
     injector.set(testing_pb2.Faults(clients=testing_pb2.Weather(loss_per_mille=1_000)))
     transport.send(pb.SessionRequest(calls=[get(1, group, b"a")]))
     await until(lambda: injector.counts["messages lost"] == 1, "nothing was lost")
     injector.set(testing_pb2.Faults(clients=testing_pb2.Weather(delay_us_min=20_000)))
     sent_at = asyncio.get_running_loop().time()
     transport.send(pb.SessionRequest(calls=[get(2, group, b"a")]))
-    assert [reply.id for reply in (await heard.replies.get()).replies] == [2]
+    assert [reply.id for reply in (await received.replies.get()).replies] == [2]
     assert asyncio.get_running_loop().time() - sent_at > 0.035 and injector.counts["messages delayed"] == 2
     injector.set(testing_pb2.Faults(clients=testing_pb2.Weather(reset_per_mille=1_000)))
     transport.send(pb.SessionRequest(calls=[get(3, group, b"a")]))
-    assert isinstance(await heard.lost, NotConnected) and heard.replies.empty()
+    assert isinstance(await received.lost, NotConnected) and received.replies.empty()
     await transport.close()

@@ -38,7 +38,7 @@ def transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
     return str(request.param)
 
 
-class Heard:
+class RecordingListener:
     """A listener that remembers."""
 
     def __init__(self) -> None:
@@ -110,29 +110,29 @@ async def test_a_whole_client_over_grpc() -> None:
 async def test_the_talk_of_a_link() -> None:
     cluster = FakeCluster(nodes=1)
     async with serving(cluster):
-        link, heard = GrpcTransport(cluster.addresses[0]), Heard()
-        assert not link.writable
-        link.open(pb.SessionHello(client=7, software="test"), heard)
-        welcome = await heard.replies.get()
+        transport, received = GrpcTransport(cluster.addresses[0]), RecordingListener()
+        assert not transport.writable
+        transport.open(pb.SessionHello(client=7, software="test"), received)
+        welcome = await received.replies.get()
         assert welcome.welcome.node == "n1" and welcome.ring.epoch == cluster.epoch
         assert cluster.nodes["n1"].hellos[0].client == 7
-        await heard.writable.wait()
-        assert link.writable
-        heard.writable.clear()
+        await received.writable.wait()
+        assert transport.writable
+        received.writable.clear()
         request = pb.SessionRequest()
         call = request.calls.add(id=5, group=1)
         call.read.keys.append(b"a")
-        link.send(request)
-        assert not link.writable
-        await heard.writable.wait()
-        assert (await heard.replies.get()).replies[0].id == 5
-        assert (await link.get_ring(5)).cluster == cluster.cluster
-        await link.close()
-        await link.close()
-        assert not link.writable and not heard.lost.done(), "who closes hears nothing more"
+        transport.send(request)
+        assert not transport.writable
+        await received.writable.wait()
+        assert (await received.replies.get()).replies[0].id == 5
+        assert (await transport.get_ring(5)).cluster == cluster.cluster
+        await transport.close()
+        await transport.close()
+        assert not transport.writable and not received.lost.done(), "who closes hears nothing more"
         with pytest.raises(NotConnected):
-            await link.get_ring(5)
-        assert repr(link).endswith("(closed)>")
+            await transport.get_ring(5)
+        assert repr(transport).endswith("(closed)>")
 
 
 async def test_who_only_listens_notices_that_a_node_vanished(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -144,21 +144,21 @@ async def test_who_only_listens_notices_that_a_node_vanished(monkeypatch: pytest
     monkeypatch.setattr(grpc_node, "OPTIONS", [("grpc.http2.min_ping_interval_without_data_ms", 10)])
     cluster = FakeCluster(nodes=1)
     async with serving(cluster), swallowing(cluster.addresses[0]) as (address, vanish):
-        link, heard = GrpcTransport(address), Heard()
-        link.open(pb.SessionHello(), heard)
-        await heard.replies.get()
+        transport, received = GrpcTransport(address), RecordingListener()
+        transport.open(pb.SessionHello(), received)
+        await received.replies.get()
         await asyncio.sleep(1)
-        assert not heard.lost.done()
+        assert not received.lost.done()
         vanish.set()
         async with asyncio.timeout(20):
-            assert isinstance(await heard.lost, NotConnected)
+            assert isinstance(await received.lost, NotConnected)
 
 
 async def test_nobody_listens_there() -> None:
-    link, heard = GrpcTransport(f"127.0.0.1:{unused_port()}"), Heard()
-    link.open(pb.SessionHello(), heard)
-    assert isinstance(await heard.lost, NotConnected)
-    await link.close()
+    transport, received = GrpcTransport(f"127.0.0.1:{unused_port()}"), RecordingListener()
+    transport.open(pb.SessionHello(), received)
+    assert isinstance(await received.lost, NotConnected)
+    await transport.close()
 
 
 async def test_a_node_that_gives_no_welcome(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,19 +166,19 @@ async def test_a_node_that_gives_no_welcome(monkeypatch: pytest.MonkeyPatch) -> 
     cluster = FakeCluster(nodes=1)
     cluster.nodes["n1"].paused = True
     async with serving(cluster):
-        link, heard = GrpcTransport(cluster.addresses[0]), Heard()
-        link.open(pb.SessionHello(), heard)
-        assert "did not respond" in str(await heard.lost)
+        transport, received = GrpcTransport(cluster.addresses[0]), RecordingListener()
+        transport.open(pb.SessionHello(), received)
+        assert "did not respond" in str(await received.lost)
 
 
 async def test_a_server_that_goes_away() -> None:
     cluster = FakeCluster(nodes=1)
     async with serving(cluster):
-        link, heard = GrpcTransport(cluster.addresses[0]), Heard()
-        link.open(pb.SessionHello(), heard)
-        await heard.replies.get()
-    assert isinstance(await heard.lost, NotConnected)
-    assert not link.writable
+        transport, received = GrpcTransport(cluster.addresses[0]), RecordingListener()
+        transport.open(pb.SessionHello(), received)
+        await received.replies.get()
+    assert isinstance(await received.lost, NotConnected)
+    assert not transport.writable
 
 
 async def test_a_refusal_reaches_the_caller() -> None:
@@ -191,41 +191,41 @@ async def test_a_refusal_reaches_the_caller() -> None:
 
 async def test_what_was_asked_of_nobody_was_not_done() -> None:
     """A node that is gone is noticed by whoever asks it first; gRPC then has no connection to send on."""
-    link, heard = GrpcTransport(f"127.0.0.1:{unused_port()}"), Heard()
-    link.open(pb.SessionHello(), heard)
+    transport, received = GrpcTransport(f"127.0.0.1:{unused_port()}"), RecordingListener()
+    transport.open(pb.SessionHello(), received)
     with pytest.raises(NotConnected) as caught:
-        await link.create_keyspace(admin_pb2.CreateKeyspaceRequest(name="carts"), 30.0)
+        await transport.create_keyspace(admin_pb2.CreateKeyspaceRequest(name="carts"), 30.0)
     assert not caught.value.maybe_applied
-    await link.close()
+    await transport.close()
 
 
 async def test_a_link_that_is_closed_cancels_nobody() -> None:
     """gRPC cancels the calls of a channel that is closed. Whoever asked was not cancelled: the link was lost."""
-    async with serving(FakeCluster()) as servants:
-        servant = next(iter(servants.values()))
-        link, heard = GrpcTransport(servant.node.address), Heard()
-        link.open(pb.SessionHello(), heard)
-        await heard.replies.get()
-        servant.node.paused = True
-        asking = asyncio.create_task(link.status(admin_pb2.StatusRequest(), 60.0))
-        other = asyncio.create_task(link.status(admin_pb2.StatusRequest(), 60.0))
-        await servant.asked.wait()
+    async with serving(FakeCluster()) as servicers:
+        servicer = next(iter(servicers.values()))
+        transport, received = GrpcTransport(servicer.node.address), RecordingListener()
+        transport.open(pb.SessionHello(), received)
+        await received.replies.get()
+        servicer.node.paused = True
+        asking = asyncio.create_task(transport.status(admin_pb2.StatusRequest(), 60.0))
+        other = asyncio.create_task(transport.status(admin_pb2.StatusRequest(), 60.0))
+        await servicer.requested.wait()
         other.cancel()
         with pytest.raises(asyncio.CancelledError):
             await other
-        await link.close()
+        await transport.close()
         with pytest.raises(OutcomeUnknown, match="closed before the response"):
             await asking
 
 
 async def test_errors_about_the_cluster_keep_their_names() -> None:
     cluster = FakeCluster(nodes=1)
-    async with serving(cluster) as servants, AsyncClient(cluster.url, timeout=30) as db:
-        servants["n1"].abort = KeyspaceExists("there is one", name="carts")
+    async with serving(cluster) as servicers, AsyncClient(cluster.url, timeout=30) as db:
+        servicers["n1"].abort = KeyspaceExists("there is one", name="carts")
         with pytest.raises(KeyspaceExists, match="there is one") as caught:
             await db.create_keyspace("carts")
         assert caught.value.facts["name"] == "carts"
-        servants["n1"].abort = None
+        servicers["n1"].abort = None
         with pytest.raises(NotYetAvailable):
             await db.transfer_leader(1)
         with pytest.raises(OutcomeUnknown):
@@ -250,10 +250,10 @@ async def test_closing_while_connecting() -> None:
     cluster = FakeCluster(nodes=1)
     cluster.nodes["n1"].paused = True
     async with serving(cluster):
-        link, heard = GrpcTransport(cluster.addresses[0]), Heard()
-        link.open(pb.SessionHello(), heard)
-        await link.close()
-        assert not heard.lost.done()
+        transport, received = GrpcTransport(cluster.addresses[0]), RecordingListener()
+        transport.open(pb.SessionHello(), received)
+        await transport.close()
+        assert not received.lost.done()
 
 
 def broken(code: grpc.StatusCode, details: str = "words", failure: bytes | None = None) -> grpc.aio.AioRpcError:
@@ -292,6 +292,6 @@ def test_a_failed_connection_is_described_without_grpc_terms(details: str, reaso
 
 
 async def test_a_status_of_a_dead_node_is_not_connected() -> None:
-    link = GrpcTransport("127.0.0.1:1")
+    transport = GrpcTransport("127.0.0.1:1")
     with pytest.raises(NotConnected):
-        await link.status(admin_pb2.StatusRequest(), 1)
+        await transport.status(admin_pb2.StatusRequest(), 1)

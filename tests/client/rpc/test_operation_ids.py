@@ -27,11 +27,11 @@ def test_numbers_begin_with_one() -> None:
 
 
 @given(st.lists(st.one_of(st.integers(1, 5), st.none()), max_size=60), st.randoms(use_true_random=False))
-def test_answered_below_is_the_smallest_open_number(steps: list[int | None], dice: object) -> None:
+def test_answered_below_is_the_smallest_open_number(steps: list[int | None], rng: object) -> None:
     names, waiting = OperationIdAllocator(ClientId(1)), []
     for step in steps:
         if step is None and waiting:
-            dice.choice(waiting).finished = True
+            rng.choice(waiting).finished = True
         elif step is not None:
             first = names.last + 1
             one = Waiting(first)

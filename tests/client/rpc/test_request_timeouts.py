@@ -20,18 +20,18 @@ NOTICED_S = TIMEOUT_S_MIN + 0.05
 """By then a silent replica has been left for another one, which has answered."""
 
 
-def play(scene: Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]], conflicts: str = "lww") -> None:
+def play(scenario: Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]], conflicts: str = "lww") -> None:
     """Where any replica serves."""
 
     async def with_cluster(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, LeaderlessCluster)
-        await scene(cluster, db)
+        await scenario(cluster, db)
 
     virtual_client.play(with_cluster, LeaderlessCluster(conflicts))
 
 
 def test_a_silent_coordinator_is_left_for_another_replica_at_once() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.coordinator_of(b"a").paused = True
         began = now()
@@ -43,11 +43,11 @@ def test_a_silent_coordinator_is_left_for_another_replica_at_once() -> None:
         executed = cluster.group(b"a").executed
         assert len(executed) == len(set(executed)) == 3
 
-    play(scene)
+    play(scenario)
 
 
 def test_who_speaks_again_is_trusted_again_though_nothing_was_asked() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         first = cluster.coordinator_of(b"a")
         first.paused = True
@@ -58,15 +58,15 @@ def test_who_speaks_again_is_trusted_again_though_nothing_was_asked() -> None:
         await db.put("a", b"2")
         assert len(first.requests) == 1
 
-    play(scene)
+    play(scenario)
 
 
 def test_the_first_answer_counts_even_from_who_was_given_up() -> None:
     """And even if somebody who travelled in the same call has left since."""
 
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        slow, *others = cluster.asked(b"a")
+        slow, *others = cluster.requested(b"a")
         cluster.nodes[slow].latency_s = 0.2
         for name in others:
             cluster.nodes[name].paused = True
@@ -76,26 +76,26 @@ def test_the_first_answer_counts_even_from_who_was_given_up() -> None:
         assert isinstance(left, DeadlineExceeded) and written == (await db.read("a")).version
         assert not db._dispatcher._pending and db._dispatcher.in_flight_limit.operations_free == 10_000
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_write_that_others_were_asked_for_too_is_told_to_be_repeated() -> None:
     """Also if the first one answers: both may have written it, and where nobody leads these are two siblings."""
 
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         assert not (await db.write("a", b"0")).receipt.repeated
-        slow, *others = cluster.asked(b"a")
+        slow, *others = cluster.requested(b"a")
         cluster.nodes[slow].latency_s = 0.2
         for name in others:
             cluster.nodes[name].latency_s = 1.0
         written = await db.write("a", b"1")
         assert written.receipt.node == slow and written.receipt.repeated
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_counter_without_a_leader_is_never_asked_to_count_twice() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter("a").add()
         cluster.coordinator_of(b"a").paused = True
         with pytest.raises(DeadlineExceeded) as caught:
@@ -105,13 +105,13 @@ def test_a_counter_without_a_leader_is_never_asked_to_count_twice() -> None:
         await db.counter("a").add()
         assert now() - began < 0.01, "but the next one goes elsewhere"
 
-    play(scene, "crdt:counter")
+    play(scenario, "crdt:counter")
 
 
 def test_what_a_node_never_took_goes_elsewhere() -> None:
     """A stopped process accepts connections, and never says welcome."""
 
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         first = cluster.coordinator_of(b"a")
         first.paused = True
         await db.connect()
@@ -119,11 +119,11 @@ def test_what_a_node_never_took_goes_elsewhere() -> None:
         await db.counter("a").add()
         assert now() - began < WELCOME_TIMEOUT_S + 2 * TIMEOUT_S_MIN
 
-    play(scene, "crdt:counter")
+    play(scenario, "crdt:counter")
 
 
 def test_a_call_that_got_lost_is_asked_again_though_its_node_speaks() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         leader = cluster.leader_of(b"a")
         leader.before = [lambda call: None]
@@ -135,13 +135,13 @@ def test_a_call_that_got_lost_is_asked_again_though_its_node_speaks() -> None:
         assert LEADER_TIMEOUT_S <= now() - began < LEADER_TIMEOUT_S + 0.3
         assert cluster.group_of(b"a").rows[b"a"][1] == b"1"
 
-    virtual_client.play(scene)
+    virtual_client.play(scenario)
 
 
 def test_where_everybody_is_slow_hardly_anything_is_asked_twice() -> None:
     """Nodes get slower all the time: whatever was learned about them is too little."""
 
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         count = 1_000
         for number in range(count):
@@ -153,4 +153,4 @@ def test_where_everybody_is_slow_hardly_anything_is_asked_twice() -> None:
         calls: list[pb.Call] = [call for name in cluster.nodes for call in cluster.calls(name)]
         assert count < len(calls) <= count * (1 + BUDGET_PER_RESPONSE) + BUDGET_MAX + 1
 
-    play(scene)
+    play(scenario)

@@ -42,9 +42,16 @@ FINAL = (DeadlineExceeded, TransactionConflict)
 
 
 def verdict(
-    error: KvError, tries: int = 1, doubtful: bool = False, left_s: float = 5.0, asked: str = "n1", seed: int = 0
+    error: KvError,
+    tries: int = 1,
+    maybe_applied: bool = False,
+    left_s: float = 5.0,
+    requested: str = "n1",
+    seed: int = 0,
 ) -> Retry | Fail:
-    return retry_decision(error, attempts=tries, maybe_applied=doubtful, left_s=left_s, node=asked, rng=Random(seed))
+    return retry_decision(
+        error, attempts=tries, maybe_applied=maybe_applied, left_s=left_s, node=requested, rng=Random(seed)
+    )
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.retryable and kind not in FINAL])
@@ -116,7 +123,7 @@ def test_a_redirection_is_followed_at_once_but_not_for_ever() -> None:
 
 def test_a_node_that_names_itself_or_nobody_is_waited_for() -> None:
     for leader in ("n1", "", None):
-        again = verdict(NotLeader(leader=leader), asked="n1")
+        again = verdict(NotLeader(leader=leader), requested="n1")
         assert isinstance(again, Retry) and again.wait_s > 0
 
 
@@ -130,14 +137,14 @@ def test_what_does_not_pass_by_itself_is_tried_three_times(kind: type[KvError]) 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.definite])
 def test_a_definite_end_says_nothing_about_an_earlier_try_that_got_lost(kind: type[KvError]) -> None:
     error = kind("words", key=b"k", operation="1-1")
-    told = as_unknown_outcome(error, maybe_applied=True)
-    assert isinstance(told, OutcomeUnknown) and told.__cause__ is error
-    assert told.facts == error.facts
+    reported = as_unknown_outcome(error, maybe_applied=True)
+    assert isinstance(reported, OutcomeUnknown) and reported.__cause__ is error
+    assert reported.facts == error.facts
     assert as_unknown_outcome(error, maybe_applied=False) is error
 
 
 def test_giving_up_is_honest() -> None:
-    ended = verdict(KeyTooLarge(size=1, limit=1), doubtful=True)
+    ended = verdict(KeyTooLarge(size=1, limit=1), maybe_applied=True)
     assert isinstance(ended, Fail) and ended.error.maybe_applied
 
 

@@ -51,10 +51,10 @@ def test_an_unknown_group_is_anybodys() -> None:
 
 
 def test_follower_reads_are_spread_over_the_replicas() -> None:
-    directory, dice = known(FakeCluster(nodes=5)), Random(0)
-    asked = [directory.nodes_to_try(1, any_replica=True, avoid=(), rng=dice) for _ in range(100)]
-    assert {first for first, *_ in asked} == {"n1", "n2", "n3"}
-    assert all(set(nodes[:3]) == {"n1", "n2", "n3"} and set(nodes[3:]) == {"n4", "n5"} for nodes in asked)
+    directory, rng = known(FakeCluster(nodes=5)), Random(0)
+    requested = [directory.nodes_to_try(1, any_replica=True, avoid=(), rng=rng) for _ in range(100)]
+    assert {first for first, *_ in requested} == {"n1", "n2", "n3"}
+    assert all(set(nodes[:3]) == {"n1", "n2", "n3"} and set(nodes[3:]) == {"n4", "n5"} for nodes in requested)
 
 
 def test_clients_of_leaderless_keyspaces_ask_few_nodes_and_all_of_them_all() -> None:
@@ -69,9 +69,9 @@ def test_clients_of_leaderless_keyspaces_ask_few_nodes_and_all_of_them_all() -> 
     for client in range(600):
         directory = ClusterMap(client)
         directory.update(ring)
-        asked = Counter(directory.preferred_node(number) for number in range(64))
-        assert len(asked) <= 4 and asked == Counter(order(directory, number)[0] for number in range(64))
-        load += asked
+        requested = Counter(directory.preferred_node(number) for number in range(64))
+        assert len(requested) <= 4 and requested == Counter(order(directory, number)[0] for number in range(64))
+        load += requested
     assert max(load.values()) < 1.2 * min(load.values())
 
 

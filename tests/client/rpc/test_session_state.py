@@ -33,45 +33,45 @@ class Carts:
         self.route = Route(keyspace, timeline=7)
         self.session = Session()
 
-    def asked(self, tries: int = 0) -> tuple[Reads, int]:
+    def requested(self, tries: int = 0) -> tuple[Reads, int]:
         """A read of one key, and how many replicas it asks."""
-        parcel = Reads(self.route, self.route.groups[0], inf, ReadMode(session=self.session), full=False)
-        parcel.keys, parcel.futures, parcel.failed_attempts = [b"a"], [Future()], tries  # type: ignore[list-item]
+        batch = Reads(self.route, self.route.groups[0], inf, ReadMode(session=self.session), full=False)
+        batch.keys, batch.futures, batch.failed_attempts = [b"a"], [Future()], tries  # type: ignore[list-item]
         call = pb.Call()
-        parcel.fill(call)
-        return parcel, call.read.read_quorum
+        batch.fill(call)
+        return batch, call.read.read_quorum
 
-    def hear(self, versions: Versions | None, replicas: int, tries: int = 0) -> object:
-        parcel, _ = self.asked(tries)
+    def receive(self, versions: Versions | None, replicas: int, tries: int = 0) -> object:
+        batch, _ = self.requested(tries)
         found = pack([None if versions is None else encode(versions)])
-        parcel.settle(pb.Reply(versions=found, receipt=pb.Receipt(acknowledged=replicas)))
-        return parcel.futures[0].result()
+        batch.settle(pb.Reply(versions=found, receipt=pb.Receipt(acknowledged=replicas)))
+        return batch.futures[0].result()
 
 
 def test_a_leaderless_read_asks_more_replicas_until_one_has_what_was_seen() -> None:
     carts = Carts()
-    assert [carts.asked(tries)[1] for tries in range(4)] == [1, 2, 3, 1]
-    assert carts.hear(NEW, 1) == NEW
+    assert [carts.requested(tries)[1] for tries in range(4)] == [1, 2, 3, 1]
+    assert carts.receive(NEW, 1) == NEW
     for replicas in (1, 2):
         with pytest.raises(NotReady, match="do not have the writes yet"):
-            carts.hear(OLD, replicas)
-    assert carts.hear(NEW, 2) == NEW
+            carts.receive(OLD, replicas)
+    assert carts.receive(NEW, 2) == NEW
 
 
 def test_what_no_replica_has_any_more_is_let_go() -> None:
     """A deleted key may be forgotten by all; then nobody waits for it for ever."""
     carts = Carts()
-    carts.hear(NEW, 2)
+    carts.receive(NEW, 2)
     with pytest.raises(NotReady):
-        carts.hear(None, 1)
-    assert carts.hear(None, 2) == Versions({}), "one of any two had it"
-    assert carts.hear(OLD, 1) == OLD
+        carts.receive(None, 1)
+    assert carts.receive(None, 2) == Versions({}), "one of any two had it"
+    assert carts.receive(OLD, 1) == OLD
 
 
 def test_who_has_forgotten_keys_asks_a_majority() -> None:
     carts = Carts()
     carts.session.state.keys_evicted = True
-    assert [carts.asked(tries)[1] for tries in range(3)] == [2, 3, 2]
+    assert [carts.requested(tries)[1] for tries in range(3)] == [2, 3, 2]
 
 
 def test_writes_in_a_session_are_never_weaker_than_its_promise() -> None:
@@ -116,9 +116,9 @@ def test_tokens_that_are_of_no_use_are_refused(tmp_path: Path) -> None:
 
 
 def test_sessions_for_asyncio(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await kvstore.open_async(tmp_path) as db, db.session() as s:
             await s.put("a", b"1")
             assert await db.session(s.token).get("a") == b"1"
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -323,9 +323,9 @@ def test_help_is_readable() -> None:
 
 
 def test_it_works_inside_a_running_loop_of_somebody_else(cluster: FakeCluster) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         with Client(cluster.url, timeout=60, link=cluster.link) as db:
             db.put("a", b"1")
             assert await asyncio.to_thread(db.get, "a") == b"1"
 
-    asyncio.run(scene())
+    asyncio.run(scenario())

@@ -100,7 +100,7 @@ def test_whoever_loses_it_in_a_block_is_told_unless_the_block_raises(db: kvstore
 
 
 def test_those_who_wait_get_it_one_after_the_other(tmp_path: Path) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         inside = 0
 
         async def work(db: AsyncClient) -> int:
@@ -116,7 +116,7 @@ def test_those_who_wait_get_it_one_after_the_other(tmp_path: Path) -> None:
             fences = await asyncio.gather(*(work(db) for _ in range(8)))
             assert len(set(fences)) == 8
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_without_one_leader_there_are_no_locks(db: kvstore.Client) -> None:
@@ -126,7 +126,7 @@ def test_without_one_leader_there_are_no_locks(db: kvstore.Client) -> None:
 
 
 def test_a_renewal_whose_answer_was_lost_does_not_cost_the_lock() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         def swallow(call: pb.Call) -> bool | None:
             """The leader does what it is asked for, and says nothing."""
             if call.WhichOneof("body") != "write" or decode_batch(call.write.commands).commands[0].kind != Kind.PUT:
@@ -145,4 +145,4 @@ def test_a_renewal_whose_answer_was_lost_does_not_cost_the_lock() -> None:
             assert lock.fence == fence and not lock.lost
         assert not await db.exists("jobs")
 
-    play(scene)
+    play(scenario)

@@ -17,11 +17,11 @@ from tests.client import virtual_client
 from tests.client.fake_feeds import FeedCluster, ReplicaCluster
 from tests.client.virtual_time import now, turns
 
-Scene = Callable[[FeedCluster, AsyncClient], Awaitable[Any]]
+Scenario = Callable[[FeedCluster, AsyncClient], Awaitable[Any]]
 
 
-def play(scene: Scene, **parts: int) -> None:
-    virtual_client.play(scene, FeedCluster(**parts))  # type: ignore[arg-type]  # it is the cluster that the scene gets
+def play(scenario: Scenario, **parts: int) -> None:
+    virtual_client.play(scenario, FeedCluster(**parts))  # type: ignore[arg-type]  # it is the cluster that the scene gets
 
 
 async def take(events: AsyncWatch[Any], count: int) -> list[Event[Any]]:
@@ -33,22 +33,22 @@ def pairs(events: list[Event[Any]]) -> list[tuple[bytes, Any]]:
 
 
 def test_what_is_written_after_the_beginning_is_told() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         cluster.write((b"a", b"before"))
         async with db.watch() as events:
             cluster.write((b"a", b"1"))
             cluster.write((b"b", b"2"))
             cluster.write((b"a", None))
-            told = await take(events, 3)
-        assert sorted(pairs(told), key=str) == sorted([(b"a", b"1"), (b"b", b"2"), (b"a", None)], key=str)
-        assert [event.kind for event in told if event.key == b"a"] == [EventKind.PUT, EventKind.DELETE]
-        assert str(told[0].operation).startswith("7-") and told[0].version is not None
+            reported = await take(events, 3)
+        assert sorted(pairs(reported), key=str) == sorted([(b"a", b"1"), (b"b", b"2"), (b"a", None)], key=str)
+        assert [event.kind for event in reported if event.key == b"a"] == [EventKind.PUT, EventKind.DELETE]
+        assert str(reported[0].operation).startswith("7-") and reported[0].version is not None
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_view_is_watched_through_its_prefix_and_codec() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         users = db.space("user:", codec=codecs.json)
         async with users.watch(prefix="a") as some, users.watch("bob") as bob:
             cluster.write((b"other", b"?"))
@@ -57,41 +57,41 @@ def test_a_view_is_watched_through_its_prefix_and_codec() -> None:
             assert pairs(await take(some, 1)) == [(b"ada", {"age": 36})]
             assert pairs(await take(bob, 1)) == [(b"bob", 1)]
 
-    play(scene)
+    play(scenario)
 
 
 @pytest.mark.parametrize("at_once", [1, 2, 1_000])
 def test_from_every_cursor_on_nothing_is_missing(at_once: int) -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
-        cluster.told_at_once = at_once
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        cluster.changes_per_reply = at_once
         async with db.watch() as events:
             for number in range(8):
                 cluster.write((b"k%d" % number, b"x"))
-            told = await take(events, 8)
-            assert events.cursor == told[-1].cursor
-        for nth, event in enumerate(told, 1):
+            reported = await take(events, 8)
+            assert events.cursor == reported[-1].cursor
+        for nth, event in enumerate(reported, 1):
             async with db.watch(since=event.cursor) as again:
                 rest = await take(again, 8 - nth)
-            assert sorted(pairs(rest)) == sorted(pairs(told[nth:]))
+            assert sorted(pairs(rest)) == sorted(pairs(reported[nth:]))
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_was_written_together_comes_together_and_again_from_its_middle() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         keys = cluster.keys_of_group(1, 3)
         async with db.watch() as events:
             cluster.write(*((key, b"x") for key in keys))
-            told = await take(events, 3)
-        assert [event.more for event in told] == [True, True, False]
-        async with db.watch(since=told[1].cursor) as again:
-            assert pairs(await take(again, 3)) == pairs(told)
+            reported = await take(events, 3)
+        assert [event.more for event in reported] == [True, True, False]
+        async with db.watch(since=reported[1].cursor) as again:
+            assert pairs(await take(again, 3)) == pairs(reported)
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_new_leader_goes_on() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         group = cluster.group_of(b"key")
         async with db.watch("key") as events:
             cluster.write((b"key", b"1"))
@@ -108,11 +108,11 @@ def test_a_new_leader_goes_on() -> None:
             cluster.write((b"key", b"3"))
             assert pairs(await take(events, 1)) == [(b"key", b"3")]
 
-    play(scene)
+    play(scenario)
 
 
 def test_who_only_waits_takes_no_node_for_silent_and_delays_nobody() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch() as events:
             waiting = asyncio.ensure_future(anext(events))
             await asyncio.sleep(30)
@@ -124,11 +124,11 @@ def test_who_only_waits_takes_no_node_for_silent_and_delays_nobody() -> None:
             cluster.write((b"key", b"1"))
             assert (await waiting).value == b"1"
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_snapshot_first_and_then_the_rest_without_a_gap() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         for number in range(20):
             cluster.write((b"k%02d" % number, b"old"))
         state: dict[bytes, Any] = {}
@@ -142,11 +142,11 @@ def test_a_snapshot_first_and_then_the_rest_without_a_gap() -> None:
                 event = await anext(events)
                 state[event.key] = event.value
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_interrupted_snapshot_goes_on_where_it_was() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         for number in range(6):
             cluster.write((b"k%d" % number, b"old"))
         async with db.watch(snapshot=True) as events:
@@ -157,11 +157,11 @@ def test_an_interrupted_snapshot_goes_on_where_it_was() -> None:
         assert {event.kind for event in first} == {EventKind.SNAPSHOT}
         assert sorted(pairs(rest)) == [(b"k0", b"new"), (b"k3", b"old"), (b"k4", b"old"), (b"k5", b"old")]
 
-    play(scene)
+    play(scenario)
 
 
 def test_what_is_gone_from_the_log_is_said_and_a_snapshot_heals_it() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("key") as events:
             saved = events.cursor
         cluster.write((b"key", b"1"))
@@ -170,31 +170,31 @@ def test_what_is_gone_from_the_log_is_said_and_a_snapshot_heals_it() -> None:
         with pytest.raises(FeedCompacted):
             await anext(db.watch("key", since=saved))
         async with db.watch("key", since=saved, snapshot=True) as events:
-            told = await take(events, 2)
-        assert [(event.kind, event.value) for event in told] == [
+            reported = await take(events, 2)
+        assert [(event.kind, event.value) for event in reported] == [
             (EventKind.COMPACTED, None),
             (EventKind.SNAPSHOT, b"2"),
         ]
 
-    play(scene)
+    play(scenario)
 
 
 def test_who_is_late_is_told_once() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
-        cluster.told_at_once, cluster.behind_ms = 1, 9_000
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        cluster.changes_per_reply, cluster.behind_ms = 1, 9_000
         async with db.watch("key") as events:
             for number in range(4):
                 cluster.write((b"key", b"%d" % number))
-            told = await take(events, 5)
-        assert [event.kind for event in told] == [EventKind.LAGGING] + 4 * [EventKind.PUT]
-        assert told[0].behind == 9.0
+            reported = await take(events, 5)
+        assert [event.kind for event in reported] == [EventKind.LAGGING] + 4 * [EventKind.PUT]
+        assert reported[0].behind == 9.0
 
-    play(scene)
+    play(scenario)
 
 
 def test_who_does_not_look_gets_one_answer_of_each_partition() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
-        cluster.told_at_once = 1
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        cluster.changes_per_reply = 1
         async with db.watch("key") as events:
             for number in range(50):
                 cluster.write((b"key", b"%d" % number))
@@ -204,13 +204,13 @@ def test_who_does_not_look_gets_one_answer_of_each_partition() -> None:
             assert len(calls) <= 3
             assert [event.value for event in await take(events, 49)] == [b"%d" % number for number in range(1, 50)]
 
-    play(scene)
+    play(scenario)
 
 
 def test_who_does_not_look_takes_back_questions_when_there_is_much_to_read(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_polls, "UNREAD_BYTES_MAX", 50_000)
 
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch() as events:
             cluster.write((b"first", b"1"))
             assert (await anext(events)).value == b"1"
@@ -221,11 +221,11 @@ def test_who_does_not_look_takes_back_questions_when_there_is_much_to_read(monke
             assert 50_000 <= events._polls._unread < 70_000 and len(events._polls._pending) < 8
             assert {event.key for event in await take(events, 64)} == {b"%d" % number for number in range(64)}
 
-    play(scene, partitions=64)
+    play(scenario, partitions=64)
 
 
 def test_progress_is_told_when_nothing_happens() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("key", progress="2s") as events:
             begun = now()
             event = await anext(events)
@@ -234,11 +234,11 @@ def test_progress_is_told_when_nothing_happens() -> None:
             async with db.watch("key", since=event.cursor) as again:
                 assert pairs(await take(again, 1)) == [(b"key", b"1")]
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_outage_is_waited_for_and_raised_when_it_lasts() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("key", outage=100) as events:
             for name in cluster.nodes:
                 cluster.kill(name)
@@ -250,11 +250,11 @@ def test_an_outage_is_waited_for_and_raised_when_it_lasts() -> None:
             cluster.write((b"key", b"1"))
             assert pairs(await take(events, 1)) == [(b"key", b"1")]
 
-    play(scene)
+    play(scenario)
 
 
 def test_cursors_of_something_else_are_refused() -> None:
-    async def scene(cluster: FeedCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         cluster.add_keyspace("other")
         async with db.watch("key") as events:
             narrow = events.cursor
@@ -268,7 +268,7 @@ def test_cursors_of_something_else_are_refused() -> None:
         with pytest.raises(UnknownKeyspace):
             await anext(db.keyspace("absent").watch())
 
-    play(scene)
+    play(scenario)
 
 
 # ── without a leader ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -283,27 +283,27 @@ def known(*writes: tuple[int, bytes]) -> Versions:
 MILK, TEA, BOTH = known((1, b"milk")), known((2, b"tea")), known((1, b"milk"), (2, b"tea"))
 
 
-def play_replicas(scene: Callable[[ReplicaCluster, AsyncClient], Awaitable[Any]]) -> None:
-    virtual_client.play(scene, ReplicaCluster())  # type: ignore[arg-type]
+def play_replicas(scenario: Callable[[ReplicaCluster, AsyncClient], Awaitable[Any]]) -> None:
+    virtual_client.play(scenario, ReplicaCluster())  # type: ignore[arg-type]
 
 
 def test_a_write_is_not_told_by_every_replica_and_conflicts_are_shown() -> None:
-    async def scene(cluster: ReplicaCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: ReplicaCluster, db: AsyncClient) -> None:
         steps = [("n1", MILK), ("n2", TEA), ("n2", BOTH), ("n1", BOTH), ("n3", MILK), ("n3", BOTH)]
-        told = []
+        reported = []
         async with db.watch(progress=1) as events:
             for name, versions in steps:
                 cluster.learns(name, b"cart", versions)
-                told.append(await anext(events))
-        kinds = [event.kind for event in told]
+                reported.append(await anext(events))
+        kinds = [event.kind for event in reported]
         assert kinds == [EventKind.PUT, EventKind.PUT, EventKind.CONFLICT] + 3 * [EventKind.PROGRESS]
-        assert [sibling.value for sibling in told[2].siblings] == [b"milk", b"tea"]
+        assert [sibling.value for sibling in reported[2].siblings] == [b"milk", b"tea"]
 
-    play_replicas(scene)
+    play_replicas(scenario)
 
 
 def test_replicas_may_restart_one_after_the_other_but_not_all_at_once() -> None:
-    async def scene(cluster: ReplicaCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: ReplicaCluster, db: AsyncClient) -> None:
         async with db.watch() as events:
             cluster.restart("n1")
             cluster.learns("n2", b"a", MILK)
@@ -323,11 +323,11 @@ def test_replicas_may_restart_one_after_the_other_but_not_all_at_once() -> None:
         with pytest.raises(FeedCompacted):
             await anext(db.watch(since=saved))
 
-    play_replicas(scene)
+    play_replicas(scenario)
 
 
 def test_a_replica_that_is_down_is_no_outage() -> None:
-    async def scene(cluster: ReplicaCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: ReplicaCluster, db: AsyncClient) -> None:
         cluster.kill("n3")
         async with db.watch(outage=10) as events:
             waiting = asyncio.ensure_future(anext(events))
@@ -335,4 +335,4 @@ def test_a_replica_that_is_down_is_no_outage() -> None:
             cluster.learns("n2", b"a", MILK)
             assert (await waiting).key == b"a"
 
-    play_replicas(scene)
+    play_replicas(scenario)

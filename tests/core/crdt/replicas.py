@@ -104,7 +104,7 @@ def removes(later: Event, earlier: Event, element: Any) -> bool:
     return removal.verb == Verb.REMOVE or removal.type in (Type.REGISTER, Type.MULTI_REGISTER)
 
 
-def told_slowly(events: frozenset[Event]) -> dict[tuple[str, ...], Any]:
+def replay_events(events: frozenset[Event]) -> dict[tuple[str, ...], Any]:
     """By path, what should be there: everything that nobody took away who had seen it."""
     found: dict[tuple[str, ...], Any] = {}
     for event in sorted(events, key=lambda each: each.number):

@@ -4,7 +4,7 @@ from hypothesis import given, settings
 
 from kvstore.core.causality import descends
 from kvstore.core.crdt.state import decode, encode, merged, merged_all, value_of
-from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, Replicas, flat, replicas, told_slowly
+from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, Replicas, flat, replay_events, replicas
 
 EXAMPLES = 150
 
@@ -51,7 +51,7 @@ def test_equal_states_have_equal_bytes(made: Replicas) -> None:
 @given(replicas())
 def test_what_is_there_is_what_nobody_took_away_who_had_seen_it(made: Replicas) -> None:
     for state, events in zip(made.states, made.events, strict=True):
-        assert flat(value_of(state)) == told_slowly(events)
+        assert flat(value_of(state)) == replay_events(events)
 
 
 @settings(max_examples=EXAMPLES)

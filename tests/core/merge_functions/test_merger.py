@@ -80,7 +80,7 @@ def test_a_merged_value_expires_with_the_last_of_its_parts() -> None:
 # ── piles ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Keeper:
+class Replica:
     """A replica that takes writes to one key, as those of both modes do."""
 
     def __init__(self, actor: int) -> None:
@@ -102,24 +102,24 @@ class Keeper:
 
 
 def test_blind_writes_do_not_pile_up_and_none_is_lost() -> None:
-    keeper = Keeper(1)
+    replica = Replica(1)
     for number in range(200):
-        keeper.put(b"%03d" % number, {})
-        assert len(keeper.known.siblings) <= SURPLUS_SIBLINGS
-    assert keeper.told() == [b"".join(b"%03d\n" % number for number in range(200))]
+        replica.put(b"%03d" % number, {})
+        assert len(replica.known.siblings) <= SURPLUS_SIBLINGS
+    assert replica.told() == [b"".join(b"%03d\n" % number for number in range(200))]
 
 
 def test_who_wrote_beside_a_pile_replaces_its_own_value_and_nothing_else() -> None:
-    keeper = Keeper(1)
+    replica = Replica(1)
     for number in range(SURPLUS_SIBLINGS):
-        keeper.put(b"%d" % number, {})
-    seen = keeper.put(b"mine", {})
-    assert len(keeper.known.siblings) == 2, "the pile, and what was written last"
+        replica.put(b"%d" % number, {})
+    seen = replica.put(b"mine", {})
+    assert len(replica.known.siblings) == 2, "the pile, and what was written last"
     assert not any(covers(seen, Dot(1, counter)) for counter in range(1, SURPLUS_SIBLINGS + 1)) and covers(
         seen, Dot(1, SURPLUS_SIBLINGS + 1)
     )
-    keeper.put(b"better", seen)
-    assert keeper.told() == [b"".join(b"%d\n" % number for number in range(SURPLUS_SIBLINGS)) + b"better\n"]
+    replica.put(b"better", seen)
+    assert replica.told() == [b"".join(b"%d\n" % number for number in range(SURPLUS_SIBLINGS)) + b"better\n"]
 
 
 def test_what_expires_is_in_no_pile() -> None:
@@ -145,24 +145,24 @@ def test_a_pile_of_deletes_is_one() -> None:
 def test_replicas_that_merge_piles_apart_come_to_the_same(seed: int) -> None:
     """Blind writes, writes that have seen their own, and replicas that hear of each other now and then."""
     rng = Random(seed)
-    keepers, written = [Keeper(actor) for actor in (1, 2, 3)], set()
+    replicas, written = [Replica(actor) for actor in (1, 2, 3)], set()
     for number in range(150):
-        keeper = rng.choice(keepers)
+        replica = rng.choice(replicas)
         if rng.random() < 0.2:
-            keeper.known = merged(keeper.known, rng.choice(keepers).known)
+            replica.known = merged(replica.known, rng.choice(replicas).known)
         elif rng.random() < 0.5:
-            keeper.put(b"%03d\n" % number, {})
+            replica.put(b"%03d\n" % number, {})
             written.add(number)
         else:
-            context = dict(keeper.known.context)
-            (before,) = keeper.told() or [b""]
-            keeper.put(b"%s%03d\n" % (before, number), context)
+            context = dict(replica.known.context)
+            (before,) = replica.told() or [b""]
+            replica.put(b"%s%03d\n" % (before, number), context)
             written.add(number)
-    everything = merged(merged(keepers[0].known, keepers[1].known), keepers[2].known)
-    for keeper in keepers:
-        keeper.known = merged(keeper.known, everything)
-    assert len({encode(keeper.known) for keeper in keepers}) == 1
-    assert keepers[0].told() == [b"".join(b"%03d\n" % number for number in sorted(written))]
+    everything = merged(merged(replicas[0].known, replicas[1].known), replicas[2].known)
+    for replica in replicas:
+        replica.known = merged(replica.known, everything)
+    assert len({encode(replica.known) for replica in replicas}) == 1
+    assert replicas[0].told() == [b"".join(b"%03d\n" % number for number in sorted(written))]
 
 
 # ── functions that go on for ever ────────────────────────────────────────────────────────────────────────────────────

@@ -30,7 +30,7 @@ def refused(number: int, value: bytes = b"old") -> DroppedValue:
     return lost(number, value, Reason.TOO_MANY_SIBLINGS)
 
 
-class Books:
+class LedgerHarness:
     """A ledger over a disk that shows what was written only after so many further batches, as the journal does."""
 
     def __init__(self, delay: int = 0, **config: int) -> None:
@@ -74,114 +74,114 @@ class Books:
         return [key for key, _ in self.engine.scan(table, bytes([table[0] + 1]))]
 
 
-def sizes(books: Books) -> tuple[int, int]:
-    return books.ledger.entries, books.ledger.size_bytes
+def sizes(harness: LedgerHarness) -> tuple[int, int]:
+    return harness.ledger.entries, harness.ledger.size_bytes
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])
 def test_what_was_lost_is_there_newest_first_also_after_a_restart(delay: int) -> None:
-    books = Books(delay)
-    books.step(lost(1), lost(2))
-    books.step(lost(3), refused(4))
-    books.step(lost(5))
-    before = sizes(books)
-    assert books.numbers() == [5, 4, 3, 2, 1] and before[0] == 5
-    books.restart()
-    assert books.numbers() == [5, 4, 3, 2, 1] and sizes(books) == before
-    books.now -= 1_000  # the clock was set back
-    books.step(lost(6))
-    assert books.numbers() == [6, 5, 4, 3, 2, 1]
+    harness = LedgerHarness(delay)
+    harness.step(lost(1), lost(2))
+    harness.step(lost(3), refused(4))
+    harness.step(lost(5))
+    before = sizes(harness)
+    assert harness.numbers() == [5, 4, 3, 2, 1] and before[0] == 5
+    harness.restart()
+    assert harness.numbers() == [5, 4, 3, 2, 1] and sizes(harness) == before
+    harness.now -= 1_000  # the clock was set back
+    harness.step(lost(6))
+    assert harness.numbers() == [6, 5, 4, 3, 2, 1]
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])
 def test_a_value_is_kept_once_however_often_it_is_dropped(delay: int) -> None:
-    books = Books(delay)
-    books.step(lost(1), lost(1))
-    books.step(lost(1), lost(2))
-    books.step(lost(1))
-    books.restart()
-    books.step(lost(2))
-    assert books.numbers() == [2, 1] and len(books.rows(CONFLICT)) == 2
+    harness = LedgerHarness(delay)
+    harness.step(lost(1), lost(1))
+    harness.step(lost(1), lost(2))
+    harness.step(lost(1))
+    harness.restart()
+    harness.step(lost(2))
+    assert harness.numbers() == [2, 1] and len(harness.rows(CONFLICT)) == 2
 
 
 def test_a_refused_value_that_another_node_took_and_lost_is_there_for_both_reasons() -> None:
-    books = Books()
-    books.step(lost(1, reason=Reason.CLOCK_AHEAD))
-    books.step(lost(1))
-    found = books.page(operation=(77, 1)).noted
+    harness = LedgerHarness()
+    harness.step(lost(1, reason=Reason.CLOCK_AHEAD))
+    harness.step(lost(1))
+    found = harness.page(operation=(77, 1)).noted
     assert [each.lost.reason for each in found] == [Reason.LAST_WRITER_WINS, Reason.CLOCK_AHEAD]
-    assert books.page(operation=(77, 2)) == Page([], 0)
+    assert harness.page(operation=(77, 2)) == Page([], 0)
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])
 def test_it_goes_when_its_time_is_over(delay: int) -> None:
-    books = Books(delay, kept_s=10)
-    books.step(lost(1), refused(2))
-    books.now += 5_000
-    books.step(lost(3))
-    books.now += 5_000
-    books.step()
-    assert books.numbers() == [3] and books.ledger.evicted == 0
-    books.step(lost(1))
-    assert books.numbers() == [1, 3], "it was dropped again"
-    books.now += 15_000
-    books.step()
-    assert books.numbers() == [] and sizes(books) == (0, 0)
-    assert books.rows(CONFLICT) == books.rows(CONFLICT_INDEX) == []
+    harness = LedgerHarness(delay, kept_s=10)
+    harness.step(lost(1), refused(2))
+    harness.now += 5_000
+    harness.step(lost(3))
+    harness.now += 5_000
+    harness.step()
+    assert harness.numbers() == [3] and harness.ledger.evicted == 0
+    harness.step(lost(1))
+    assert harness.numbers() == [1, 3], "it was dropped again"
+    harness.now += 15_000
+    harness.step()
+    assert harness.numbers() == [] and sizes(harness) == (0, 0)
+    assert harness.rows(CONFLICT) == harness.rows(CONFLICT_INDEX) == []
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])
 def test_the_oldest_make_room_and_are_counted(delay: int) -> None:
-    books = Books(delay, bytes_max=12_000)
+    harness = LedgerHarness(delay, bytes_max=12_000)
     for number in range(1, 101):
-        books.step(lost(number, b"x" * 900))
-        assert books.ledger.size_bytes <= 9_000
-    kept = books.numbers()
+        harness.step(lost(number, b"x" * 900))
+        assert harness.ledger.size_bytes <= 9_000
+    kept = harness.numbers()
     assert kept == list(range(100, 100 - len(kept), -1)) and 5 < len(kept) < 10
-    assert books.ledger.evicted == 100 - len(kept)
-    assert len(books.rows(CONFLICT)) == len(books.rows(CONFLICT_INDEX)) == len(kept)
-    books.step(lost(101, b"x" * 20_000))  # larger than all there is
-    assert books.numbers() == kept and books.ledger.evicted == 101 - len(kept)
+    assert harness.ledger.evicted == 100 - len(kept)
+    assert len(harness.rows(CONFLICT)) == len(harness.rows(CONFLICT_INDEX)) == len(kept)
+    harness.step(lost(101, b"x" * 20_000))  # larger than all there is
+    assert harness.numbers() == kept and harness.ledger.evicted == 101 - len(kept)
 
 
 def test_many_at_once_find_room_at_once() -> None:
-    books = Books(bytes_max=1 << 20)
+    harness = LedgerHarness(bytes_max=1 << 20)
     for first in range(0, 30_000, 10_000):
-        books.step(*(lost(number) for number in range(first, first + 10_000)))
-        assert books.ledger.size_bytes <= 3 << 18
-    assert books.ledger.evicted == 30_000 - books.ledger.entries
+        harness.step(*(lost(number) for number in range(first, first + 10_000)))
+        assert harness.ledger.size_bytes <= 3 << 18
+    assert harness.ledger.evicted == 30_000 - harness.ledger.entries
 
 
 def test_refusals_do_not_push_out_what_was_lost_without_a_word() -> None:
-    books = Books(bytes_max=12_000)
-    books.step(lost(1))
+    harness = LedgerHarness(bytes_max=12_000)
+    harness.step(lost(1))
     for number in range(2, 102):
-        books.step(refused(number, b"x" * 900))
-    assert books.numbers()[-1] == 1 and books.ledger.refused.size_bytes <= 3_000
+        harness.step(refused(number, b"x" * 900))
+    assert harness.numbers()[-1] == 1 and harness.ledger.refused.size_bytes <= 3_000
 
 
 def test_without_time_or_room_nothing_is_kept_but_counted() -> None:
     for config in ({"kept_s": 0}, {"bytes_max": 0}):
-        books = Books(**config)
-        books.step(lost(1))
-        assert [books.rows(table) for table in CONFLICT_TABLES] == [[], [], []]
-        assert (books.ledger.counts[Reason.LAST_WRITER_WINS], books.ledger.evicted) == (1, 1)
+        harness = LedgerHarness(**config)
+        harness.step(lost(1))
+        assert [harness.rows(table) for table in CONFLICT_TABLES] == [[], [], []]
+        assert (harness.ledger.counts[Reason.LAST_WRITER_WINS], harness.ledger.evicted) == (1, 1)
 
 
 def test_what_had_expired_is_not_lost() -> None:
-    books = Books()
-    books.step(lost(1, expires=WALL), lost(2, expires=WALL + 10_000))
-    assert books.numbers() == [2]
+    harness = LedgerHarness()
+    harness.step(lost(1, expires=WALL), lost(2, expires=WALL + 10_000))
+    assert harness.numbers() == [2]
 
 
 def test_pages_go_on_where_the_last_one_ended() -> None:
-    books = Books()
+    harness = LedgerHarness()
     for number in range(1, 11):
-        books.step(lost(number), lost(100 + number))
-    books.step(lost(200), group=GroupId(8))
+        harness.step(lost(number), lost(100 + number))
+    harness.step(lost(200), group=GroupId(8))
     found, before = [], 0
     while True:
-        page = books.page(limit=3, prefix=b"k1", before=before)
+        page = harness.page(limit=3, prefix=b"k1", before=before)
         assert len(page.noted) <= 3
         found += [each.lost.loser.sequence for each in page.noted]
         if not page.upto:
@@ -191,31 +191,31 @@ def test_pages_go_on_where_the_last_one_ended() -> None:
 
 
 def test_a_page_looks_at_so_many_rows_at_most() -> None:
-    books = Books()
-    books.step(lost(1))
-    books.step(*(lost(number) for number in range(1_000, 1_000 + PAGE_ROWS_MAX)))
-    page = books.page(prefix=b"k1\0")
+    harness = LedgerHarness()
+    harness.step(lost(1))
+    harness.step(*(lost(number) for number in range(1_000, 1_000 + PAGE_ROWS_MAX)))
+    page = harness.page(prefix=b"k1\0")
     assert page.noted == [] and page.upto
-    assert books.numbers(before=page.upto) == [1]
+    assert harness.numbers(before=page.upto) == [1]
 
 
 def test_who_counts_gets_no_values() -> None:
-    books = Books()
-    books.step(lost(1))
-    (noted,) = books.page(brief=True).noted
+    harness = LedgerHarness()
+    harness.step(lost(1))
+    (noted,) = harness.page(brief=True).noted
     assert noted.lost.loser.value is None and noted.lost.winner is None and noted.lost.id == lost(1).id
 
 
 def test_a_damaged_row_is_left_out_and_told() -> None:
-    books = Books()
-    books.step(lost(1), lost(2))
+    harness = LedgerHarness()
+    harness.step(lost(1), lost(2))
     for table in (CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS):
         batch = Batch()
-        batch.put(books.rows(table)[0], b"rubbish")
-        books.engine.commit(batch)
-    tick = books.tick()
-    page = books.ledger.read_page(tick, ConflictsRequest("n1", [GROUP]))
+        batch.put(harness.rows(table)[0], b"rubbish")
+        harness.engine.commit(batch)
+    tick = harness.tick()
+    page = harness.ledger.read_page(tick, ConflictsRequest("n1", [GROUP]))
     assert [each.lost.loser.sequence for each in page.noted] == [2]
     assert [what for _, what in tick.damaged] == ["a value in the conflict ledger fails its checksum (7 bytes)"]
-    books.restart()
-    assert books.ledger.entries == 2, "counted anew"
+    harness.restart()
+    assert harness.ledger.entries == 2, "counted anew"

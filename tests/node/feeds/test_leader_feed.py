@@ -37,7 +37,7 @@ class State:
         return [(self._newest[key], b"", 0)] if key in self._newest else []
 
 
-def told(
+def reported(
     *batches: LogBatch,
     answers: dict[int, tuple[int, ...]] | None = None,
     newest: dict[bytes, int] | None = None,
@@ -70,38 +70,42 @@ WHOLE: AdminResult = [[(b"a", FIRST), (b"b", FIRST + 1)]]
 
 @pytest.mark.parametrize("participants", [(), (4, 5)])
 def test_a_committed_share_is_told_whole(participants: tuple[int, ...]) -> None:
-    assert told(share(participants=participants), answers={5: (0, FIRST)}) == WHOLE
-    assert told(share(participants=participants), answers={5: (8, 0, FIRST)}) == [], "it was refused"
-    assert told(share(participants=participants), answers={5: (0, FIRST - 9)}) == [], "a retry"
+    assert reported(share(participants=participants), answers={5: (0, FIRST)}) == WHOLE
+    assert reported(share(participants=participants), answers={5: (8, 0, FIRST)}) == [], "it was refused"
+    assert reported(share(participants=participants), answers={5: (0, FIRST - 9)}) == [], "a retry"
 
 
 def test_a_prepared_share_has_written_nothing_until_its_verdict() -> None:
-    assert told(share(anchor=3), answers={5: (0, FIRST)}) == []
-    assert told(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST, b"b": FIRST + 1}) == WHOLE
-    assert told(Decision(CLIENT, 5, 0, PAIR)) == [], "it was aborted"
-    assert told(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST - 9, b"b": FIRST - 8}) == [], "told before"
+    assert reported(share(anchor=3), answers={5: (0, FIRST)}) == []
+    assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST, b"b": FIRST + 1}) == WHOLE
+    assert reported(Decision(CLIENT, 5, 0, PAIR)) == [], "it was aborted"
+    assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST - 9, b"b": FIRST - 8}) == [], (
+        "told before"
+    )
 
 
 def test_what_follows_a_transaction_keeps_its_stamps() -> None:
     last = batch_of(CLIENT, 0, [Command(6, PUT, b"c", b"1")])
     batches = (share(), DecisionQuery(CLIENT, 4), Decision(CLIENT, 3, 0), last)
-    assert told(*batches, answers={5: (8, 0, FIRST), 6: (0, FIRST + 4)}) == [[(b"c", FIRST + 4)]]
+    assert reported(*batches, answers={5: (8, 0, FIRST), 6: (0, FIRST + 4)}) == [[(b"c", FIRST + 4)]]
 
 
 def test_what_a_prepared_transaction_held_up_is_told_when_it_happened() -> None:
     put = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")])
-    assert told(put, newest={b"a": FIRST + 9}) == [], "it has no answer yet"
-    assert told(put, answers={1: (0, FIRST + 9)}, newest={b"a": FIRST + 9}) == []
-    assert told(share(), answers={5: (0, FIRST + 9)}) == []
+    assert reported(put, newest={b"a": FIRST + 9}) == [], "it has no answer yet"
+    assert reported(put, answers={1: (0, FIRST + 9)}, newest={b"a": FIRST + 9}) == []
+    assert reported(share(), answers={5: (0, FIRST + 9)}) == []
 
 
 def test_where_outcomes_are_forgotten_the_rows_tell_of_plain_writes() -> None:
     put, later = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")]), FIRST + 2 * WINDOW_STAMPS
     for newest in (FIRST, FIRST + 5):
-        assert told(put, newest={b"a": newest}, now=later) == [[(b"a", FIRST)]]
-    assert told(put, newest={b"a": FIRST - 5}, now=later) == [], "it was a retry"
-    assert told(batch_of(CLIENT, 0, [Command(1, DELETE, b"a")]), now=later) == [[(b"a", FIRST)]]
-    assert told(put, answers={1: (0, later)}, newest={b"a": later}, now=later) == [[(b"a", FIRST)]], "and done again"
+        assert reported(put, newest={b"a": newest}, now=later) == [[(b"a", FIRST)]]
+    assert reported(put, newest={b"a": FIRST - 5}, now=later) == [], "it was a retry"
+    assert reported(batch_of(CLIENT, 0, [Command(1, DELETE, b"a")]), now=later) == [[(b"a", FIRST)]]
+    assert reported(put, answers={1: (0, later)}, newest={b"a": later}, now=later) == [[(b"a", FIRST)]], (
+        "and done again"
+    )
 
 
 @pytest.mark.parametrize(
@@ -115,4 +119,4 @@ def test_where_outcomes_are_forgotten_the_rows_tell_of_plain_writes() -> None:
 )
 def test_what_nobody_can_tell_any_more_is_said(batch: LogBatch, newest: dict[bytes, int]) -> None:
     with pytest.raises(FeedCompacted):
-        told(batch, newest=newest, now=FIRST + 2 * WINDOW_STAMPS)
+        reported(batch, newest=newest, now=FIRST + 2 * WINDOW_STAMPS)

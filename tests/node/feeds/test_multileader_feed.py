@@ -23,7 +23,7 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KIB = 1 << 10
@@ -33,22 +33,22 @@ class Notes:
     """A multileader keyspace of one partition."""
 
     def __init__(self, conflicts: str = "siblings", **limits: int) -> None:
-        self.trio = Trio(multileader=MultileaderConfig(**limits))  # type: ignore[arg-type]
-        self.trio.run(3_000)
+        self.cluster = SteppedCluster(multileader=MultileaderConfig(**limits))  # type: ignore[arg-type]
+        self.cluster.run(3_000)
         settings = Settings("notes", mode="multileader", partitions=1, conflicts=conflicts)
-        assert self.trio.answer(N1, CreateKeyspaceRequest(settings)) == AdminResult()
-        self.trio.run(1_000)
-        self.group = GroupId(self.trio.group_of(b"any", "notes"))
+        assert self.cluster.answer(N1, CreateKeyspaceRequest(settings)) == AdminResult()
+        self.cluster.run(1_000)
+        self.group = GroupId(self.cluster.group_of(b"any", "notes"))
 
     def put(self, node: NodeId, key: bytes, value: bytes | None, context: bytes = b"") -> None:
-        self.trio.sequence += 1
+        self.cluster.sequence += 1
         kind = Kind.DELETE if value is None else Kind.PUT
-        command = Command(self.trio.sequence, kind.value, key, value or b"", context=context)
+        command = Command(self.cluster.sequence, kind.value, key, value or b"", context=context)
         request = WriteRequest(self.group, encode(batch_of(77, 0, [command])))
-        assert isinstance(self.trio.answer(node, request), Written)
+        assert isinstance(self.cluster.answer(node, request), Written)
 
     def known(self, node: NodeId, key: bytes) -> Versions:
-        answer = self.trio.answer(node, ReadRequest(self.group, [key]))
+        answer = self.cluster.answer(node, ReadRequest(self.group, [key]))
         assert isinstance(answer, Found), answer
         (record,) = msgspec.msgpack.decode(answer.versions)
         return decode(record) if record else EMPTY_VERSIONS
@@ -60,8 +60,8 @@ class Notes:
     def holds(self, node: NodeId, key: bytes) -> list[bytes]:
         return sorted(self.known(node, key).values)
 
-    def ask(self, node: NodeId, after: bytes = b"", prefix: bytes = b"") -> FeedFound:
-        answer = self.trio.answer(node, FeedRequest(self.group, after, prefix, wait_ms=500))
+    def request(self, node: NodeId, after: bytes = b"", prefix: bytes = b"") -> FeedFound:
+        answer = self.cluster.answer(node, FeedRequest(self.group, after, prefix, wait_ms=500))
         assert isinstance(answer, FeedFound), answer
         return answer
 
@@ -80,109 +80,109 @@ def values(found: FeedFound) -> list[tuple[bytes, list[bytes]]]:
 
 def test_every_leader_tells_what_all_have_written_and_in_their_order() -> None:
     notes = Notes()
-    begun = {node: notes.ask(node).position for node in notes.trio.names}
+    begun = {node: notes.request(node).position for node in notes.cluster.names}
     for number, node in enumerate((N1, N2, N1, N3)):
         notes.put(node, b"k%d" % number, b"v")
-        notes.trio.run(200)
+        notes.cluster.run(200)
     for node, position in begun.items():
-        assert values(notes.ask(node, position)) == [(b"k%d" % number, [b"v"]) for number in range(4)]
+        assert values(notes.request(node, position)) == [(b"k%d" % number, [b"v"]) for number in range(4)]
 
 
 def test_another_leader_goes_on_from_any_position() -> None:
     notes = Notes()
-    position = notes.ask(N1).position
+    position = notes.request(N1).position
     for number in range(4):
         notes.put((N1, N2)[number % 2], b"k%d" % number, b"v")
-        notes.trio.run(200)
-    told = decode_records(notes.ask(N1, position).feed)
-    keys = [key for _, rows in told for key, _ in rows]
-    for nth, (middle, _) in enumerate(told, 1):
-        for node in notes.trio.names:
-            assert [key for key, _ in events(notes.ask(node, middle))] == keys[nth:]
+        notes.cluster.run(200)
+    reported = decode_records(notes.request(N1, position).feed)
+    keys = [key for _, rows in reported for key, _ in rows]
+    for nth, (middle, _) in enumerate(reported, 1):
+        for node in notes.cluster.names:
+            assert [key for key, _ in events(notes.request(node, middle))] == keys[nth:]
 
 
 def test_who_comes_from_a_leader_that_knew_more_hears_of_both_siblings_in_the_end() -> None:
     notes = Notes()
-    position = notes.ask(N2).position
-    notes.trio.cut = {N1}
+    position = notes.request(N2).position
+    notes.cluster.cut = {N1}
     notes.put(N1, b"cart", b"milk")
     notes.put(N2, b"cart", b"tea")
-    found = notes.ask(N1, position)
+    found = notes.request(N1, position)
     assert values(found) == [(b"cart", [b"milk"])]
-    found = notes.ask(N2, found.position)
+    found = notes.request(N2, found.position)
     assert values(found) == [(b"cart", [b"tea"])]
-    notes.trio.cut = set()
-    notes.trio.run(3_000)
-    assert values(notes.ask(N2, found.position)) == [(b"cart", [b"milk", b"tea"])]
+    notes.cluster.cut = set()
+    notes.cluster.run(3_000)
+    assert values(notes.request(N2, found.position)) == [(b"cart", [b"milk", b"tea"])]
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("seed", range(4))
 def test_whoever_is_asked_the_last_that_is_told_of_a_key_is_what_it_holds(seed: int, conflicts: str) -> None:
     notes, rng = Notes(conflicts), Random(seed)
-    trio, told = notes.trio, dict[bytes, list[bytes]]()
-    position = notes.ask(N1).position
+    cluster, reported = notes.cluster, dict[bytes, list[bytes]]()
+    position = notes.request(N1).position
     for number in range(80):
-        node, key = rng.choice(trio.names), b"k%d" % rng.randrange(6)
+        node, key = rng.choice(cluster.names), b"k%d" % rng.randrange(6)
         match rng.randrange(8):
             case 0:
-                trio.cut = set() if trio.cut else {rng.choice(trio.names)}
+                cluster.cut = set() if cluster.cut else {rng.choice(cluster.names)}
             case 1 | 2:
-                found = notes.ask(node, position)
+                found = notes.request(node, position)
                 position = found.position
-                told.update(values(found))
+                reported.update(values(found))
             case 3:
                 notes.put(node, key, None, context=notes.context(node, key))
             case _:
                 notes.put(node, key, b"%d" % number, context=notes.context(node, key))
-    trio.cut = set()
-    trio.run(5_000)
-    told.update(values(notes.ask(rng.choice(trio.names), position)))
-    assert told == {key: notes.holds(N1, key) for key in told} and len(told) == 6
+    cluster.cut = set()
+    cluster.run(5_000)
+    reported.update(values(notes.request(rng.choice(cluster.names), position)))
+    assert reported == {key: notes.holds(N1, key) for key in reported} and len(reported) == 6
 
 
 def test_conflicts_are_events_with_all_siblings() -> None:
     notes = Notes()
-    position = notes.ask(N1).position
-    notes.trio.cut = {N1}
+    position = notes.request(N1).position
+    notes.cluster.cut = {N1}
     notes.put(N1, b"cart", b"milk")
     notes.put(N2, b"cart", b"tea")
-    notes.trio.cut = set()
-    notes.trio.run(3_000)
-    assert values(notes.ask(N1, position))[-1] == (b"cart", [b"milk", b"tea"])
+    notes.cluster.cut = set()
+    notes.cluster.run(3_000)
+    assert values(notes.request(N1, position))[-1] == (b"cart", [b"milk", b"tea"])
 
 
 def test_a_deleted_key_is_told_as_gone_and_old_values_do_not_come_last() -> None:
     for conflicts in ("siblings", "lww"):
         notes = Notes(conflicts)
-        position = notes.ask(N1).position
+        position = notes.request(N1).position
         notes.put(N1, b"a", b"1")
         notes.put(N1, b"a", None)
         notes.put(N1, b"b", b"1")
-        last = dict(values(notes.ask(N1, position)))
+        last = dict(values(notes.request(N1, position)))
         assert last == {b"a": [], b"b": [b"1"]}
 
 
 def test_a_restart_changes_nothing() -> None:
     notes = Notes()
-    trio, position = notes.trio, notes.ask(N1).position
+    cluster, position = notes.cluster, notes.request(N1).position
     notes.put(N1, b"a", b"1")
-    trio.run(200)
-    trio.crash(N1)
+    cluster.run(200)
+    cluster.crash(N1)
     notes.put(N2, b"a", b"2")
-    trio.start(N1)
-    trio.run(3_000)
-    assert {key for key, _ in events(notes.ask(N1, position))} == {b"a"}
-    assert values(notes.ask(N1, position))[-1] == (b"a", [b"1", b"2"])
+    cluster.start(N1)
+    cluster.run(3_000)
+    assert {key for key, _ in events(notes.request(N1, position))} == {b"a"}
+    assert values(notes.request(N1, position))[-1] == (b"a", [b"1", b"2"])
 
 
 def test_what_the_logs_have_lost_is_said() -> None:
     notes = Notes(log_bytes_max=KIB)
-    position = notes.ask(N1).position
+    position = notes.request(N1).position
     for number in range(40):
         notes.put(N1, b"%d" % number, b"v" * 100)
-        notes.trio.run(50)
-    notes.trio.run(5_000)
-    for node in notes.trio.names:
-        answer = notes.trio.answer(node, FeedRequest(notes.group, position))
+        notes.cluster.run(50)
+    notes.cluster.run(5_000)
+    for node in notes.cluster.names:
+        answer = notes.cluster.answer(node, FeedRequest(notes.group, position))
         assert isinstance(answer, Failure) and isinstance(answer.error(), FeedCompacted)

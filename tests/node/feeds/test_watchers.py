@@ -19,7 +19,7 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000
 PUT, DELETE, UPDATE = Kind.PUT.value, Kind.DELETE.value, Kind.UPDATE.value
@@ -28,27 +28,27 @@ PUT, DELETE, UPDATE = Kind.PUT.value, Kind.DELETE.value, Kind.UPDATE.value
 class Watched:
     """A keyspace of one partition, who writes there, and who watches."""
 
-    def __init__(self, trio: Trio) -> None:
-        self.trio = trio
-        assert trio.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("one", partitions=1))) == AdminResult()
-        trio.run(2_000)
-        self.group = GroupId(trio.group_of(b"any", "one"))
-        self.position = self.ask().position
+    def __init__(self, cluster: SteppedCluster) -> None:
+        self.cluster = cluster
+        assert cluster.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("one", partitions=1))) == AdminResult()
+        cluster.run(2_000)
+        self.group = GroupId(cluster.group_of(b"any", "one"))
+        self.position = self.request().position
 
     @property
     def leader(self) -> NodeId:
-        return self.trio.leader_of(b"any", "one")
+        return self.cluster.leader_of(b"any", "one")
 
     def write(self, *commands: Command, client: int = 77, atomic: bool = False) -> None:
         data = encode(batch_of(client, 0, commands, atomic=atomic))
-        assert isinstance(self.trio.answer(self.leader, WriteRequest(self.group, data)), Written)
+        assert isinstance(self.cluster.answer(self.leader, WriteRequest(self.group, data)), Written)
 
     def put(self, key: bytes, value: bytes) -> None:
-        self.trio.sequence += 1
-        self.write(Command(self.trio.sequence, PUT, key, value))
+        self.cluster.sequence += 1
+        self.write(Command(self.cluster.sequence, PUT, key, value))
 
-    def ask(self, after: bytes = b"", prefix: bytes = b"", *, is_key: bool = False, node: str = "") -> FeedFound:
-        answer = self.trio.answer(
+    def request(self, after: bytes = b"", prefix: bytes = b"", *, is_key: bool = False, node: str = "") -> FeedFound:
+        answer = self.cluster.answer(
             NodeId(node) if node else self.leader, FeedRequest(self.group, after, prefix, is_key, wait_ms=500)
         )
         assert isinstance(answer, FeedFound), answer
@@ -56,7 +56,7 @@ class Watched:
 
     def news(self, prefix: bytes = b"", **wish: bool) -> list[tuple[bytes, bytes | None]]:
         """Keys and values written since the last time."""
-        found = self.ask(self.position, prefix, **wish)
+        found = self.request(self.position, prefix, **wish)
         self.position = found.position
         return [(change.key, change.value) for change in changes(found)]
 
@@ -66,15 +66,15 @@ def changes(found: FeedFound) -> list[Change]:
 
 
 @pytest.fixture
-def trio() -> Trio:
-    nodes = Trio()
+def cluster() -> SteppedCluster:
+    nodes = SteppedCluster()
     nodes.run(FOUNDED_MS)
     return nodes
 
 
 @pytest.fixture
-def watched(trio: Trio) -> Watched:
-    return Watched(trio)
+def watched(cluster: SteppedCluster) -> Watched:
+    return Watched(cluster)
 
 
 def test_what_is_written_comes_in_its_order(watched: Watched) -> None:
@@ -85,25 +85,27 @@ def test_what_is_written_comes_in_its_order(watched: Watched) -> None:
 
 
 def test_who_waits_is_told_at_once_and_only_of_its_keys(watched: Watched) -> None:
-    trio, after = watched.trio, watched.position
+    cluster, after = watched.cluster, watched.position
     wishes = {"all": (b"", False), "users": (b"user:", False), "one": (b"user:1", True), "other": (b"u", True)}
     waiting = {
-        name: trio.ask(watched.leader, FeedRequest(watched.group, after, *wish, wait_ms=60_000), deadline_ms=90_000)
+        name: cluster.request(
+            watched.leader, FeedRequest(watched.group, after, *wish, wait_ms=60_000), deadline_ms=90_000
+        )
         for name, wish in wishes.items()
     }
     watched.put(b"cart:1", b"milk")
-    assert [name for name, handle in waiting.items() if handle in trio.answers] == ["all"]
+    assert [name for name, handle in waiting.items() if handle in cluster.answers] == ["all"]
     watched.put(b"user:10", b"Eve")
-    assert [name for name, handle in waiting.items() if handle in trio.answers] == ["all", "users"]
+    assert [name for name, handle in waiting.items() if handle in cluster.answers] == ["all", "users"]
     watched.put(b"user:1", b"Ada")
-    assert [name for name, handle in waiting.items() if handle in trio.answers] == ["all", "users", "one"]
-    told = trio.answers[waiting["one"]]
-    assert isinstance(told, FeedFound) and [change.value for change in changes(told)] == [b"Ada"]
+    assert [name for name, handle in waiting.items() if handle in cluster.answers] == ["all", "users", "one"]
+    reported = cluster.answers[waiting["one"]]
+    assert isinstance(reported, FeedFound) and [change.value for change in changes(reported)] == [b"Ada"]
 
 
 def test_who_waits_long_enough_hears_how_far_we_are(watched: Watched) -> None:
     watched.put(b"cart:1", b"milk")
-    found = watched.ask(watched.position, b"user:")
+    found = watched.request(watched.position, b"user:")
     assert (changes(found), found.behind_ms) == ([], 0)
     assert found.position != watched.position
     watched.position = found.position
@@ -124,90 +126,92 @@ def test_an_atomic_batch_arrives_whole_or_not_at_all(watched: Watched) -> None:
     pair = [Command(500, PUT, b"a", b"1"), Command(501, PUT, b"b", b"1")]
     watched.write(*pair, atomic=True)
     watched.write(Command(502, PUT, b"a", b"2"), Command(503, PUT, b"b", b"2", Condition.ABSENT.value), atomic=True)
-    found = watched.ask(watched.position)
+    found = watched.request(watched.position)
     assert [[change.key for change in together] for _, together in decode_changes(found.feed)] == [[b"a", b"b"]]
 
 
 def test_every_position_of_an_answer_can_be_gone_on_from(watched: Watched) -> None:
     watched.write(*(Command(500 + i, PUT, b"%d" % i, b"x") for i in range(5)))
     watched.put(b"last", b"x")
-    told = decode_changes(watched.ask(watched.position).feed)
-    keys = [change.key for _, together in told for change in together]
-    for nth, (position, _) in enumerate(told, 1):
-        assert [change.key for change in changes(watched.ask(position))] == keys[nth:]
+    reported = decode_changes(watched.request(watched.position).feed)
+    keys = [change.key for _, together in reported for change in together]
+    for nth, (position, _) in enumerate(reported, 1):
+        assert [change.key for change in changes(watched.request(position))] == keys[nth:]
 
 
 def test_values_that_merge_are_told_as_they_became(watched: Watched) -> None:
     add = updates.encode(updates.Update(updates.Type.COUNTER, updates.Verb.ADD, (2,)))
     for sequence in (500, 501):
         watched.write(Command(sequence, UPDATE, b"visits", add))
-    (first, second) = [change.value for change in changes(watched.ask(watched.position))]
-    state = watched.trio.nodes[watched.leader].groups.get(watched.group).state  # type: ignore[union-attr]
+    (first, second) = [change.value for change in changes(watched.request(watched.position))]
+    state = watched.cluster.nodes[watched.leader].groups.get(watched.group).state  # type: ignore[union-attr]
     assert first != second and state.read(b"visits")[1] == second  # type: ignore[union-attr, index]
 
 
 def test_a_new_leader_goes_on_where_the_old_one_stopped(watched: Watched) -> None:
     watched.put(b"a", b"1")
-    old, trio = watched.leader, watched.trio
+    old, cluster = watched.leader, watched.cluster
     assert watched.news() == [(b"a", b"1")]
-    waiting = trio.ask(old, FeedRequest(watched.group, watched.position, wait_ms=60_000), deadline_ms=90_000)
-    trio.cut.add(old)
-    trio.run(FOUNDED_MS)
-    assert isinstance(trio.answers[waiting], Failure), "it may not know what is written now"
+    waiting = cluster.request(old, FeedRequest(watched.group, watched.position, wait_ms=60_000), deadline_ms=90_000)
+    cluster.cut.add(old)
+    cluster.run(FOUNDED_MS)
+    assert isinstance(cluster.answers[waiting], Failure), "it may not know what is written now"
     watched.put(b"a", b"2")
-    trio.cut.clear()
-    trio.run(500)
+    cluster.cut.clear()
+    cluster.run(500)
     assert watched.news() == [(b"a", b"2")]
 
 
 def test_a_leader_whose_state_is_damaged_tells_nothing(watched: Watched) -> None:
     """It may be noticed when who waits is to hear how far it is."""
-    trio = watched.trio
+    cluster = watched.cluster
     waiting = [
-        trio.ask(watched.leader, FeedRequest(watched.group, watched.position, wait_ms=wait_ms), deadline_ms=90_000)
+        cluster.request(
+            watched.leader, FeedRequest(watched.group, watched.position, wait_ms=wait_ms), deadline_ms=90_000
+        )
         for wait_ms in (500, 2_500)
     ]
-    host = trio.nodes[watched.leader].groups.partition(watched.group)
+    host = cluster.nodes[watched.leader].groups.partition(watched.group)
     assert isinstance(host, LeaderPartition)
     host.carrier._drop_state()
-    trio.run(2_000)
-    assert all(isinstance(trio.answers[handle], Failure) for handle in waiting)
+    cluster.run(2_000)
+    assert all(isinstance(cluster.answers[handle], Failure) for handle in waiting)
 
 
 def test_any_node_passes_the_question_on(watched: Watched) -> None:
     watched.put(b"a", b"1")
-    for node in watched.trio.names:
-        assert [change.value for change in changes(watched.ask(watched.position, node=node))] == [b"1"]
+    for node in watched.cluster.names:
+        assert [change.value for change in changes(watched.request(watched.position, node=node))] == [b"1"]
 
 
 def test_a_restart_changes_nothing(watched: Watched) -> None:
     watched.write(Command(500, PUT, b"a", b"1"))
     watched.write(Command(501, PUT, b"a", b"refused", Condition.ABSENT.value))
     watched.write(Command(502, PUT, b"a", b"2"))
-    trio = watched.trio
-    for name in trio.names:
-        trio.crash(name)
-    for name in trio.names:
-        trio.start(name)
-    trio.run(FOUNDED_MS)
+    cluster = watched.cluster
+    for name in cluster.names:
+        cluster.crash(name)
+    for name in cluster.names:
+        cluster.start(name)
+    cluster.run(FOUNDED_MS)
     assert watched.news() == [(b"a", b"1"), (b"a", b"2")]
 
 
 def test_what_the_log_has_lost_is_said() -> None:
-    trio = Trio(raft=RaftConfig(log_entries_max=16))
-    trio.run(FOUNDED_MS)
-    watched = Watched(trio)
+    cluster = SteppedCluster(raft=RaftConfig(log_entries_max=16))
+    cluster.run(FOUNDED_MS)
+    watched = Watched(cluster)
     for number in range(60):
         watched.put(b"a", b"%d" % number)
-    trio.run(60_000)
+    cluster.run(60_000)
     for number in range(60):
         watched.put(b"a", b"%d" % number)
-    trio.run(60_000)
-    answer = trio.answer(watched.leader, FeedRequest(watched.group, watched.position))
+    cluster.run(60_000)
+    answer = cluster.answer(watched.leader, FeedRequest(watched.group, watched.position))
     assert isinstance(answer, Failure) and isinstance(answer.error(), FeedCompacted)
 
 
 def test_a_position_of_another_history_is_refused(watched: Watched) -> None:
     ahead = encode([(0, 1_000_000)])
-    answer = watched.trio.answer(watched.leader, FeedRequest(watched.group, ahead))
+    answer = watched.cluster.answer(watched.leader, FeedRequest(watched.group, ahead))
     assert isinstance(answer, Failure) and isinstance(answer.error(), InvalidRequest)

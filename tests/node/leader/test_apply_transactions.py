@@ -39,7 +39,7 @@ UPDATES = [
 ]
 
 
-class Drawn:
+class RandomLog:
     """A log, and a replica that never flushed, by which all others are judged."""
 
     def __init__(self, seed: int) -> None:
@@ -138,7 +138,7 @@ def seen(replica: Replica) -> list[object]:
 def test_all_replicas_say_and_hold_the_same(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "PARTS_PER_ROW", 1)  # many slices, to crash in between
     for seed in seeds:
-        drawn = Drawn(seed)
+        drawn = RandomLog(seed)
         replicas = [Replica(drawn.history), Replica(drawn.history)]
         for _ in range(100):
             drawn.append([drawn.batch() for _ in range(drawn.rng.randint(1, 3))])

@@ -54,8 +54,8 @@ def test_answers_are_the_same_in_memory_in_a_flush_and_in_rows(
     kept: ClientTable, engine: MemoryEngine, slice_answers: int
 ) -> None:
     give(kept, ANSWERS)
-    told = {sequence: kept.find(CLIENT, sequence, NOW + 10) for sequence in ANSWERS}
-    assert told == ANSWERS
+    reported = {sequence: kept.find(CLIENT, sequence, NOW + 10) for sequence in ANSWERS}
+    assert reported == ANSWERS
     kept.freeze()
     assert {sequence: kept.find(CLIENT, sequence, NOW + 10) for sequence in ANSWERS} == ANSWERS
     while kept.has_slices:
@@ -72,14 +72,14 @@ def test_a_row_that_was_read_is_read_again_once_it_was_flushed_anew(
     kept: ClientTable, engine: MemoryEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_table, "ROWS_READ_MAX", 2)
-    told: dict[int, Answer] = {}
+    reported: dict[int, Answer] = {}
     for number in range(6):
         sequence = number % 3 * ROW_SEQUENCES + number
         assert kept.find(CLIENT, sequence, NOW + 10) is None
-        told[sequence] = (0, NOW + number)
-        give(kept, {sequence: told[sequence]})
+        reported[sequence] = (0, NOW + number)
+        give(kept, {sequence: reported[sequence]})
         flush(kept, engine)
-        assert {each: kept.find(CLIENT, each, NOW + 10) for each in told} == told
+        assert {each: kept.find(CLIENT, each, NOW + 10) for each in reported} == reported
 
 
 @pytest.mark.parametrize("slice_parts", [1, 2, 1_000])
@@ -91,12 +91,12 @@ def test_runs_are_the_same_in_memory_in_a_flush_and_in_rows(
     window.written(603, 2, NOW + 600)  # goes on where the last one ended
     window.record_answer(605, (1, 0, NOW + 602))
     window.written(700, 1, NOW + 700)
-    told: dict[int, Answer | None] = {3 + i: (0, NOW + i) for i in range(602)}
-    told |= {605: (1, 0, NOW + 602), 700: (0, NOW + 700)}
-    told |= dict.fromkeys((0, 1, 2, 606, 699, 701, 100_000))
+    reported: dict[int, Answer | None] = {3 + i: (0, NOW + i) for i in range(602)}
+    reported |= {605: (1, 0, NOW + 602), 700: (0, NOW + 700)}
+    reported |= dict.fromkeys((0, 1, 2, 606, 699, 701, 100_000))
 
     def check(reader: ClientTable) -> None:
-        assert {sequence: reader.find(CLIENT, sequence, NOW + 1_000) for sequence in told} == told
+        assert {sequence: reader.find(CLIENT, sequence, NOW + 1_000) for sequence in reported} == reported
         assert reader.window(CLIENT).sequence_max == 700
 
     check(kept)

@@ -30,10 +30,10 @@ def test_what_a_full_log_did_not_take_is_asked_for_again() -> None:
 def test_a_new_leader_goes_on_after_what_was_told_and_what_was_written() -> None:
     clock = HybridClock()
     snapshots = ClosedTimestamps(clock)
-    written, told = stamp_at(Millis(NOW + 100)), stamp_at(Millis(NOW + 200))
+    written, reported = stamp_at(Millis(NOW + 100)), stamp_at(Millis(NOW + 200))
     assert snapshots.now(NOW, written) == written
-    snapshots.begin_term(Term(1), told)
-    assert clock.reserve(NOW, 1) > told
+    snapshots.begin_term(Term(1), reported)
+    assert clock.reserve(NOW, 1) > reported
 
 
 def test_a_new_leader_waits_until_its_clock_is_beyond_the_closed_timestamp() -> None:

@@ -197,10 +197,10 @@ def test_partitions_are_what_their_models_say_after_crashes_anywhere(seed: int) 
     for _ in range(100):
         log.append()
         for entry in log.entries[replica.state.applied.index :]:
-            told = replica.apply(entry)
+            reported = replica.apply(entry)
             expected = log.answers[entry.index - 1]
-            assert len(told) == len(expected)
-            assert all(batch in (None, answers) for batch, answers in zip(told, expected, strict=True))
+            assert len(reported) == len(expected)
+            assert all(batch in (None, answers) for batch, answers in zip(reported, expected, strict=True))
         for _ in range(rng.choice((0, 0, 3, 12))):
             replica.go_on_flushing(rng.randint(1, 4))
         if rng.random() < 0.2 and not replica.state.is_flushing:

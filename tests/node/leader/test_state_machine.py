@@ -26,7 +26,7 @@ CLIENTS = [1, 2, CLIENT_ID_MAX]
 SECOND = 1000 << COUNTER_BITS
 
 
-Drawn = tuple[Kind, bytes, bytes, Condition, str, int]
+RandomLog = tuple[Kind, bytes, bytes, Condition, str, int]
 COMMANDS = st.tuples(
     st.sampled_from(Kind), st.sampled_from(KEYS), st.binary(max_size=2), st.sampled_from(Condition),
     st.sampled_from(["current", "other"]), st.sampled_from([0, 0, 0, 1, 900, 5_000, 10**9]),
@@ -90,7 +90,7 @@ class PartitionMachine(RuleBasedStateMachine):
             answers = replica.state.apply(entry)
             assert [[whole(one) for one in batch] for batch in answers] == self.told[entry.index - 1]
 
-    def _command(self, client: int, drawn: Drawn, skip: int) -> Command:
+    def _command(self, client: int, drawn: RandomLog, skip: int) -> Command:
         kind, key, value, condition, which, ttl_ms = drawn
         current = self.model.read(key)
         stamp = current[0] if current is not None and which == "current" else self.next_stamp - 5
@@ -102,7 +102,7 @@ class PartitionMachine(RuleBasedStateMachine):
 
     @rule(client=st.sampled_from(CLIENTS), entries=st.lists(DRAWN_BATCHES, min_size=1, max_size=3),
           skip=st.sampled_from([0, 0, 0, 200]))  # fmt: skip
-    def write(self, client: int, entries: list[tuple[bool, list[Drawn]]], skip: int) -> None:
+    def write(self, client: int, entries: list[tuple[bool, list[RandomLog]]], skip: int) -> None:
         """Commands of one client, perhaps with holes in its operation numbers; no commands are a new leader's entry."""
         for atomic, drawn in entries:
             commands = [self._command(client, one, skip) for one in drawn]
@@ -123,7 +123,7 @@ class PartitionMachine(RuleBasedStateMachine):
             self._append([data], len(rows))
 
     @rule(client=st.sampled_from(CLIENTS), drawn=COMMANDS, back=st.integers(0, 3), atomic=st.booleans())
-    def reuse_operation_numbers(self, client: int, drawn: Drawn, back: int, atomic: bool) -> None:
+    def reuse_operation_numbers(self, client: int, drawn: RandomLog, back: int, atomic: bool) -> None:
         """A client that breaks the rules: another command under a number it used, beside one it did not."""
         used = max(0, self.sequences[client] - back)
         commands = [self._command(client, drawn, 0), self._command(client, drawn, 0)]
@@ -232,9 +232,9 @@ class PartitionMachine(RuleBasedStateMachine):
     def outcomes_are_known_as_long_as_they_count(self) -> None:
         for replica in self.replicas:
             for client, sequence in self.model.outcomes:
-                told = replica.state.outcome(client, sequence)
+                reported = replica.state.outcome(client, sequence)
                 expected = self.model.outcome(client, sequence, self.model.stamp)
-                assert (whole(told) if told is not None else None) == expected
+                assert (whole(reported) if reported is not None else None) == expected
 
     @invariant()
     def the_next_expiry_is_known(self) -> None:
@@ -251,18 +251,20 @@ class PartitionMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             horizon = History(count, seconds).horizon(replica.state.stamp)
             for key in KEYS:
-                told = replica.state.versions_of(key)
+                reported = replica.state.versions_of(key)
                 ever = self.model.versions.get(key, [])
-                assert len(told) <= max(1, count)
-                assert told == ever[: len(told)], "versions that never were, or not in their order"
-                for older, version in enumerate(told, 1):
+                assert len(reported) <= max(1, count)
+                assert reported == ever[: len(reported)], "versions that never were, or not in their order"
+                for older, version in enumerate(reported, 1):
                     rest = list(replica.state.iter_versions(key, before=version[0]))
-                    assert rest[: len(told) - older] == told[older:], "the past goes on elsewhere than it stopped"
+                    assert rest[: len(reported) - older] == reported[older:], (
+                        "the past goes on elsewhere than it stopped"
+                    )
                 if not self.purged:
                     must = self.model.kept(key, count if seconds else 1, horizon)
                     while must and must[-1][1] is None:
                         must.pop()  # a deletion that ends the past says as much as no row
-                    assert told[: len(must)] == must
+                    assert reported[: len(must)] == must
 
     def teardown(self) -> None:
         """However they flushed and crashed: in the end nothing is left of what was deleted and is past its time."""
@@ -312,8 +314,8 @@ def test_a_hot_key_leaves_no_more_on_disk_than_its_versions(versions: int) -> No
         sequence = written(replica, sequence, [b"hot", b"warm"] * 300)
         assert history_rows(replica) == 2 * (versions - 1)
     for key, last in ((b"hot", sequence - 2), (b"warm", sequence - 1)):
-        told = replica.state.versions_of(key)
-        assert [value for _, value, _ in told] == [b"%d" % (last - 2 * i) for i in range(versions)]
+        reported = replica.state.versions_of(key)
+        assert [value for _, value, _ in reported] == [b"%d" % (last - 2 * i) for i in range(versions)]
 
 
 @pytest.mark.parametrize("versions", [2, 5, 16])
@@ -323,8 +325,8 @@ def test_a_key_written_again_and_again_keeps_a_bounded_past_on_disk(versions: in
     for _ in range(200):
         sequence = written(replica, sequence, [b"slow"] * at_once)
         most = max(most, history_rows(replica))
-        told = replica.state.versions_of(b"slow")
-        assert [value for _, value, _ in told] == [
+        reported = replica.state.versions_of(b"slow")
+        assert [value for _, value, _ in reported] == [
             b"%d" % (sequence - 1 - i) for i in range(min(versions, sequence - 1))
         ]
     assert most <= flush.SLACK * versions + at_once

@@ -18,7 +18,7 @@ from tests.node.leaderless.test_partition import Carts
 RECORD = encode(Versions({5: 1}, (Sibling(5, 1, 1, b"v", 0, 0),)))
 
 
-class Five(Carts):
+class CartsOnFiveNodes(Carts):
     """Anti-entropy is too slow to do the work of hints here."""
 
     def __init__(self, *, guest_hints_max: int = 1_000, partitions: int = 1, **settings: object) -> None:
@@ -28,13 +28,13 @@ class Five(Carts):
         self.a, self.b, self.c = place.partition.replicas
         self.others = [name for name in self.names if name not in place.partition.replicas]
 
-    def guest(self, name: NodeId, key: bytes = b"k") -> HintStoreHost | None:
+    def hint_store(self, name: NodeId, key: bytes = b"k") -> HintStoreHost | None:
         return self.nodes[name].groups.hint_stores.get(self.group(key))
 
     def kept(self, owner: NodeId, key: bytes = b"k") -> int:
         """Hints for a replica, on all nodes together."""
-        guests = [self.guest(name, key) for name in self.nodes]
-        return sum(guest.hint_store.count(owner) for guest in guests if guest is not None)
+        guests = [self.hint_store(name, key) for name in self.nodes]
+        return sum(hint_store.hint_store.count(owner) for hint_store in guests if hint_store is not None)
 
     def lose(self, *names: NodeId) -> None:
         for name in names:
@@ -44,7 +44,7 @@ class Five(Carts):
 
 @pytest.mark.parametrize("sloppy", [{"sloppy": True}, {}])
 def test_with_two_replicas_of_three_down_a_sloppy_write_has_its_quorum(sloppy: dict[str, bool]) -> None:
-    five = Five(**sloppy)
+    five = CartsOnFiveNodes(**sloppy)
     five.lose(five.b, five.c)
     more = {} if sloppy else {"sloppy": Sloppy.YES.value}
     receipt = five.write(five.a, b"k", b"v", **more).receipt
@@ -54,7 +54,7 @@ def test_with_two_replicas_of_three_down_a_sloppy_write_has_its_quorum(sloppy: d
 
 
 def test_a_strict_write_is_refused_then_and_says_who_is_there() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c)
     failure = five.try_to_write(five.a, b"k", b"v", sloppy=Sloppy.NO.value)
     assert isinstance(failure, Failure) and failure.code == "QuorumUnreachable" and failure.definite
@@ -64,7 +64,7 @@ def test_a_strict_write_is_refused_then_and_says_who_is_there() -> None:
 
 def test_without_any_replica_nobody_waits_for_a_leader_that_there_is_not() -> None:
     """Stand-ins keep records, but do not take writes: the one who does must know what it adds to."""
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.a, five.b, five.c)
     names = " ".join((five.a, five.b, five.c))
     for failure in (five.try_to_write(five.others[0], b"k", b"v"), five.try_to_read(five.others[1], b"k")):
@@ -73,13 +73,13 @@ def test_without_any_replica_nobody_waits_for_a_leader_that_there_is_not() -> No
 
 
 def test_with_all_replicas_up_nothing_is_sloppy() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     assert not five.write(five.a, b"k", b"v").receipt.sloppy
-    assert all(five.guest(name) is None for name in five.nodes)
+    assert all(five.hint_store(name) is None for name in five.nodes)
 
 
 def test_too_many_down_is_too_many_for_hints_too() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c, five.others[0])
     failure = five.try_to_write(five.a, b"k", b"v", write_quorum=3)
     assert isinstance(failure, Failure) and failure.code == "QuorumUnreachable"
@@ -88,7 +88,7 @@ def test_too_many_down_is_too_many_for_hints_too() -> None:
 
 def test_hints_are_returned_and_nothing_of_the_guest_stays() -> None:
     """Even if the coordinator, with all that it had in mind, is gone."""
-    five = Five(sloppy=True, partitions=1)
+    five = CartsOnFiveNodes(sloppy=True, partitions=1)
     five.lose(five.b, five.c)
     for number in range(40):
         five.write(five.a, b"k%d" % number, b"v")
@@ -99,7 +99,7 @@ def test_hints_are_returned_and_nothing_of_the_guest_stays() -> None:
     records = [five.records(five.b, b"k%d" % number) for number in range(40)]
     assert all(records) and records == [five.records(five.c, b"k%d" % number) for number in range(40)]
     assert five.read(five.b, b"k7").values == [b"v"]
-    assert all(five.guest(name) is None for name in five.others)
+    assert all(five.hint_store(name) is None for name in five.others)
     for name in five.others:
         assert load_metadata(five.engines[name], five.group()) is None
         assert not list(five.engines[name].scan(*log_range(five.group())))
@@ -107,14 +107,14 @@ def test_hints_are_returned_and_nothing_of_the_guest_stays() -> None:
 
 
 def test_a_new_store_does_not_read_rows_whose_deletion_is_not_on_disk_yet() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b)
     five.write(five.a, b"old", b"v", write_quorum=3)
-    (name,) = [name for name in five.others if five.guest(name) is not None]
+    (name,) = [name for name in five.others if five.hint_store(name) is not None]
     rows = list(five.engines[name].scan(*log_range(five.group())))
     five.start(five.b)
     five.run(4_000)
-    assert rows and five.guest(name) is None
+    assert rows and five.hint_store(name) is None
     batch = Batch()
     for key, row in rows:
         batch.put(key, row)
@@ -125,7 +125,7 @@ def test_a_new_store_does_not_read_rows_whose_deletion_is_not_on_disk_yet() -> N
 
 
 def test_a_guest_that_restarts_has_its_hints() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c)
     for number in range(20):
         five.write(five.a, b"k%d" % number, b"v")
@@ -143,7 +143,7 @@ def test_a_guest_that_restarts_has_its_hints() -> None:
 
 def test_a_coordinator_that_starts_while_replicas_are_down_asks_stand_ins() -> None:
     """It has never heard the others, so that nobody told it that they went."""
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.a, five.b, five.c)
     five.start(five.a)
     five.run(3_000)
@@ -151,21 +151,21 @@ def test_a_coordinator_that_starts_while_replicas_are_down_asks_stand_ins() -> N
 
 
 def test_a_full_guest_refuses_and_the_write_that_has_its_quorum_succeeds() -> None:
-    five = Five(sloppy=True, guest_hints_max=3)
+    five = CartsOnFiveNodes(sloppy=True, guest_hints_max=3)
     five.lose(five.c)
     for number in range(10):
         assert isinstance(five.try_to_write(five.a, b"k%d" % number, b"v"), Written)
     five.run(300)
     assert five.kept(five.c) == 6, "three on each of two guests"
-    told = [hints_status(five.nodes[name]) for name in five.others]
-    assert [(each.kept, each.dropped) for each in told] == [({five.c: 3}, 7), ({five.c: 3}, 4)]
+    reported = [hints_status(five.nodes[name]) for name in five.others]
+    assert [(each.kept, each.dropped) for each in reported] == [({five.c: 3}, 7), ({five.c: 3}, 4)]
     assert hints_status(five.nodes[five.a]).waiting == {five.c: 10}
     more = five.try_to_write(five.a, b"more", b"v", write_quorum=3)
     assert isinstance(more, Failure) and more.code == "QuorumNotMet" and not more.definite
 
 
 def test_hints_beyond_all_limits_are_found_by_anti_entropy() -> None:
-    five = Five(sloppy=True, guest_hints_max=0)
+    five = CartsOnFiveNodes(sloppy=True, guest_hints_max=0)
     five.lose(five.c)
     five.write(five.a, b"k", b"v")
     assert five.kept(five.c) == 0
@@ -175,7 +175,7 @@ def test_hints_beyond_all_limits_are_found_by_anti_entropy() -> None:
 
 
 def test_a_full_disk_takes_no_hints_and_the_write_goes_on() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.c)
     for name in five.others:
         five.engines[name].size_bytes_max = 1
@@ -185,7 +185,7 @@ def test_a_full_disk_takes_no_hints_and_the_write_goes_on() -> None:
 
 
 def test_a_dropped_keyspace_drops_its_guests() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c)
     five.write(five.a, b"k", b"v")
     five.run(100)
@@ -201,17 +201,20 @@ def test_a_dropped_keyspace_drops_its_guests() -> None:
 
 
 def test_a_keyspace_dropped_while_the_guest_was_down_drops_it_too() -> None:
-    five = Five(sloppy=True)
+    five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.c)
     five.write(five.a, b"k", b"v")
     five.run(100)
     group = five.group()
-    (guest,) = [name for name in five.others if five.guest(name) is not None]
-    five.lose(guest)
+    (hint_store,) = [name for name in five.others if five.hint_store(name) is not None]
+    five.lose(hint_store)
     assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), AdminResult)
-    five.start(guest)
+    five.start(hint_store)
     five.run(3_000)
-    assert five.nodes[guest].groups.hint_stores.get(group) is None and load_metadata(five.engines[guest], group) is None
+    assert (
+        five.nodes[hint_store].groups.hint_stores.get(group) is None
+        and load_metadata(five.engines[hint_store], group) is None
+    )
 
 
 @pytest.mark.parametrize(
@@ -225,7 +228,7 @@ def test_a_keyspace_dropped_while_the_guest_was_down_drops_it_too() -> None:
 def test_hints_for_unknown_nodes_and_for_those_without_a_replica_are_refused(
     to_others: bool, owner: str, why: str
 ) -> None:
-    five = Five()
+    five = CartsOnFiveNodes()
     to = five.others[0] if to_others else five.b
     store = Store(5, [(b"k", RECORD)], five.others[1] if owner == "other" else NodeId(owner))
     refusal = refusal_of(five, to, five.group(), store)
@@ -235,7 +238,7 @@ def test_hints_for_unknown_nodes_and_for_those_without_a_replica_are_refused(
 
 
 def test_hints_for_a_partition_that_nobody_knows_are_refused() -> None:
-    five = Five()
+    five = CartsOnFiveNodes()
     refusal = refusal_of(five, five.others[0], GroupId(4_000), Store(5, [(b"k", RECORD)], five.c))
     assert "has no leaderless partition with group 4000" in refusal.why
     assert hints_status(five.nodes[five.others[0]]).refused == 1
@@ -245,12 +248,12 @@ def test_hints_for_a_partition_that_nobody_knows_are_refused() -> None:
     assert "no leaderless partition" in refusal.why
 
 
-def refusal_of(five: Five, to: NodeId, group: GroupId, store: Store) -> NotStored:
+def refusal_of(five: CartsOnFiveNodes, to: NodeId, group: GroupId, store: Store) -> NotStored:
     """What a node says to a hint that it should not take."""
     sender = five.a if to != five.a else five.b
     five.settle()
     frame = FrameArrived(sender, five.incarnations[sender], [(group, store)])
     five.step(to, [frame])
-    said = [event for name, event in five.inbox if name == sender and isinstance(event, FrameArrived)]
-    (refusal,) = [message for frame in said for _, message in frame.messages if isinstance(message, NotStored)]
+    output = [event for name, event in five.inbox if name == sender and isinstance(event, FrameArrived)]
+    (refusal,) = [message for frame in output for _, message in frame.messages if isinstance(message, NotStored)]
     return refusal

@@ -169,8 +169,8 @@ def test_damage_that_the_counting_has_not_reached_is_no_reason(replica: Replica)
 def test_pages_list_the_keys_of_leaves_around_damaged_rows(replica: Replica, limit: int, damaged: list[int]) -> None:
     for number in damaged:
         replica.damage(key(number))
-    dice = Random(limit)
-    leaves = {replica.tree.tree.leaf_of(key_hash(key(i))) for i in dice.sample(range(25), 12)}
+    rng = Random(limit)
+    leaves = {replica.tree.tree.leaf_of(key_hash(key(i))) for i in rng.sample(range(25), 12)}
     for wanted in (None, leaves):
         found, start, looked_at = list[tuple[bytes, int]](), b"", 0
         while True:

@@ -36,12 +36,12 @@ from kvstore.placement.keyspaces import Settings
 from kvstore.storage import entry_log
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-class Carts(Trio):
+class Carts(SteppedCluster):
     """Three nodes with a leaderless keyspace."""
 
     leaderless = LeaderlessConfig()
@@ -148,8 +148,8 @@ def test_replicas_that_were_told_nothing_find_out_and_mend_it() -> None:
     carts.start(N3)
     carts.run(12_000)
     assert all(carts.records(N3, b"k%d" % n) == carts.records(N1, b"k%d" % n) != b"" for n in range(300))
-    told = carts.nodes[N1].groups.leaderless_partition(carts.group()).replica.anti_entropy.counts  # type: ignore[union-attr]
-    assert told.pushed == 60 and told.false_repairs == 0
+    reported = carts.nodes[N1].groups.leaderless_partition(carts.group()).replica.anti_entropy.counts  # type: ignore[union-attr]
+    assert reported.pushed == 60 and reported.false_repairs == 0
 
 
 def test_what_quorum_reads_find_stale_is_measured() -> None:
@@ -228,7 +228,7 @@ def test_a_comparison_that_takes_too_long_says_so_in_time() -> None:
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
     carts.cut = {N3}  # nobody has noticed yet
-    handle = carts.ask(N1, RepairRequest(carts.group(), N1, [N3]), 800)
+    handle = carts.request(N1, RepairRequest(carts.group(), N1, [N3]), 800)
     carts.run(700)
     answer = carts.answers[handle]
     assert isinstance(answer, AdminResult)
@@ -282,9 +282,9 @@ def test_the_log_on_disk_begins_where_the_place_says() -> None:
     carts.run(1_500)
     carts.write(N1, b"last", b"v")
     for name in carts.names:
-        place = load_metadata(carts.engines[name], carts.group())
-        assert place is not None and place.log_start.index >= 30
-        entries = entry_log.load(carts.engines[name], carts.group(), place.log_start.index)
+        metadata = load_metadata(carts.engines[name], carts.group())
+        assert metadata is not None and metadata.log_start.index >= 30
+        entries = entry_log.load(carts.engines[name], carts.group(), metadata.log_start.index)
         assert len(list(carts.engines[name].scan(*log_range(carts.group())))) == len(entries) >= 1
 
 
@@ -404,15 +404,15 @@ def test_writes_of_one_tick_travel_together_and_are_answered_each_by_itself() ->
         Command(1, Kind.PUT.value, b"k", b"b"),
         Command(1, Kind.PUT.value, b"j", b"c", 0, 0, encode_context(senseless)),
     ]
-    asked = [
+    requested = [
         ClientRequest(
             client, WriteRequest(carts.group(), encode(CommandBatch(client, 0, False, [command]))), Millis(1 << 40)
         )
         for client, command in enumerate(commands, start=1_000)
     ]
-    carts.step(N1, asked)
+    carts.step(N1, requested)
     carts.run(100)
-    answers = [carts.answers[one.handle] for one in asked]
+    answers = [carts.answers[one.handle] for one in requested]
     assert [type(answer) for answer in answers] == [Written, Written, Failure]
     assert host.replica.last.index == before + 1, "one entry for all of them"
     assert all(sorted(carts.read(name, b"k").values) == [b"a", b"b"] for name in carts.names)
@@ -430,13 +430,13 @@ def test_what_travels_together_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     assert host is not None
     before = host.replica.last.index
     monkeypatch.setattr("kvstore.node.causal_partition.BATCH_BYTES_MAX", 1)
-    asked = [
+    requested = [
         ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40))
         for client in (1_000, 1_001, 1_002)
     ]
-    carts.step(N1, asked)
+    carts.step(N1, requested)
     carts.run(100)
-    assert all(isinstance(carts.answers[one.handle], Written) for one in asked)
+    assert all(isinstance(carts.answers[one.handle], Written) for one in requested)
     assert host.replica.last.index == before + 3, "each by itself, for each is too large already"
 
 

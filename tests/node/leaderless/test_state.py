@@ -221,7 +221,7 @@ class QuorumMachine(RuleBasedStateMachine):
         self.elsewhere[key] = self._written(known, THERE, value, client, {} if blind else known.context)
 
     @rule(key=st.sampled_from(KEYS))
-    def hear(self, key: bytes) -> None:
+    def receive(self, key: bytes) -> None:
         theirs, ours = self.elsewhere.get(key, EMPTY_VERSIONS), self.replica.state.known(key)
         together = self._kept(merged(ours, theirs))
         if together is not ours:
@@ -439,9 +439,9 @@ def test_a_damaged_row_is_refused_by_name_until_a_record_is_put_in_its_place(rep
     replica.take([(b"a", one(b"1")), (b"b", one(b"2")), (b"c", one(b"3"))], [])
     replica.flush()
     damage(replica.engine, value_prefix(DATA) + b"b")
-    for ask in (replica.state.known, replica.state.record, replica.state.digest):
+    for request in (replica.state.known, replica.state.record, replica.state.digest):
         with pytest.raises(Corruption) as error:
-            ask(b"b")
+            request(b"b")
         assert error.value.key == b"b"
     with pytest.raises(Corruption) as error:
         replica.state.page(b"", b"", 0, 1 << 20)
@@ -464,16 +464,16 @@ def test_a_row_that_holds_no_versions_is_refused(replica: Replica) -> None:
 
 
 def test_the_tree_is_told_that_nobody_can_tell_what_a_damaged_row_was(replica: Replica) -> None:
-    told: list[tuple[bytes, bytes | None]] = []
+    reported: list[tuple[bytes, bytes | None]] = []
 
     class Watch:
         has_rows = True
 
         def on_change(self, key: bytes, before: bytes | None, after: bytes) -> None:
-            told.append((key, before))
+            reported.append((key, before))
 
         def put_rows(self, batch: Batch, changes: list[Change]) -> None:
-            told.extend((key, before) for key, before, _ in changes)
+            reported.extend((key, before) for key, before, _ in changes)
 
     replica.take([(b"a", one(b"1"))], [])
     replica.flush()
@@ -481,7 +481,7 @@ def test_the_tree_is_told_that_nobody_can_tell_what_a_damaged_row_was(replica: R
     replica.state.tree = Watch()
     replica.take([(b"a", one(b"2", 2)), (b"a", one(b"3", 3)), (b"n", one(b"4", 4))], [])
     replica.flush()
-    assert told == [(b"a", None), (b"a", encode(one(b"2", 2))), (b"n", b""), (b"a", None), (b"n", b"")]
+    assert reported == [(b"a", None), (b"a", encode(one(b"2", 2))), (b"n", b""), (b"a", None), (b"n", b"")]
 
 
 def test_the_tree_sees_the_record_on_its_way_to_the_disk_and_not_the_row(replica: Replica) -> None:

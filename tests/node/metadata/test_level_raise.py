@@ -15,7 +15,7 @@ from kvstore.node.requests import AdminResult, HoldLevelRequest
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import meta_key
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
@@ -26,8 +26,8 @@ def older_release(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def trio() -> Trio:
-    made = Trio()
+def cluster() -> SteppedCluster:
+    made = SteppedCluster()
     made.run(3_000)
     assert levels(made) == [1, 1, 1]
     return made
@@ -39,37 +39,37 @@ def release(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     return lambda: monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 2)
 
 
-def levels(trio: Trio) -> list[int]:
-    return [node.groups.metadata.level for node in trio.nodes.values()]
+def levels(cluster: SteppedCluster) -> list[int]:
+    return [node.groups.metadata.level for node in cluster.nodes.values()]
 
 
-def waits_for(trio: Trio, name: NodeId = N1) -> list[str]:
-    return trio.nodes[name].level_raise.status.waits_for
+def waits_for(cluster: SteppedCluster, name: NodeId = N1) -> list[str]:
+    return cluster.nodes[name].level_raise.status.waits_for
 
 
-def test_a_release_without_a_newer_level_raises_nothing(trio: Trio) -> None:
-    trio.run(5_000)
-    assert levels(trio) == [1, 1, 1] and trio.format_levels == {N1: 1, N2: 1, N3: 1}
+def test_a_release_without_a_newer_level_raises_nothing(cluster: SteppedCluster) -> None:
+    cluster.run(5_000)
+    assert levels(cluster) == [1, 1, 1] and cluster.format_levels == {N1: 1, N2: 1, N3: 1}
 
 
-def test_the_level_rises_when_all_nodes_are_up(trio: Trio, release: Callable[[], None]) -> None:
-    trio.crash(N3)
-    trio.run(2_000)
+def test_the_level_rises_when_all_nodes_are_up(cluster: SteppedCluster, release: Callable[[], None]) -> None:
+    cluster.crash(N3)
+    cluster.run(2_000)
     release()
-    trio.run(2_000)
-    assert levels(trio) == [1, 1] and waits_for(trio) == ["n3 is down"]
-    trio.start(N3)
-    trio.run(2_000)
-    assert levels(trio) == [2, 2, 2] and waits_for(trio) == []
-    assert trio.format_levels == {N1: 2, N2: 2, N3: 2}
-    assert all(node.ring is not None and node.ring.level == 2 for node in trio.nodes.values())
+    cluster.run(2_000)
+    assert levels(cluster) == [1, 1] and waits_for(cluster) == ["n3 is down"]
+    cluster.start(N3)
+    cluster.run(2_000)
+    assert levels(cluster) == [2, 2, 2] and waits_for(cluster) == []
+    assert cluster.format_levels == {N1: 2, N2: 2, N3: 2}
+    assert all(node.ring is not None and node.ring.level == 2 for node in cluster.nodes.values())
 
 
 def test_a_node_of_the_older_release_keeps_the_level(
-    trio: Trio, release: Callable[[], None], monkeypatch: pytest.MonkeyPatch
+    cluster: SteppedCluster, release: Callable[[], None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if the node ran the newer release before: what it announced then does not count any more."""
-    send = trio._send
+    send = cluster._send
     older = {N3}
 
     def without_level(name: NodeId, peer: NodeId, messages: list) -> None:
@@ -81,95 +81,99 @@ def test_a_node_of_the_older_release_keeps_the_level(
             ]  # fmt: skip
         send(name, peer, messages)
 
-    monkeypatch.setattr(trio, "_send", without_level)
+    monkeypatch.setattr(cluster, "_send", without_level)
     release()
-    trio.run(2_000)
-    assert levels(trio) == [1, 1, 1] and waits_for(trio) == ["n3 reads only level 1"]
+    cluster.run(2_000)
+    assert levels(cluster) == [1, 1, 1] and waits_for(cluster) == ["n3 reads only level 1"]
 
-    peer = trio.nodes[N1].liveness.peers[N3]
+    peer = cluster.nodes[N1].liveness.peers[N3]
     peer.newest_level = 2
-    trio.crash(N3)
-    trio.run(2_000)
-    trio.step(N1, [FrameArrived(N3, trio.incarnations[N3], [])])
+    cluster.crash(N3)
+    cluster.run(2_000)
+    cluster.step(N1, [FrameArrived(N3, cluster.incarnations[N3], [])])
     assert peer.up and peer.newest_level == 1, "a frame came, and no heartbeat yet"
 
-    trio.start(N3)
+    cluster.start(N3)
     older.clear()
-    trio.run(2_000)
-    assert levels(trio) == [2, 2, 2]
+    cluster.run(2_000)
+    assert levels(cluster) == [2, 2, 2]
 
 
-def test_a_hold_at_one_node_is_enough_and_outlives_the_process(trio: Trio, release: Callable[[], None]) -> None:
-    assert trio.answer(N1, HoldLevelRequest(N2, held=True)) == AdminResult()
-    trio.crash(N2)
-    trio.start(N2)
+def test_a_hold_at_one_node_is_enough_and_outlives_the_process(
+    cluster: SteppedCluster, release: Callable[[], None]
+) -> None:
+    assert cluster.answer(N1, HoldLevelRequest(N2, held=True)) == AdminResult()
+    cluster.crash(N2)
+    cluster.start(N2)
     release()
-    trio.run(3_000)
-    assert levels(trio) == [1, 1, 1] and waits_for(trio) == ["n2 holds it back"]
-    assert trio.nodes[N2].level_raise.status.held
-    assert trio.answer(N1, HoldLevelRequest(N2, held=False)) == AdminResult()
-    trio.run(2_000)
-    assert levels(trio) == [2, 2, 2]
-    trio.crash(N2)
-    trio.start(N2)
-    assert not trio.nodes[N2].level_raise.status.held
+    cluster.run(3_000)
+    assert levels(cluster) == [1, 1, 1] and waits_for(cluster) == ["n2 holds it back"]
+    assert cluster.nodes[N2].level_raise.status.held
+    assert cluster.answer(N1, HoldLevelRequest(N2, held=False)) == AdminResult()
+    cluster.run(2_000)
+    assert levels(cluster) == [2, 2, 2]
+    cluster.crash(N2)
+    cluster.start(N2)
+    assert not cluster.nodes[N2].level_raise.status.held
 
 
-def test_a_hold_is_answered_when_it_is_on_disk(trio: Trio) -> None:
-    handle = trio.ask(N1, HoldLevelRequest(N1, held=True))
-    assert handle not in trio.answers
-    trio.settle()
-    assert trio.answers[handle] == AdminResult()
+def test_a_hold_is_answered_when_it_is_on_disk(cluster: SteppedCluster) -> None:
+    handle = cluster.request(N1, HoldLevelRequest(N1, held=True))
+    assert handle not in cluster.answers
+    cluster.settle()
+    assert cluster.answers[handle] == AdminResult()
 
 
-def test_the_manifest_rises_before_a_row_of_the_level_is_written(trio: Trio, release: Callable[[], None]) -> None:
+def test_the_manifest_rises_before_a_row_of_the_level_is_written(
+    cluster: SteppedCluster, release: Callable[[], None]
+) -> None:
     """Both when the entry is applied and when the metadata arrives as a snapshot."""
     early: list[str] = []
-    for name, engine in trio.engines.items():
-        _check_rows(trio, name, engine.commit, early)
-    hosts = [node.groups.raft_group(METADATA_GROUP) for node in trio.nodes.values()]
+    for name, engine in cluster.engines.items():
+        _check_rows(cluster, name, engine.commit, early)
+    hosts = [node.groups.raft_group(METADATA_GROUP) for node in cluster.nodes.values()]
     for host in hosts:
         assert host is not None
         host._limits.entries_max = 0
     release()
-    trio.run(8_000)
-    assert levels(trio) == [2, 2, 2] and all(host.raft.log_start.index >= 3 for host in hosts if host is not None)
-    trio.wipe(N3)
-    trio.format_levels[N3] = 1
-    _check_rows(trio, N3, trio.engines[N3].commit, early)
-    trio.start(N3)
-    trio.run(10_000)
-    assert levels(trio) == [2, 2, 2] and trio.format_levels[N3] == 2
-    place = load_metadata(trio.engines[N3], METADATA_GROUP)
-    assert place is not None and trio.engines[N3].get(meta_key(place.data)) is not None
+    cluster.run(8_000)
+    assert levels(cluster) == [2, 2, 2] and all(host.raft.log_start.index >= 3 for host in hosts if host is not None)
+    cluster.wipe(N3)
+    cluster.format_levels[N3] = 1
+    _check_rows(cluster, N3, cluster.engines[N3].commit, early)
+    cluster.start(N3)
+    cluster.run(10_000)
+    assert levels(cluster) == [2, 2, 2] and cluster.format_levels[N3] == 2
+    metadata = load_metadata(cluster.engines[N3], METADATA_GROUP)
+    assert metadata is not None and cluster.engines[N3].get(meta_key(metadata.data)) is not None
     assert early == []
 
 
-def _check_rows(trio: Trio, name: NodeId, commit: Callable[[Batch], None], early: list[str]) -> None:
+def _check_rows(cluster: SteppedCluster, name: NodeId, commit: Callable[[Batch], None], early: list[str]) -> None:
     def checked(batch: Batch) -> None:
         marked = [key for key, value, _ in batch.operations if key[:1] == b"m" and (value or b"")[20:21] == b"\xc1"]
-        if marked and trio.format_levels[name] == 1:
+        if marked and cluster.format_levels[name] == 1:
             early.append(f"{name} {marked}")
         commit(batch)
 
-    trio.engines[name].commit = checked  # type: ignore[method-assign]
+    cluster.engines[name].commit = checked  # type: ignore[method-assign]
 
 
-def embedded(trio: Trio) -> Trio:
+def embedded(cluster: SteppedCluster) -> SteppedCluster:
     """Let an embedded node run on the disk of n1."""
-    identity = Identity(N1, trio.incarnations[N1], trio.now, trio.manifests[N1])
-    trio.nodes[N1] = Node(NodeConfig.single("unused"), identity, trio.engines[N1], trio.instant(), Random(1))
-    trio.run(2_000)
-    return trio
+    identity = Identity(N1, cluster.incarnations[N1], cluster.now, cluster.manifests[N1])
+    cluster.nodes[N1] = Node(NodeConfig.single("unused"), identity, cluster.engines[N1], cluster.instant(), Random(1))
+    cluster.run(2_000)
+    return cluster
 
 
 def test_an_embedded_database_rises_when_it_is_new_or_released(release: Callable[[], None]) -> None:
-    trio = embedded(Trio(1))
-    assert levels(trio) == [1]
+    cluster = embedded(SteppedCluster(1))
+    assert levels(cluster) == [1]
     release()
-    assert levels(embedded(Trio(1))) == [2]
-    embedded(trio)
-    assert levels(trio) == [1] and waits_for(trio) == ["n1 holds it back"]
-    assert trio.answer(N1, HoldLevelRequest(N1, held=False)) == AdminResult()
-    embedded(trio)  # closed at once, and opened again
-    assert levels(trio) == [2]
+    assert levels(embedded(SteppedCluster(1))) == [2]
+    embedded(cluster)
+    assert levels(cluster) == [1] and waits_for(cluster) == ["n1 holds it back"]
+    assert cluster.answer(N1, HoldLevelRequest(N1, held=False)) == AdminResult()
+    embedded(cluster)  # closed at once, and opened again
+    assert levels(cluster) == [2]

@@ -185,8 +185,8 @@ def entries() -> list[Entry]:
 def test_wherever_it_was_flushed_a_restart_ends_in_the_same_state(flushed_after: int) -> None:
     engine = MemoryEngine()
     state = MetadataState(engine, 5)
-    told = [state.apply(entry) for entry in entries()]
-    assert [type(error).__name__ if error else None for error in told] == [
+    reported = [state.apply(entry) for entry in entries()]
+    assert [type(error).__name__ if error else None for error in reported] == [
         None, None, None, "KeyspaceExists", None, "UnknownKeyspace", None,
     ]  # fmt: skip
     other = MetadataState(engine, 5)

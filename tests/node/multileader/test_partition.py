@@ -33,229 +33,233 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import ALL_TO_ALL, STAR, Settings
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 QUICK = StorageConfig(flush_interval_ms=20)
 KIB = 1024
 
 
-def made(nodes: int = 3, topology: str = ALL_TO_ALL, hub: str = "", **config: int) -> tuple[Trio, GroupId]:
+def made(nodes: int = 3, topology: str = ALL_TO_ALL, hub: str = "", **config: int) -> tuple[SteppedCluster, GroupId]:
     """Nodes in three zones with the keyspace `notes` of one partition."""
-    trio = Trio(nodes, storage=QUICK, multileader=MultileaderConfig(**config))
-    trio.run(3_000)
+    cluster = SteppedCluster(nodes, storage=QUICK, multileader=MultileaderConfig(**config))
+    cluster.run(3_000)
     settings = Settings("notes", "multileader", 0, partitions=1, topology=topology, hub=hub)
-    told = trio.answer(N1, CreateKeyspaceRequest(settings))
-    assert isinstance(told, AdminResult), told
-    trio.run(500)
-    return trio, GroupId(trio.group_of(b"k", "notes"))
+    reported = cluster.answer(N1, CreateKeyspaceRequest(settings))
+    assert isinstance(reported, AdminResult), reported
+    cluster.run(500)
+    return cluster, GroupId(cluster.group_of(b"k", "notes"))
 
 
 @pytest.fixture
-def notes() -> tuple[Trio, GroupId]:
+def notes() -> tuple[SteppedCluster, GroupId]:
     return made()
 
 
-def put(trio: Trio, group: GroupId, value: bytes, key: bytes = b"k", **more: Any) -> WriteRequest:
-    trio.sequence += 1
-    batch = batch_of(77, 0, [Command(trio.sequence, Kind.PUT.value, key, value)])
+def put(cluster: SteppedCluster, group: GroupId, value: bytes, key: bytes = b"k", **more: Any) -> WriteRequest:
+    cluster.sequence += 1
+    batch = batch_of(77, 0, [Command(cluster.sequence, Kind.PUT.value, key, value)])
     return WriteRequest(group, encode(batch), **more)
 
 
-def known(trio: Trio, node: NodeId, group: GroupId, key: bytes = b"k") -> Versions:
-    answer = trio.answer(node, ReadRequest(group, [key]))
+def known(cluster: SteppedCluster, node: NodeId, group: GroupId, key: bytes = b"k") -> Versions:
+    answer = cluster.answer(node, ReadRequest(group, [key]))
     assert isinstance(answer, Found), answer
     (record,) = msgspec.msgpack.decode(answer.versions)
     return decode(record) if record else Versions({})
 
 
-def host(trio: Trio, node: NodeId, group: GroupId) -> MultileaderPartition:
-    found = trio.nodes[node].groups.multileader_partition(group)
+def host(cluster: SteppedCluster, node: NodeId, group: GroupId) -> MultileaderPartition:
+    found = cluster.nodes[node].groups.multileader_partition(group)
     assert found is not None
     return found
 
 
-def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
+def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[SteppedCluster, GroupId]) -> None:
+    cluster, group = notes
     for node in (N1, N2, N3):
-        answer = trio.answer(node, put(trio, group, node.encode()))
+        answer = cluster.answer(node, put(cluster, group, node.encode()))
         assert isinstance(answer, Written)
         assert (answer.receipt.mode, answer.receipt.node, answer.receipt.on_disk) == ("multileader", node, 1)
-        trio.run(100)
+        cluster.run(100)
     for node in (N1, N2, N3):
-        assert sorted(known(trio, node, group).values) == [b"n1", b"n2", b"n3"]
-    page = trio.answer(N2, PageRequest(group, b""))
+        assert sorted(known(cluster, node, group).values) == [b"n1", b"n2", b"n3"]
+    page = cluster.answer(N2, PageRequest(group, b""))
     assert isinstance(page, PageFound) and [key for key, _ in msgspec.msgpack.decode(page.rows)] == [b"k"]
-    outcome = trio.answer(N3, OutcomeRequest(group, 77, trio.sequence))
+    outcome = cluster.answer(N3, OutcomeRequest(group, 77, cluster.sequence))
     assert isinstance(outcome, OutcomeFound) and msgspec.msgpack.decode(outcome.outcome)[0] == 0
 
 
-def test_a_node_that_is_alone_goes_on(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
-    trio.cut = {N1}
-    trio.run(2_000)
-    assert isinstance(trio.answer(N1, put(trio, group, b"alone")), Written)
-    assert known(trio, N1, group).values == [b"alone"] and known(trio, N2, group).values == []
-    refused = trio.answer(N1, put(trio, group, b"more", write_quorum=2))
+def test_a_node_that_is_alone_goes_on(notes: tuple[SteppedCluster, GroupId]) -> None:
+    cluster, group = notes
+    cluster.cut = {N1}
+    cluster.run(2_000)
+    assert isinstance(cluster.answer(N1, put(cluster, group, b"alone")), Written)
+    assert known(cluster, N1, group).values == [b"alone"] and known(cluster, N2, group).values == []
+    refused = cluster.answer(N1, put(cluster, group, b"more", write_quorum=2))
     assert isinstance(refused, Failure) and refused.code == "QuorumUnreachable"
-    trio.cut = set()
-    trio.run(2_000)
-    assert known(trio, N2, group).values == [b"alone"]
+    cluster.cut = set()
+    cluster.run(2_000)
+    assert known(cluster, N2, group).values == [b"alone"]
 
 
-def test_levels(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
+def test_levels(notes: tuple[SteppedCluster, GroupId]) -> None:
+    cluster, group = notes
     disks = {}
     levels: dict[str, dict[str, Any]] = {
         "all": {"acks": Acks.ALL}, "most": {"acks": Acks.MAJORITY}, "two": {"write_quorum": 2}
     }  # fmt: skip
     for name, more in levels.items():
-        answer = trio.answer(N1, put(trio, group, b"v", name.encode(), **more))
+        answer = cluster.answer(N1, put(cluster, group, b"v", name.encode(), **more))
         assert isinstance(answer, Written)
         disks[name] = answer.receipt.on_disk
     assert disks["all"] == 3 and disks["most"] >= 2 and disks["two"] >= 2
     refusals: dict[Request, str] = {
-        put(trio, group, b"v", write_quorum=4): "InvalidRequest",
-        put(trio, group, b"v", sloppy=Sloppy.YES): "ConsistencyNotSupported",
+        put(cluster, group, b"v", write_quorum=4): "InvalidRequest",
+        put(cluster, group, b"v", sloppy=Sloppy.YES): "ConsistencyNotSupported",
         WriteRequest(
             group, encode(batch_of(77, 0, [Command(999, Kind.PUT.value, b"k", b"v", Condition.ABSENT.value)]))
         ): "WrongMode",
         TransferRequest(group): "WrongMode",
     }
     for request, code in refusals.items():
-        refused = trio.answer(N1, request)
+        refused = cluster.answer(N1, request)
         assert isinstance(refused, Failure) and refused.code == code, request
     for read in (ReadRequest(group, [b"k"], read_quorum=2), ReadRequest(group, [b"k"], level=ReadLevel.LINEARIZABLE)):
-        refused = trio.answer(N1, read)
+        refused = cluster.answer(N1, read)
         assert isinstance(refused, Failure) and refused.code == "ConsistencyNotSupported"
-    refused = trio.answer(N1, RepairRequest(group, N1, [N2]))
+    refused = cluster.answer(N1, RepairRequest(group, N1, [N2]))
     assert isinstance(refused, Failure) and refused.code == "WrongMode"
 
 
-def test_a_restart_finds_what_was_acknowledged_and_writes_as_who_it_was(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
+def test_a_restart_finds_what_was_acknowledged_and_writes_as_who_it_was(notes: tuple[SteppedCluster, GroupId]) -> None:
+    cluster, group = notes
     for number in range(20):
-        trio.answer(N1, put(trio, group, b"%d" % number, b"%d" % number))
-    trio.run(200)  # some of it is in the rows
-    trio.answer(N1, put(trio, group, b"last"))
-    actor = host(trio, N1, group).replica.actor
-    trio.crash(N1)
-    trio.start(N1)
-    trio.run(1_000)
-    assert host(trio, N1, group).replica.actor == actor
-    assert known(trio, N1, group).values == [b"last"] and known(trio, N1, group, b"7").values == [b"7"]
+        cluster.answer(N1, put(cluster, group, b"%d" % number, b"%d" % number))
+    cluster.run(200)  # some of it is in the rows
+    cluster.answer(N1, put(cluster, group, b"last"))
+    actor = host(cluster, N1, group).replica.actor
+    cluster.crash(N1)
+    cluster.start(N1)
+    cluster.run(1_000)
+    assert host(cluster, N1, group).replica.actor == actor
+    assert known(cluster, N1, group).values == [b"last"] and known(cluster, N1, group, b"7").values == [b"7"]
 
 
-def test_who_finds_its_disk_to_be_an_older_copy_uses_no_number_twice(notes: tuple[Trio, GroupId]) -> None:
+def test_who_finds_its_disk_to_be_an_older_copy_uses_no_number_twice(notes: tuple[SteppedCluster, GroupId]) -> None:
     """Nobody has told it yet what it wrote after the copy was made."""
-    trio, group = notes
-    trio.answer(N1, put(trio, group, b"before", b"1"))
-    trio.run(200)
-    copy = deepcopy(trio.engines[N1])
-    trio.answer(N1, put(trio, group, b"forgotten", b"2"))
-    trio.run(200)
-    trio.crash(N1)
-    trio.engines[N1], trio.places[N1], trio.cut = copy, "there", {N1}
+    cluster, group = notes
+    cluster.answer(N1, put(cluster, group, b"before", b"1"))
+    cluster.run(200)
+    copy = deepcopy(cluster.engines[N1])
+    cluster.answer(N1, put(cluster, group, b"forgotten", b"2"))
+    cluster.run(200)
+    cluster.crash(N1)
+    cluster.engines[N1], cluster.places[N1], cluster.cut = copy, "there", {N1}
     for number in range(2):  # the second time nothing but the log tells who it is now
-        trio.start(N1)
-        trio.run(1_000)
-        assert isinstance(trio.answer(N1, put(trio, group, b"alone", b"alone %d" % number)), Written)
-        trio.crash(N1)
-    trio.start(N1)
-    trio.cut = set()
-    trio.run(3_000)
+        cluster.start(N1)
+        cluster.run(1_000)
+        assert isinstance(cluster.answer(N1, put(cluster, group, b"alone", b"alone %d" % number)), Written)
+        cluster.crash(N1)
+    cluster.start(N1)
+    cluster.cut = set()
+    cluster.run(3_000)
     for node in (N1, N2, N3):
-        found = [known(trio, node, group, key).values for key in (b"1", b"2", b"alone 0", b"alone 1")]
+        found = [known(cluster, node, group, key).values for key in (b"1", b"2", b"alone 0", b"alone 1")]
         assert found == [[b"before"], [b"forgotten"], [b"alone"], [b"alone"]], node
 
 
-def test_a_copy_that_has_written_nothing_is_one_at_the_next_start_too(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
-    trio.answer(N1, put(trio, group, b"v"))
-    before = host(trio, N1, group).replica.actor
-    trio.places[N1] = "there"
+def test_a_copy_that_has_written_nothing_is_one_at_the_next_start_too(notes: tuple[SteppedCluster, GroupId]) -> None:
+    cluster, group = notes
+    cluster.answer(N1, put(cluster, group, b"v"))
+    before = host(cluster, N1, group).replica.actor
+    cluster.places[N1] = "there"
     for _ in range(2):
-        trio.crash(N1)
-        trio.start(N1)
-        trio.run(1_000)
-        assert host(trio, N1, group).replica.actor != before
+        cluster.crash(N1)
+        cluster.start(N1)
+        cluster.run(1_000)
+        assert host(cluster, N1, group).replica.actor != before
 
 
 def test_logs_are_shortened_when_all_have_what_is_in_them() -> None:
-    trio, group = made(log_bytes_max=KIB)
+    cluster, group = made(log_bytes_max=KIB)
     for _ in range(30):
-        trio.answer(N1, put(trio, group, b"v", write_quorum=3, key=b"%d" % trio.sequence))
-        trio.run(50)
-    log = host(trio, N1, group).replica.log
+        cluster.answer(N1, put(cluster, group, b"v", write_quorum=3, key=b"%d" % cluster.sequence))
+        cluster.run(50)
+    log = host(cluster, N1, group).replica.log
     assert log.start_index > 20
     assert len(log.after(log.start_index, 100)) == log.last - log.start_index
 
 
 def test_who_was_away_too_long_gets_the_state_and_others_serve_meanwhile() -> None:
-    trio, group = made(log_bytes_max=KIB)
-    trio.cut = {N3}
-    trio.run(2_000)
-    trio.answer(N3, put(trio, group, b"own", b"mine"))
+    cluster, group = made(log_bytes_max=KIB)
+    cluster.cut = {N3}
+    cluster.run(2_000)
+    cluster.answer(N3, put(cluster, group, b"own", b"mine"))
     for number in range(40):
-        trio.answer(N1, put(trio, group, b"v" * 100, b"%d" % number))
-        trio.run(50)
-    assert host(trio, N1, group).replica.log.start_index > 5
-    trio.cut = set()
-    trio.run(5_000)
-    assert known(trio, N3, group, b"3").values == [b"v" * 100] and known(trio, N1, group, b"mine").values == [b"own"]
+        cluster.answer(N1, put(cluster, group, b"v" * 100, b"%d" % number))
+        cluster.run(50)
+    assert host(cluster, N1, group).replica.log.start_index > 5
+    cluster.cut = set()
+    cluster.run(5_000)
+    assert known(cluster, N3, group, b"3").values == [b"v" * 100] and known(cluster, N1, group, b"mine").values == [
+        b"own"
+    ]
 
 
-def test_a_lost_disk_is_filled_again_and_requests_go_elsewhere_until_then(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
-    trio.answer(N1, put(trio, group, b"v", write_quorum=3))
-    trio.wipe(N1)
-    trio.start(N1)
-    trio.run(5_000)
-    assert known(trio, N1, group).values == [b"v"] and not host(trio, N1, group).replica.is_recovering
+def test_a_lost_disk_is_filled_again_and_requests_go_elsewhere_until_then(
+    notes: tuple[SteppedCluster, GroupId],
+) -> None:
+    cluster, group = notes
+    cluster.answer(N1, put(cluster, group, b"v", write_quorum=3))
+    cluster.wipe(N1)
+    cluster.start(N1)
+    cluster.run(5_000)
+    assert known(cluster, N1, group).values == [b"v"] and not host(cluster, N1, group).replica.is_recovering
 
 
-def test_status_tells_who_lags(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
-    trio.cut = {N3}
-    trio.run(2_000)
-    trio.answer(N1, put(trio, group, b"v"))
-    trio.run(500)
-    told = trio.answer(N1, StatusRequest(""))
-    assert isinstance(told, AdminResult)
-    (status,) = (each for each in msgspec.json.decode(told.json)["groups"] if each["group"] == group)
+def test_status_tells_who_lags(notes: tuple[SteppedCluster, GroupId]) -> None:
+    cluster, group = notes
+    cluster.cut = {N3}
+    cluster.run(2_000)
+    cluster.answer(N1, put(cluster, group, b"v"))
+    cluster.run(500)
+    reported = cluster.answer(N1, StatusRequest(""))
+    assert isinstance(reported, AdminResult)
+    (status,) = (each for each in msgspec.json.decode(reported.json)["groups"] if each["group"] == group)
     assert (status["mode"], status["lag"], status["replicas"]) == ("multileader", {"n3": 1}, ["n1", "n2", "n3"])
 
 
 def test_status_tells_who_the_hub_is() -> None:
-    trio, group = made(topology=STAR, hub=N2)
+    cluster, group = made(topology=STAR, hub=N2)
 
     def hub(node: NodeId) -> str:
-        told = trio.answer(node, StatusRequest(""))
-        assert isinstance(told, AdminResult)
-        (status,) = (each for each in msgspec.json.decode(told.json)["groups"] if each["group"] == group)
+        reported = cluster.answer(node, StatusRequest(""))
+        assert isinstance(reported, AdminResult)
+        (status,) = (each for each in msgspec.json.decode(reported.json)["groups"] if each["group"] == group)
         return f"{status['topology']} {status['hub']}"
 
     assert {hub(N1), hub(N2), hub(N3)} == {"star n2"}
-    trio.crash(N2)
-    trio.run(2_000)
-    place = trio.nodes[N1].groups.place_of(group)
+    cluster.crash(N2)
+    cluster.run(2_000)
+    place = cluster.nodes[N1].groups.place_of(group)
     first = next(node for node in place.partition.replicas if node != N2)
     assert {hub(N1), hub(N3)} == {f"star {first}"}
 
 
 def test_who_has_no_replica_asks_one_in_its_own_zone() -> None:
-    trio, group = made(4)  # n1 and n4 are in one zone
-    replicas = trio.nodes[N1].groups.place_of(group).partition.replicas
-    (alone,) = set(trio.names) - set(replicas)
+    cluster, group = made(4)  # n1 and n4 are in one zone
+    replicas = cluster.nodes[N1].groups.place_of(group).partition.replicas
+    (alone,) = set(cluster.names) - set(replicas)
     assert alone in (N1, "n4"), "one leader in each zone"
-    answer = trio.answer(alone, put(trio, group, b"v"))
+    answer = cluster.answer(alone, put(cluster, group, b"v"))
     assert isinstance(answer, Written) and {alone, answer.receipt.node} == {"n1", "n4"}
 
 
-def test_a_dropped_keyspace_is_gone(notes: tuple[Trio, GroupId]) -> None:
-    trio, group = notes
-    trio.answer(N1, put(trio, group, b"v"))
-    assert isinstance(trio.answer(N1, DropKeyspaceRequest("notes")), AdminResult)
-    trio.run(1_000)
-    refused = trio.answer(N1, ReadRequest(group, [b"k"]))
+def test_a_dropped_keyspace_is_gone(notes: tuple[SteppedCluster, GroupId]) -> None:
+    cluster, group = notes
+    cluster.answer(N1, put(cluster, group, b"v"))
+    assert isinstance(cluster.answer(N1, DropKeyspaceRequest("notes")), AdminResult)
+    cluster.run(1_000)
+    refused = cluster.answer(N1, ReadRequest(group, [b"k"]))
     assert isinstance(refused, Failure) and refused.code == "UnknownKeyspace"

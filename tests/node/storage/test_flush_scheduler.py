@@ -14,14 +14,14 @@ from kvstore.node.storage.flush_scheduler import PAUSE_FACTOR, Pace
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import STATE_TABLES, VALUE, table_range
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000
 N1 = NodeId("n1")
 STORAGE = StorageConfig(flush_interval_ms=200, flush_rows_max=50, flush_slice_rows=10)
 
 
-class SlowDisks(Trio):
+class SlowDisks(SteppedCluster):
     """Nodes whose disks say nothing for a while: `held` is what they will say."""
 
     def __init__(self, count: int, **parts: object) -> None:
@@ -48,15 +48,15 @@ class SlowDisks(Trio):
         self.inbox.extend(self.held)
         self.held.clear()
 
-    def _carry_out(self, name: NodeId, effects: Effects) -> None:
+    def _execute_effects(self, name: NodeId, effects: Effects) -> None:
         if effects.rows is not None:
             rows = [key for key, value, _ in effects.rows.operations if key[:1] in (b"v", b"h") and value is not None]
             self.rows_per_batch.append(len(rows))
             self.rows_of[name] = self.rows_of.get(name, 0) + len(rows)
-        super()._carry_out(name, effects)
+        super()._execute_effects(name, effects)
 
 
-def host_of(nodes: Trio, name: NodeId, key: bytes, keyspace: str = "default") -> LeaderPartition:
+def host_of(nodes: SteppedCluster, name: NodeId, key: bytes, keyspace: str = "default") -> LeaderPartition:
     host = nodes.nodes[name].groups.get(GroupId(nodes.group_of(key, keyspace)))
     assert isinstance(host, LeaderPartition)
     return host
@@ -86,7 +86,7 @@ def test_applied_values_wait_for_their_interval_and_then_reach_their_rows(alone:
     assert any(row.endswith(b"key") for row, _ in alone.engines[N1].scan(b"v", b"w"))
 
 
-def many(nodes: Trio, count: int) -> list[Command]:
+def many(nodes: SteppedCluster, count: int) -> list[Command]:
     group = nodes.group_of(b"k0")
     keys = [key for key in (b"k%d" % i for i in range(20 * count)) if nodes.group_of(key) == group][:count]
     begin, nodes.sequence = nodes.sequence + 1, nodes.sequence + count

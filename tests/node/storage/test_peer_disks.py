@@ -20,7 +20,7 @@ from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import PEER_DISKS
 from kvstore.storage.memory_engine import MemoryEngine
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 from tests.sim.raw_client import ClientBehavior, SimClient
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
@@ -73,28 +73,28 @@ def test_a_damaged_row_is_reported() -> None:
 
 
 def test_one_write_after_the_copy_is_enough_if_all_nodes_stop_in_order() -> None:
-    trio = Trio()
-    trio.run(3_000)
-    trio.crash(N3)
-    trio.run(3_000)
-    copy = deepcopy(trio.engines[N2])
-    assert isinstance(trio.answer(trio.leader_of(b"k"), trio.put(b"k", b"new")), Written)
-    trio.run(200)
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    cluster.crash(N3)
+    cluster.run(3_000)
+    copy = deepcopy(cluster.engines[N2])
+    assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"new")), Written)
+    cluster.run(200)
     for name in (N1, N2):
-        trio.step(name, [Stopping()])
-        trio.settle()
+        cluster.step(name, [Stopping()])
+        cluster.settle()
     for name in (N1, N2):
-        trio.crash(name)
-    trio.engines[N2] = copy
-    for name in trio.names:
-        trio.start(name)
+        cluster.crash(name)
+    cluster.engines[N2] = copy
+    for name in cluster.names:
+        cluster.start(name)
     was_recovering = False
     for _ in range(800):
-        trio.run(10)
-        was_recovering |= recovers_from_older_disk(trio.nodes[N2])
-    assert set(trio.behind) == {N2} and was_recovering
-    assert not any(recovers_from_older_disk(node) for node in trio.nodes.values())
-    answer = trio.answer(trio.leader_of(b"k"), ReadRequest(trio.group_of(b"k"), [b"k"]))  # type: ignore[arg-type]
+        cluster.run(10)
+        was_recovering |= recovers_from_older_disk(cluster.nodes[N2])
+    assert set(cluster.behind) == {N2} and was_recovering
+    assert not any(recovers_from_older_disk(node) for node in cluster.nodes.values())
+    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))  # type: ignore[arg-type]
     assert isinstance(answer, Found) and b"new" in answer.versions
 
 
@@ -106,7 +106,7 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_resto
     assert cluster.run_for(30 * SECOND, ready)
     client = SimClient(cluster, "client", N1, ClientBehavior(call_ms=20_000))
 
-    def ask(request: WriteRequest | ReadRequest) -> Answer | None:
+    def send_request(request: WriteRequest | ReadRequest) -> Answer | None:
         answers: list[Answer | None] = []
         client.call(request, lambda _, answer: answers.append(answer))
         cluster.run_for(30 * SECOND, lambda: bool(answers))
@@ -121,7 +121,7 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_resto
     cluster.inject(CopyDisk(N2))
     for number, (key, group) in enumerate(keys.items(), 1):
         command = Command(number, Kind.PUT.value, key, b"acknowledged")
-        assert isinstance(ask(WriteRequest(group, encode(batch_of(77, 0, [command])))), Written)
+        assert isinstance(send_request(WriteRequest(group, encode(batch_of(77, 0, [command])))), Written)
     cluster.run_for(SECOND // 10)
     cluster.inject(Stop(N1))
     cluster.inject(Stop(N2))
@@ -130,5 +130,5 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_resto
     cluster.inject(Restart((N1, N2, N3)))
     cluster.run_for(10 * SECOND)
     for key, group in keys.items():
-        answer = ask(ReadRequest(group, [key]))
+        answer = send_request(ReadRequest(group, [key]))
         assert isinstance(answer, Found) and b"acknowledged" in answer.versions, (key, answer)

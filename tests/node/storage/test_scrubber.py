@@ -12,31 +12,31 @@ from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import META, OUTCOME, VALUE, table_range
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
-from tests.node.three_nodes import Trio
+from tests.node.three_nodes import SteppedCluster
 
 
-def scrubbed(trio: Trio, name: NodeId, ms: int = 6_000) -> Scrubbed:
+def scrubbed(cluster: SteppedCluster, name: NodeId, ms: int = 6_000) -> Scrubbed:
     """Asked of another node, if there is one."""
-    asked = next((other for other in trio.nodes if other != name), name)
-    answer = trio.answer(asked, ScrubRequest(name), ms)
+    requested = next((other for other in cluster.nodes if other != name), name)
+    answer = cluster.answer(requested, ScrubRequest(name), ms)
     assert isinstance(answer, AdminResult), answer
     return msgspec.json.decode(answer.json, type=Scrubbed)
 
 
-def state(trio: Trio, name: NodeId) -> ScrubStatus:
-    return trio.nodes[name].scrubber.status
+def state(cluster: SteppedCluster, name: NodeId) -> ScrubStatus:
+    return cluster.nodes[name].scrubber.status
 
 
-def flip(trio: Trio, name: NodeId, group: GroupId, table: bytes, end: bytes = b"") -> bytes:
+def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, end: bytes = b"") -> bytes:
     """Flip a bit in a row whose key ends so; its key in the engine."""
-    host = trio.nodes[name].groups.get(group)
+    host = cluster.nodes[name].groups.get(group)
     assert host is not None
     data = host.data if isinstance(host, LeaderPartition) else host.group_metadata.data
-    rows = [row for row in trio.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
+    rows = [row for row in cluster.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
     key, row = rows[0]
     batch = Batch()
     batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
-    trio.engines[name].commit(batch)
+    cluster.engines[name].commit(batch)
     return key
 
 
@@ -61,36 +61,36 @@ def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_mended() -> None:
 
 
 def test_a_flipped_bit_in_leader_mode_is_found_and_an_image_comes() -> None:
-    trio = Trio(storage=StorageConfig(flush_interval_ms=200))
-    trio.run(3_000)
-    trio.answer(N1, trio.put(b"key", b"precious"))
-    trio.run(2_000)
-    for name in trio.names:  # the leader among them
-        flip(trio, name, GroupId(trio.group_of(b"key")), VALUE, b"key")
-        found = scrubbed(trio, name)
+    cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=200))
+    cluster.run(3_000)
+    cluster.answer(N1, cluster.put(b"key", b"precious"))
+    cluster.run(2_000)
+    for name in cluster.names:  # the leader among them
+        flip(cluster, name, GroupId(cluster.group_of(b"key")), VALUE, b"key")
+        found = scrubbed(cluster, name)
         assert (found.damaged, found.mending) == (1, 1)
-        trio.run(8_000)
-        assert scrubbed(trio, name).damaged == 0
+        cluster.run(8_000)
+        assert scrubbed(cluster, name).damaged == 0
 
 
 def test_a_state_that_waits_for_an_image_is_not_read_again() -> None:
-    trio = Trio(storage=StorageConfig(flush_interval_ms=200))
-    trio.run(3_000)
-    trio.answer(N1, trio.put(b"key", b"precious"))
-    trio.run(2_000)
-    trio.cut = {N2}
-    group = GroupId(trio.group_of(b"key"))
-    flip(trio, N2, group, META)
+    cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=200))
+    cluster.run(3_000)
+    cluster.answer(N1, cluster.put(b"key", b"precious"))
+    cluster.run(2_000)
+    cluster.cut = {N2}
+    group = GroupId(cluster.group_of(b"key"))
+    flip(cluster, N2, group, META)
     for expected in (1, 0):
-        handle = trio.ask(N2, ScrubRequest(N2))
-        trio.run(500)
-        done = trio.answers[handle]
+        handle = cluster.request(N2, ScrubRequest(N2))
+        cluster.run(500)
+        done = cluster.answers[handle]
         assert isinstance(done, AdminResult) and msgspec.json.decode(done.json, type=Scrubbed).damaged == expected
-    trio.cut = set()
-    trio.run(8_000)
-    host = trio.nodes[N2].groups.get(group)
+    cluster.cut = set()
+    cluster.run(8_000)
+    host = cluster.nodes[N2].groups.get(group)
     assert host is not None and host.state is not None
-    assert scrubbed(trio, N2).damaged == 0
+    assert scrubbed(cluster, N2).damaged == 0
 
 
 def test_rows_that_describe_a_leaderless_state_are_read_too() -> None:
@@ -121,35 +121,35 @@ def test_a_node_alone_finds_damage_and_says_that_nobody_can_mend_it() -> None:
 
 
 def test_a_pass_keeps_to_its_pace() -> None:
-    trio = Trio(1, storage=StorageConfig(flush_interval_ms=200, scrub_bytes_per_s=100_000))
-    trio.run(3_000)
+    cluster = SteppedCluster(1, storage=StorageConfig(flush_interval_ms=200, scrub_bytes_per_s=100_000))
+    cluster.run(3_000)
     for number in range(100):
-        trio.answer(N1, trio.put(b"key%d" % number, bytes(10_000)))
-    trio.run(3_000)
-    handle = trio.ask(N1, ScrubRequest(N1), 30_000)
-    trio.run(8_000)
-    assert handle not in trio.answers
-    trio.run(8_000)
-    done = trio.answers[handle]
+        cluster.answer(N1, cluster.put(b"key%d" % number, bytes(10_000)))
+    cluster.run(3_000)
+    handle = cluster.request(N1, ScrubRequest(N1), 30_000)
+    cluster.run(8_000)
+    assert handle not in cluster.answers
+    cluster.run(8_000)
+    done = cluster.answers[handle]
     assert isinstance(done, AdminResult)
     found = msgspec.json.decode(done.json, type=Scrubbed)
     assert found.bytes > 1_000_000 and found.damaged == 0 and 8_000 <= found.ms <= 14_000
-    handle = trio.ask(N1, ScrubRequest(N1), 1_000)
-    trio.run(2_000)
-    late = trio.answers[handle]
+    handle = cluster.request(N1, ScrubRequest(N1), 1_000)
+    cluster.run(2_000)
+    late = cluster.answers[handle]
     assert isinstance(late, Failure) and late.code == "DeadlineExceeded"
-    assert state(trio, N1).running
-    trio.run(12_000)
-    assert not state(trio, N1).running and state(trio, N1).passes == 2
+    assert state(cluster, N1).running
+    cluster.run(12_000)
+    assert not state(cluster, N1).running and state(cluster, N1).passes == 2
 
 
 def test_passes_come_by_themselves() -> None:
-    trio = Trio(1, storage=StorageConfig(scrub_interval_s=2, flush_interval_ms=200))
-    trio.run(2_000)
-    trio.answer(N1, trio.put(b"key", b"value"))
-    trio.run(7_000)
-    assert 3 <= state(trio, N1).passes <= 4 and state(trio, N1).rows > 0
-    idle = Trio(1, storage=StorageConfig(scrub_interval_s=0))
+    cluster = SteppedCluster(1, storage=StorageConfig(scrub_interval_s=2, flush_interval_ms=200))
+    cluster.run(2_000)
+    cluster.answer(N1, cluster.put(b"key", b"value"))
+    cluster.run(7_000)
+    assert 3 <= state(cluster, N1).passes <= 4 and state(cluster, N1).rows > 0
+    idle = SteppedCluster(1, storage=StorageConfig(scrub_interval_s=0))
     idle.run(9_000)
     assert state(idle, N1) == ScrubStatus(False, 0, 0, 0, 0)
 
@@ -159,7 +159,7 @@ def test_a_keyspace_dropped_on_the_way_does_no_harm() -> None:
     for number in range(50):
         carts.write(N1, b"k%d" % number, bytes(20_000))
     carts.run(3_000)
-    handle = carts.ask(N2, ScrubRequest(N2), 20_000)
+    handle = carts.request(N2, ScrubRequest(N2), 20_000)
     assert isinstance(carts.answer(N1, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(3_000)
     assert isinstance(carts.answers[handle], AdminResult)
@@ -168,18 +168,18 @@ def test_a_keyspace_dropped_on_the_way_does_no_harm() -> None:
 @pytest.mark.parametrize("single_groups", [False, True])
 def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: bool) -> None:
     """The log of a damaged replica goes on where the leader's rows, which it gets, end."""
-    trio = Trio(single_groups=single_groups, storage=StorageConfig(flush_interval_ms=2_000))
-    trio.run(3_000)
-    trio.answer(N1, trio.put(b"key", b"flushed"))
-    trio.run(5_000)
+    cluster = SteppedCluster(single_groups=single_groups, storage=StorageConfig(flush_interval_ms=2_000))
+    cluster.run(3_000)
+    cluster.answer(N1, cluster.put(b"key", b"flushed"))
+    cluster.run(5_000)
     follower, group = (
-        next(name for name in trio.names if name != trio.leader_of(b"key")),
-        GroupId(trio.group_of(b"key")),
+        next(name for name in cluster.names if name != cluster.leader_of(b"key")),
+        GroupId(cluster.group_of(b"key")),
     )
-    trio.answer(N1, trio.put(b"key", b"only in the log"))
-    trio.run(300)
-    flip(trio, follower, group, VALUE, b"key")
-    raft, step, held = trio.nodes[follower].groups.partition(group).raft, trio.step, []
+    cluster.answer(N1, cluster.put(b"key", b"only in the log"))
+    cluster.run(300)
+    flip(cluster, follower, group, VALUE, b"key")
+    raft, step, held = cluster.nodes[follower].groups.partition(group).raft, cluster.step, []
 
     def with_slow_disk(name, events):
         if name == follower and raft.installing and events and isinstance(events[0], Persisted):
@@ -187,11 +187,11 @@ def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: boo
         else:
             step(name, events)
 
-    trio.step = with_slow_disk
-    assert scrubbed(trio, follower).damaged == 1
-    trio.run(300)
+    cluster.step = with_slow_disk
+    assert scrubbed(cluster, follower).damaged == 1
+    cluster.run(300)
     assert held, "the leader repeated its commit index while the snapshot was being written"
-    trio.step = step
+    cluster.step = step
     step(follower, held)
-    trio.run(300)
-    assert trio.nodes[follower].groups.partition(group).state.read(b"key")[1] == b"only in the log"
+    cluster.run(300)
+    assert cluster.nodes[follower].groups.partition(group).state.read(b"key")[1] == b"only in the log"

@@ -143,12 +143,14 @@ def test_a_part_is_read_again_as_often_as_it_is_asked_for(source: Source) -> Non
     assert again[0] is not None and again[0].cursor == first.next_cursor and again == [again[0]] * 3
 
 
-@pytest.mark.parametrize("asked", [None, LogPosition(Term(1), Index(39))])
-def test_another_image_than_the_open_one_is_cut_anew_from_the_start(source: Source, asked: LogPosition | None) -> None:
+@pytest.mark.parametrize("requested", [None, LogPosition(Term(1), Index(39))])
+def test_another_image_than_the_open_one_is_cut_anew_from_the_start(
+    source: Source, requested: LogPosition | None
+) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     sender.read(GROUP, wanted(), DATA)
     source.write(b"key", b"new")
-    part = sender.read(GROUP, SnapshotChunkRequest(PEER, asked, b"vkey10"), DATA)
+    part = sender.read(GROUP, SnapshotChunkRequest(PEER, requested, b"vkey10"), DATA)
     assert part is not None and part.cursor == b"" and part.mark.index == 41
     assert source.views == 1, "the older snapshot is closed"
 
@@ -251,24 +253,24 @@ def test_data_ids_are_never_given_twice() -> None:
 
 def test_a_doomed_state_goes_in_slices_and_leaves_the_others(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_transfer, "DELETED_ROWS_PER_BATCH", 7)
-    keeper = SnapshotStore(source.engine, 300, 100)
+    replica = SnapshotStore(source.engine, 300, 100)
     left = bare(source.engine, DATA)
     batch = Batch()
     batch.put(table_range(VALUE, COPY)[0] + b"kept", b"row")
-    keeper.schedule_deletion(batch, DATA)
+    replica.schedule_deletion(batch, DATA)
     source.engine.commit(batch)
-    assert keeper.has_deletions
+    assert replica.has_deletions
     for _ in range(100):
-        if not keeper.has_deletions:
+        if not replica.has_deletions:
             break
-        keeper = SnapshotStore(source.engine, 300, 100)  # a restart in the middle changes nothing
+        replica = SnapshotStore(source.engine, 300, 100)  # a restart in the middle changes nothing
         batch = Batch()
-        keeper.delete_some(batch)
+        replica.delete_some(batch)
         source.engine.commit(batch)
         now = bare(source.engine, DATA)
         assert len(left) - len(now) <= 7 + 1 + len(STATE_TABLES) * 7
         left = now
-    assert left == [] and not keeper.has_deletions
+    assert left == [] and not replica.has_deletions
     assert not SnapshotStore(source.engine, 300, 100).has_deletions
     assert [key for key, _ in source.rows(VALUE, COPY)] == [table_range(VALUE, COPY)[0] + b"kept"]
 

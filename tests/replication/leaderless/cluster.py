@@ -1,6 +1,6 @@
 """A few leaderless replicas in one list: messages and disks move when the test says so, in the order it says.
 
-With `guests` there are so many nodes more that hold no replica, and keep hints.
+With `fallback_nodes` there are so many nodes more that hold no replica, and keep hints.
 """
 
 from collections.abc import Sequence
@@ -115,65 +115,65 @@ class MemoryTable:
         return msgspec.msgpack.encode((records, operations, removed, rounds))
 
 
-class Lab:
+class LeaderlessCluster:
     """Replicas n1, n2 …, a network that holds every message until it is told to deliver, disks that hold entries."""
 
     def __init__(
-        self, count: int = 3, seed: int = 0, guests: int = 0, guest_hints_max: int = 1_000, **settings: object
+        self, count: int = 3, seed: int = 0, fallback_nodes: int = 0, guest_hints_max: int = 1_000, **settings: object
     ) -> None:
-        everybody = tuple(NodeId(f"n{i}") for i in range(1, count + guests + 1))
-        self.names, self.others = everybody[:count], everybody[count:]
+        all_nodes = tuple(NodeId(f"n{i}") for i in range(1, count + fallback_nodes + 1))
+        self.names, self.others = all_nodes[:count], all_nodes[count:]
         self.guest_hints_max = guest_hints_max
-        self.guests: dict[NodeId, HintStore] = {}
-        self.log_starts: dict[NodeId, int] = dict.fromkeys(everybody, 0)
+        self.fallback_nodes: dict[NodeId, HintStore] = {}
+        self.log_starts: dict[NodeId, int] = dict.fromkeys(all_nodes, 0)
         self.settings = LeaderlessSettings(**{"write_quorum": count // 2 + 1, **settings})  # type: ignore[arg-type]
-        self.dice = Random(seed)
+        self.rng = Random(seed)
         self.now = 1_000
         self.replicas: dict[NodeId, LeaderlessReplica] = {}
         self.tables: dict[NodeId, MemoryTable] = {}
-        self.logs: dict[NodeId, list[bytes]] = {name: [] for name in everybody}
-        self.synced: dict[NodeId, int] = dict.fromkeys(everybody, 0)
-        self.ledgers: dict[NodeId, list[tuple[int, DroppedValue]]] = {name: [] for name in everybody}
+        self.logs: dict[NodeId, list[bytes]] = {name: [] for name in all_nodes}
+        self.synced: dict[NodeId, int] = dict.fromkeys(all_nodes, 0)
+        self.ledgers: dict[NodeId, list[tuple[int, DroppedValue]]] = {name: [] for name in all_nodes}
         """Lost values, each with how long the log was with its note."""
-        self.promised: dict[NodeId, list[tuple[int, NodeId, Message]]] = {}
-        self.wire: list[tuple[NodeId, NodeId, Message]] = []
+        self.awaiting_fsync: dict[NodeId, list[tuple[int, NodeId, Message]]] = {}
+        self.in_flight: list[tuple[NodeId, NodeId, Message]] = []
         self.misses: NodeId | None = None
         """Records do not reach this one for now."""
         self.answers: dict[int, Answer] = {}
-        self.handles = self.sequence = self.lives = 0
-        for name in everybody:
+        self.handles = self.sequence = self.starts = 0
+        for name in all_nodes:
             self.start(name)
 
     @property
     def alive(self) -> list[NodeId]:
-        return [*self.replicas, *self.guests]
+        return [*self.replicas, *self.fallback_nodes]
 
     # ── lives ──
 
     def start(self, name: NodeId, *, recovering: bool = False) -> None:
-        self.lives += 1
+        self.starts += 1
         if name in self.others:
-            self._start_guest(name)
+            self._start_hint_store(name)
         else:
             self._start_replica(name, recovering)
-        self.promised[name] = []
+        self.awaiting_fsync[name] = []
         for other in self.names + self.others:
             if other != name and other not in self.alive:
-                self.hear(name, PeerDown(other))
+                self.handle_event(name, PeerDown(other))
         for other in self.alive:
             if other != name:
-                self.hear(other, PeerUp(name))
-        self.hear(name, TimePassed())
+                self.handle_event(other, PeerUp(name))
+        self.handle_event(name, TimePassed())
 
-    def _start_guest(self, name: NodeId) -> None:
+    def _start_hint_store(self, name: NodeId) -> None:
         start = self.log_starts[name]
-        guest = self.guests[name] = HintStore(
+        hint_store = self.fallback_nodes[name] = HintStore(
             me=name, replicas=self.names, up=set(self.replicas), settings=self.settings,
             budget=HintBudget(self.guest_hints_max, 1 << 20), throttle=Throttle(ExchangeSettings()),
-            log_start=Index(start), rng=Random(f"{name}{self.lives}"),
+            log_start=Index(start), rng=Random(f"{name}{self.starts}"),
         )  # fmt: skip
         for index, payload in enumerate(self.logs[name][start:], start + 1):
-            guest.replay(Entry(LOG_TERM, Index(index), payload))
+            hint_store.replay(Entry(LOG_TERM, Index(index), payload))
 
     def _start_replica(self, name: NodeId, recovering: bool) -> None:
         table = self.tables[name] = MemoryTable()
@@ -188,7 +188,7 @@ class Lab:
                 table.remember(client, sequence, stamp)
         self.replicas[name] = LeaderlessReplica(
             me=name, replicas=self.names, settings=self.settings, table=table, last=Index(len(self.logs[name])),
-            clock=HybridClock(), actor=1000 + self.lives, rng=Random(f"{name}{self.lives}"), recovering=recovering,
+            clock=HybridClock(), actor=1000 + self.starts, rng=Random(f"{name}{self.starts}"), recovering=recovering,
             fallback_nodes=self.others,
         )  # fmt: skip
 
@@ -203,13 +203,13 @@ class Lab:
     def crash(self, name: NodeId) -> None:
         """What was not synced is gone."""
         if name in self.others:
-            del self.guests[name]
+            del self.fallback_nodes[name]
         else:
             del self.replicas[name]
         del self.logs[name][self.synced[name] :]
         self.ledgers[name] = [each for each in self.ledgers[name] if each[0] <= self.synced[name]]
         for other in self.alive:
-            self.hear(other, PeerDown(name))
+            self.handle_event(other, PeerDown(name))
 
     def wipe(self, name: NodeId) -> None:
         self.crash(name)
@@ -220,55 +220,55 @@ class Lab:
     def instant(self) -> Instant:
         return Instant(Millis(self.now), Millis(WALL + self.now))
 
-    def hear(self, name: NodeId, event: Event) -> None:
+    def handle_event(self, name: NodeId, event: Event) -> None:
         if name in self.others:
-            out = self.guests[name].step(self.instant(), event)  # type: ignore[arg-type]  # none is meant for replicas
+            out = self.fallback_nodes[name].step(self.instant(), event)  # type: ignore[arg-type]  # none is meant for replicas
             if out.compact is not None:
                 assert out.compact <= self.synced[name], "entries that are not on disk cannot be dropped from it"
                 self.log_starts[name] = out.compact
-            self._carry_out(name, out)
+            self._execute_effects(name, out)
         else:
-            self._carry_out(name, self.replicas[name].step(self.instant(), event))
+            self._execute_effects(name, self.replicas[name].step(self.instant(), event))
 
-    def _carry_out(self, name: NodeId, out: Effects) -> None:
+    def _execute_effects(self, name: NodeId, out: Effects) -> None:
         self.logs[name] += [entry.payload for entry in out.append]
         self.ledgers[name] += [(len(self.logs[name]), lost) for lost in out.lost]
-        self.wire += [(name, peer, message) for peer, message in out.send]
-        self.promised[name] += [(len(self.logs[name]), peer, message) for peer, message in out.send_after_fsync]
+        self.in_flight += [(name, peer, message) for peer, message in out.send]
+        self.awaiting_fsync[name] += [(len(self.logs[name]), peer, message) for peer, message in out.send_after_fsync]
         for handle, answer in out.replies:
             assert handle not in self.answers, "answered twice"
             if isinstance(answer, WriteDone) and isinstance(answer.results, StampRun):
                 answer = answer._replace(results=list(answer.results))  # type: ignore[arg-type]  # it has contexts
             self.answers[handle] = answer
-        self._keep_promises(name)
+        self._send_after_fsync(name)
 
-    def _keep_promises(self, name: NodeId) -> None:
-        kept = [promise for promise in self.promised[name] if promise[0] <= self.synced[name]]
-        self.promised[name] = [promise for promise in self.promised[name] if promise[0] > self.synced[name]]
-        self.wire += [(name, peer, message) for _, peer, message in kept]
+    def _send_after_fsync(self, name: NodeId) -> None:
+        kept = [promise for promise in self.awaiting_fsync[name] if promise[0] <= self.synced[name]]
+        self.awaiting_fsync[name] = [promise for promise in self.awaiting_fsync[name] if promise[0] > self.synced[name]]
+        self.in_flight += [(name, peer, message) for _, peer, message in kept]
 
     def sync(self, name: NodeId) -> None:
         """The disk has everything."""
         if name in self.alive and self.synced[name] < len(self.logs[name]):
             self.synced[name] = len(self.logs[name])
-            self.hear(name, Persisted(LogPosition(LOG_TERM, Index(self.synced[name]))))
-            self._keep_promises(name)
+            self.handle_event(name, Persisted(LogPosition(LOG_TERM, Index(self.synced[name]))))
+            self._send_after_fsync(name)
 
     def deliver(self, position: int = 0) -> None:
-        sender, to, message = self.wire.pop(position)
+        sender, to, message = self.in_flight.pop(position)
         if to in self.alive and not (to == self.misses and isinstance(message, Store)):
-            self.hear(to, Received(sender, message))
+            self.handle_event(to, Received(sender, message))
 
     def drop(self, sender: NodeId | None = None, to: NodeId | None = None) -> None:
         """Lose what is under way."""
-        self.wire = [each for each in self.wire if (sender and each[0] != sender) or (to and each[1] != to)]
+        self.in_flight = [each for each in self.in_flight if (sender and each[0] != sender) or (to and each[1] != to)]
 
     def settle(self) -> None:
         """Everything that is under way arrives, everything that waits for a disk is on it."""
-        while self.wire or any(self.synced[name] < len(self.logs[name]) for name in self.alive):
+        while self.in_flight or any(self.synced[name] < len(self.logs[name]) for name in self.alive):
             for name in self.alive:
                 self.sync(name)
-            while self.wire:
+            while self.in_flight:
                 self.deliver()
 
     def run(self, ms: int) -> None:
@@ -276,7 +276,7 @@ class Lab:
             self.settle()
             self.now += 100
             for name in self.alive:
-                self.hear(name, TimePassed())
+                self.handle_event(name, TimePassed())
         self.settle()
 
     # ── clients ──
@@ -294,12 +294,12 @@ class Lab:
         )  # fmt: skip
         batch = batch_of(7, 0, [command])
         commands = batch if isinstance(batch, PutBatch) else batch.commands
-        self.hear(at, WriteRequested(self.handles, 7, commands, needed, Millis(self.now + 5_000), sloppy))
+        self.handle_event(at, WriteRequested(self.handles, 7, commands, needed, Millis(self.now + 5_000), sloppy))
         return self.handles
 
     def read(self, at: NodeId, key: bytes, needed: int = 2) -> int:
         self.handles += 1
-        self.hear(at, ReadRequested(self.handles, [key], needed, Millis(self.now + 5_000)))
+        self.handle_event(at, ReadRequested(self.handles, [key], needed, Millis(self.now + 5_000)))
         return self.handles
 
     def settled_read(self, at: NodeId, key: bytes) -> Versions:
@@ -310,7 +310,7 @@ class Lab:
 
     def page(self, at: NodeId, needed: int = 2, limit: int = 100) -> int:
         self.handles += 1
-        self.hear(at, PageRequested(self.handles, b"", b"", limit, 1 << 20, needed, Millis(self.now + 5_000)))
+        self.handle_event(at, PageRequested(self.handles, b"", b"", limit, 1 << 20, needed, Millis(self.now + 5_000)))
         return self.handles
 
     def wrote(self, handle: int) -> WriteDone:

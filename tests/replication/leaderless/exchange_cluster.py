@@ -64,7 +64,7 @@ class Map:
         self.records[key] = record
 
 
-class Lab:
+class ExchangeCluster:
     """Replicas n1, n2 …; `loss`, `doubling` and `lateness` are chances of each message."""
 
     def __init__(
@@ -73,38 +73,38 @@ class Lab:
     ) -> None:  # fmt: skip
         self.settings = ExchangeSettings(**settings)  # type: ignore[arg-type]
         self.names = [NodeId(f"n{i + 1}") for i in range(count)]
-        self.dice, self.now = Random(seed), 0
+        self.rng, self.now = Random(seed), 0
         self.loss, self.doubling, self.lateness = loss, doubling, lateness
         self.maps = {name: Map(bits) for name in self.names}
         self.exchangers = {name: self._made(name) for name in self.names}
-        self.wire: list[tuple[int, int, NodeId, NodeId, Exchange]] = []
+        self.in_flight: list[tuple[int, int, NodeId, NodeId, Exchange]] = []
         self.sent = 0
-        self.said: list[Exchange] = []
+        self.message_counts: list[Exchange] = []
         self.outcomes: list[tuple[NodeId, Outcome]] = []
 
     def _made(self, name: NodeId) -> ExchangeScheduler:
         peers = [peer for peer in self.names if peer != name]
-        throttle, rng = Throttle(self.settings), Random(f"{name}{self.dice.random()}")
+        throttle, rng = Throttle(self.settings), Random(f"{name}{self.rng.random()}")
         return ExchangeScheduler(name, peers, self.maps[name], self.settings, throttle, rng, self.instant)
 
     @property
     def instant(self) -> Instant:
         return Instant(Millis(self.now), Millis(START + self.now))
 
-    def carry_out(self, name: NodeId, out: Exchanged) -> None:
+    def execute_effects(self, name: NodeId, out: Exchanged) -> None:
         self.outcomes += [(name, outcome) for outcome in out.finished]
         for peer, message in out.send:
             self.sent += 1
-            self.said.append(message)
-            for _ in range(1 + (self.dice.random() < self.doubling)):
-                if self.dice.random() >= self.loss:
-                    late = self.dice.randrange(4_000) if self.dice.random() < self.lateness else 0
-                    self.wire.append((self.now + DELAY_MS + late, self.sent, name, peer, message))
+            self.message_counts.append(message)
+            for _ in range(1 + (self.rng.random() < self.doubling)):
+                if self.rng.random() >= self.loss:
+                    late = self.rng.randrange(4_000) if self.rng.random() < self.lateness else 0
+                    self.in_flight.append((self.now + DELAY_MS + late, self.sent, name, peer, message))
 
     def request_exchanges(self, name: NodeId = N1, *, check: bool = False) -> list[Outcome]:
         """Demand, and run until every peer's outcome is there."""
         ticket, before = self.sent + 1, len(self.outcomes)
-        self.carry_out(name, self.exchangers[name].request_exchanges(self.instant, ticket, check=check))
+        self.execute_effects(name, self.exchangers[name].request_exchanges(self.instant, ticket, check=check))
         while sum(o.ticket == ticket for _, o in self.outcomes[before:]) < len(self.names) - 1:
             self.one()
         return [outcome for _, outcome in self.outcomes[before:] if outcome.ticket == ticket]
@@ -112,17 +112,17 @@ class Lab:
     def one(self) -> None:
         """The next thing that happens: a message arrives or a clock goes off."""
         alarms = [(at, name) for name, each in self.exchangers.items() if (at := each.wake_at) is not None]
-        arrival = min(self.wire, default=None, key=lambda each: each[:2])
+        arrival = min(self.in_flight, default=None, key=lambda each: each[:2])
         if arrival is not None and (not alarms or arrival[0] <= min(alarms)[0]):
-            self.wire.remove(arrival)
+            self.in_flight.remove(arrival)
             at, _, sender, to, message = arrival
             self.now = max(self.now, at)
-            self.carry_out(to, self.exchangers[to].on_message(self.instant, sender, message))
+            self.execute_effects(to, self.exchangers[to].on_message(self.instant, sender, message))
             return
         assert alarms, "nothing would ever happen"
         at, name = min(alarms)
         self.now = max(self.now, at)
-        self.carry_out(name, self.exchangers[name].on_time_passed(self.instant))
+        self.execute_effects(name, self.exchangers[name].on_time_passed(self.instant))
 
     def run(self, ms: int) -> None:
         until = self.now + ms
@@ -143,16 +143,16 @@ def key(number: int) -> bytes:
     return f"key:{number:06}".encode()
 
 
-def filled(keys: int, **options: object) -> Lab:
+def filled(keys: int, **options: object) -> ExchangeCluster:
     """Replicas that all know so many keys."""
-    lab = Lab(**options)  # type: ignore[arg-type]
-    lab.fill(None, {key(i): versions_of(1, i + 1) for i in range(keys)})
-    return lab
+    cluster = ExchangeCluster(**options)  # type: ignore[arg-type]
+    cluster.fill(None, {key(i): versions_of(1, i + 1) for i in range(keys)})
+    return cluster
 
 
-def union(lab: Lab) -> dict[bytes, bytes]:
+def union(cluster: ExchangeCluster) -> dict[bytes, bytes]:
     """What all replicas know together."""
     known = Map()
-    for each in lab.maps.values():
+    for each in cluster.maps.values():
         known.merge(list(each.records.items()))
     return known.records

@@ -11,7 +11,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.leaderless.effects import Refused, WriteRequested
 from kvstore.replication.leaderless.messages import Store
-from tests.replication.leaderless.cluster import Lab
+from tests.replication.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEYS = [b"a", b"b", b"c"]
@@ -19,75 +19,80 @@ WRITTEN, TOO_MANY, NOT_EXECUTED = Status.WRITTEN, Status.TOO_MANY_SIBLINGS, Stat
 PUT, DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
-def ask(lab: Lab, at: NodeId, commands: list[Command], *, atomic: bool = True) -> int:
-    lab.handles += 1
-    lab.now += 1
-    lab.hear(at, WriteRequested(lab.handles, 9, commands, 2, Millis(lab.now + 5_000), atomic=atomic))
-    return lab.handles
+def request(cluster: LeaderlessCluster, at: NodeId, commands: list[Command], *, atomic: bool = True) -> int:
+    cluster.handles += 1
+    cluster.now += 1
+    cluster.handle_event(
+        at, WriteRequested(cluster.handles, 9, commands, 2, Millis(cluster.now + 5_000), atomic=atomic)
+    )
+    return cluster.handles
 
 
 def puts(*keys: bytes) -> list[Command]:
     return [Command(number, PUT, key, b"new") for number, key in enumerate(keys, 1)]
 
 
-def statuses(lab: Lab, handle: int) -> list[int]:
-    return [status for status, *_ in lab.wrote(handle).results]
+def statuses(cluster: LeaderlessCluster, handle: int) -> list[int]:
+    return [status for status, *_ in cluster.wrote(handle).results]
 
 
-def has_siblings(key: bytes) -> Lab:
+def has_siblings(key: bytes) -> LeaderlessCluster:
     """There is no room for one more value of this key."""
-    lab = Lab(siblings_max=2)
+    cluster = LeaderlessCluster(siblings_max=2)
     for value in (b"1", b"2"):
-        lab.write(N1, key, value)
-        lab.settle()
-    return lab
+        cluster.write(N1, key, value)
+        cluster.settle()
+    return cluster
 
 
 def test_if_one_write_is_refused_the_others_are_not_executed() -> None:
-    lab = has_siblings(b"b")
+    cluster = has_siblings(b"b")
     for _ in range(2):
-        assert statuses(lab, ask(lab, N1, puts(*KEYS))) == [NOT_EXECUTED, TOO_MANY, NOT_EXECUTED]
-    assert {(lost.key, lost.reason) for _, lost in lab.ledgers[N1]} == {(b"b", Reason.TOO_MANY_SIBLINGS)}
-    assert all(list(table.rows) == [b"b"] for table in lab.tables.values())
-    loose = ask(lab, N1, puts(*KEYS), atomic=False)
-    lab.settle()
-    assert statuses(lab, loose) == [WRITTEN, TOO_MANY, WRITTEN]
+        assert statuses(cluster, request(cluster, N1, puts(*KEYS))) == [NOT_EXECUTED, TOO_MANY, NOT_EXECUTED]
+    assert {(lost.key, lost.reason) for _, lost in cluster.ledgers[N1]} == {(b"b", Reason.TOO_MANY_SIBLINGS)}
+    assert all(list(table.rows) == [b"b"] for table in cluster.tables.values())
+    loose = request(cluster, N1, puts(*KEYS), atomic=False)
+    cluster.settle()
+    assert statuses(cluster, loose) == [WRITTEN, TOO_MANY, WRITTEN]
 
 
 def test_a_replica_hears_of_the_whole_batch_at_once() -> None:
-    lab = Lab()
-    handle = ask(lab, N1, puts(*KEYS))
-    assert [(to, len(store.records)) for _, to, store in lab.wire if isinstance(store, Store)] == [(N2, 3), (N3, 3)]
-    lab.deliver()
-    assert sorted(lab.tables[N2].rows) == KEYS and len(lab.logs[N2]) == 1
-    lab.settle()
-    assert statuses(lab, handle) == [WRITTEN] * 3
+    cluster = LeaderlessCluster()
+    handle = request(cluster, N1, puts(*KEYS))
+    assert [(to, len(store.records)) for _, to, store in cluster.in_flight if isinstance(store, Store)] == [
+        (N2, 3),
+        (N3, 3),
+    ]
+    cluster.deliver()
+    assert sorted(cluster.tables[N2].rows) == KEYS and len(cluster.logs[N2]) == 1
+    cluster.settle()
+    assert statuses(cluster, handle) == [WRITTEN] * 3
 
 
 def test_a_retry_where_a_part_of_the_batch_is_known_completes_it() -> None:
     """It was taken elsewhere: to refuse the rest would be to say that this did not happen."""
-    lab = Lab(siblings_max=1)
-    lab.write(N2, b"b", b"theirs", needed=1)
-    lab.drop()
-    ask(lab, N1, puts(b"a", b"b"))
-    lab.drop()
-    lab.replicas[N2].merge([(b"a", lab.tables[N1].rows[b"a"])])
-    again = ask(lab, N2, puts(b"a", b"b"))
-    lab.settle()
-    assert statuses(lab, again) == [WRITTEN, WRITTEN]
-    assert sorted(lab.settled_read(N3, b"b").values) == [b"new", b"theirs"]
+    cluster = LeaderlessCluster(siblings_max=1)
+    cluster.write(N2, b"b", b"theirs", needed=1)
+    cluster.drop()
+    request(cluster, N1, puts(b"a", b"b"))
+    cluster.drop()
+    cluster.replicas[N2].merge([(b"a", cluster.tables[N1].rows[b"a"])])
+    again = request(cluster, N2, puts(b"a", b"b"))
+    cluster.settle()
+    assert statuses(cluster, again) == [WRITTEN, WRITTEN]
+    assert sorted(cluster.settled_read(N3, b"b").values) == [b"new", b"theirs"]
 
 
 def test_if_an_operation_cannot_be_looked_up_nothing_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    lab = Lab()
+    cluster = LeaderlessCluster()
 
     def damaged(client: int, sequence: int) -> None:
         raise Corruption("what is remembered of operations is damaged")
 
-    monkeypatch.setattr(lab.tables[N1], "outcome", damaged)
-    answer = lab.answers[ask(lab, N1, puts(*KEYS))]
+    monkeypatch.setattr(cluster.tables[N1], "outcome", damaged)
+    answer = cluster.answers[request(cluster, N1, puts(*KEYS))]
     assert isinstance(answer, Refused) and isinstance(answer.error, Corruption)
-    assert not lab.tables[N1].rows and not lab.wire
+    assert not cluster.tables[N1].rows and not cluster.in_flight
 
 
 EARLIER = st.lists(st.tuples(st.sampled_from((N1, N2, N3)), st.sampled_from(KEYS), st.booleans()), max_size=9)
@@ -101,28 +106,30 @@ def test_all_or_nothing(
     siblings_max: int,
     record_bytes_max: int,
 ) -> None:
-    lab = Lab(siblings_max=siblings_max, record_bytes_max=record_bytes_max)
+    cluster = LeaderlessCluster(siblings_max=siblings_max, record_bytes_max=record_bytes_max)
     for at, key, has_seen in earlier:
-        lab.write(at, key, b"old", lab.tables[at].known(key).context if has_seen else None, needed=1)
-        lab.settle()
-    replica, table = lab.replicas[N1], lab.tables[N1]
+        cluster.write(at, key, b"old", cluster.tables[at].known(key).context if has_seen else None, needed=1)
+        cluster.settle()
+    replica, table = cluster.replicas[N1], cluster.tables[N1]
     commands = [
         Command(number, kind, key, b"new", context=encode_context(table.known(key).context) if has_seen else b"")
         for number, (key, kind, has_seen) in enumerate(batch, 1)
     ]
-    rows, operations, counter, log = dict(table.rows), dict(table.operations), replica.counter, len(lab.logs[N1])
-    noted = len(lab.ledgers[N1])
-    handle = ask(lab, N1, commands)
-    if handle not in lab.answers:  # it waits for disks
-        lab.settle()
-        assert set(statuses(lab, handle)) == {WRITTEN}
+    rows, operations, counter, log = dict(table.rows), dict(table.operations), replica.counter, len(cluster.logs[N1])
+    noted = len(cluster.ledgers[N1])
+    handle = request(cluster, N1, commands)
+    if handle not in cluster.answers:  # it waits for disks
+        cluster.settle()
+        assert set(statuses(cluster, handle)) == {WRITTEN}
         assert {(9, command.sequence) for command in commands} <= table.operations.keys()
-        assert table.rows == lab.tables[N2].rows == lab.tables[N3].rows
+        assert table.rows == cluster.tables[N2].rows == cluster.tables[N3].rows
         return
-    told = statuses(lab, handle)
-    assert TOO_MANY in told and set(told) <= {TOO_MANY, NOT_EXECUTED}
-    assert (table.rows, table.operations, replica.counter, len(lab.logs[N1])) == (rows, operations, counter, log)
-    assert not lab.wire
-    refused = [each.key for each, status in zip(commands, told, strict=True) if status == TOO_MANY and each.kind == PUT]
-    assert [lost.key for _, lost in lab.ledgers[N1][noted:]] == refused, "a delete has no value to be lost"
-    assert statuses(lab, ask(lab, N1, commands)) == told
+    reported = statuses(cluster, handle)
+    assert TOO_MANY in reported and set(reported) <= {TOO_MANY, NOT_EXECUTED}
+    assert (table.rows, table.operations, replica.counter, len(cluster.logs[N1])) == (rows, operations, counter, log)
+    assert not cluster.in_flight
+    refused = [
+        each.key for each, status in zip(commands, reported, strict=True) if status == TOO_MANY and each.kind == PUT
+    ]
+    assert [lost.key for _, lost in cluster.ledgers[N1][noted:]] == refused, "a delete has no value to be lost"
+    assert statuses(cluster, request(cluster, N1, commands)) == reported

@@ -9,13 +9,13 @@ from kvstore.replication.events import Received
 from kvstore.replication.leaderless import batch_puts, replica, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
 from kvstore.replication.leaderless.messages import Store
-from tests.replication.leaderless.cluster import Lab
+from tests.replication.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEYS = [b"k%d" % number for number in range(12)]
 
 
-class Writers(Lab):
+class Writers(LeaderlessCluster):
     """Clients that put several keys at once, with what they know of them, in an order of their own."""
 
     def __init__(self, seed: int, **settings: object) -> None:
@@ -30,21 +30,21 @@ class Writers(Lab):
         first, self.numbers[client] = self.numbers[client] + 1, self.numbers[client] + len(rows)
         batch = PutBatch(client, 0, first, list(rows), list(rows.values()), seen)
         self.asked[self.handles] = client, list(rows)
-        self.hear(at, WriteRequested(self.handles, client, batch, needed, Millis(self.now + 5_000)))
+        self.handle_event(at, WriteRequested(self.handles, client, batch, needed, Millis(self.now + 5_000)))
         return self.handles
 
     def play(self, steps: int) -> None:
         """Anything may happen, but nothing is lost."""
         for number in range(steps):
-            client, keys = self.dice.randint(1, 3), self.dice.sample(KEYS, self.dice.randint(1, 6))
-            at = self.names[client - 1] if self.dice.random() < 0.8 else self.dice.choice(self.names)
-            forgetful = self.dice.random() < 0.2
+            client, keys = self.rng.randint(1, 3), self.rng.sample(KEYS, self.rng.randint(1, 6))
+            at = self.names[client - 1] if self.rng.random() < 0.8 else self.rng.choice(self.names)
+            forgetful = self.rng.random() < 0.2
             seen = [b"" if forgetful else self.seen.get((client, key), b"") for key in keys]
             self.put(at, client, dict.fromkeys(keys, b"%d" % number), seen)
-            for _ in range(self.dice.randint(0, 8)):
-                if self.wire:
-                    self.deliver(self.dice.randrange(len(self.wire)))
-                self.sync(self.dice.choice(self.names))
+            for _ in range(self.rng.randint(0, 8)):
+                if self.in_flight:
+                    self.deliver(self.rng.randrange(len(self.in_flight)))
+                self.sync(self.rng.choice(self.names))
             self._learn()
         self.settle()
         self._learn()
@@ -79,68 +79,70 @@ def test_nearly_all_puts_go_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         replica, "try_store_unmerged", lambda *words: taken.append(batch_puts.try_store_unmerged(*words)) or taken[-1]
     )
-    lab = Writers(0)
+    cluster = Writers(0)
     for number in range(10):
-        handle = lab.put(N1, 1, dict.fromkeys(KEYS, b"%d" % number), [lab.seen.get((1, key), b"") for key in KEYS])
-        lab.settle()
-        lab._learn()
-        assert lab.wrote(handle).siblings == 1
+        handle = cluster.put(
+            N1, 1, dict.fromkeys(KEYS, b"%d" % number), [cluster.seen.get((1, key), b"") for key in KEYS]
+        )
+        cluster.settle()
+        cluster._learn()
+        assert cluster.wrote(handle).siblings == 1
     assert len(taken) == 30 and all(taken)
-    assert all(len(decode(record).siblings) == 1 for record in lab.tables[N3].rows.values())
+    assert all(len(decode(record).siblings) == 1 for record in cluster.tables[N3].rows.values())
 
 
 def test_a_retry_goes_one_by_one_and_finds_the_first_try() -> None:
-    lab = Writers(0)
-    first = lab.put(N1, 1, {b"a": b"1", b"b": b"2"}, [])
-    lab.settle()
-    lab.numbers[1] = 0
-    again = lab.put(N2, 1, {b"a": b"1", b"b": b"2"}, [])
-    lab.settle()
-    assert [each[1] for each in lab.wrote(again).results] == [each[1] for each in lab.wrote(first).results]
-    assert [decode(record).values for record in lab.tables[N3].rows.values()] == [[b"1"], [b"2"]]
+    cluster = Writers(0)
+    first = cluster.put(N1, 1, {b"a": b"1", b"b": b"2"}, [])
+    cluster.settle()
+    cluster.numbers[1] = 0
+    again = cluster.put(N2, 1, {b"a": b"1", b"b": b"2"}, [])
+    cluster.settle()
+    assert [each[1] for each in cluster.wrote(again).results] == [each[1] for each in cluster.wrote(first).results]
+    assert [decode(record).values for record in cluster.tables[N3].rows.values()] == [[b"1"], [b"2"]]
 
 
 def test_a_replica_that_knew_something_else_merges() -> None:
-    lab = Writers(0)
-    lab.put(N2, 2, {b"a": b"theirs"}, [])
-    lab.put(N1, 1, {b"a": b"ours", b"b": b"2"}, [])
-    (store,) = [message for sender, to, message in lab.wire if (sender, to) == (N1, N2)]
+    cluster = Writers(0)
+    cluster.put(N2, 2, {b"a": b"theirs"}, [])
+    cluster.put(N1, 1, {b"a": b"ours", b"b": b"2"}, [])
+    (store,) = [message for sender, to, message in cluster.in_flight if (sender, to) == (N1, N2)]
     assert isinstance(store, Store) and store.replaced is not None
-    assert not batch_puts.try_store_unmerged(lab.replicas[N2], store)
-    lab.settle()
-    for name in lab.names:
-        assert sorted(decode(lab.tables[name].rows[b"a"]).values) == [b"ours", b"theirs"]
+    assert not batch_puts.try_store_unmerged(cluster.replicas[N2], store)
+    cluster.settle()
+    for name in cluster.names:
+        assert sorted(decode(cluster.tables[name].rows[b"a"]).values) == [b"ours", b"theirs"]
 
 
 @pytest.mark.parametrize("nonsense", [b"\xc1", b"\x91", b"\x91\x92\x01\x00"])
 def test_a_context_that_makes_no_sense_refuses_the_whole_batch(nonsense: bytes) -> None:
-    lab = Writers(0)
-    handle = lab.put(N1, 1, {b"a": b"1", b"b": b"2"}, [b"", nonsense])
-    answer = lab.answers[handle]
+    cluster = Writers(0)
+    handle = cluster.put(N1, 1, {b"a": b"1", b"b": b"2"}, [b"", nonsense])
+    answer = cluster.answers[handle]
     assert isinstance(answer, Refused) and answer.error.facts["key"] == b"b"
-    assert not lab.tables[N1].rows and not lab.wire
+    assert not cluster.tables[N1].rows and not cluster.in_flight
 
 
 def test_the_context_that_a_put_returns_replaces_it_anywhere() -> None:
-    lab = Writers(0)
-    first = lab.put(N1, 1, {b"a": b"1"}, [])
-    lab.settle()
-    context = lab.wrote(first).results[0][3]  # type: ignore[index, misc]
-    second = lab.put(N2, 2, {b"a": b"2"}, [context])
-    lab.settle()
-    assert decode(lab.tables[N3].rows[b"a"]).values == [b"2"]
-    assert len(decode_context(lab.wrote(second).results[0][3])) == 2  # type: ignore[index, misc]
+    cluster = Writers(0)
+    first = cluster.put(N1, 1, {b"a": b"1"}, [])
+    cluster.settle()
+    context = cluster.wrote(first).results[0][3]  # type: ignore[index, misc]
+    second = cluster.put(N2, 2, {b"a": b"2"}, [context])
+    cluster.settle()
+    assert decode(cluster.tables[N3].rows[b"a"]).values == [b"2"]
+    assert len(decode_context(cluster.wrote(second).results[0][3])) == 2  # type: ignore[index, misc]
 
 
 def test_one_disk_is_not_two() -> None:
     """The promise of a replica leaves when its disk has the records, also where they were taken as they came."""
-    lab = Writers(0)
-    handle = lab.put(N1, 1, {b"a": b"1"}, [], needed=2)
-    store = next(message for sender, to, message in lab.wire if to == N2)
-    lab.drop()
-    lab.hear(N2, Received(N1, store))
-    lab.sync(N1)
-    assert not lab.wire and handle not in lab.answers
-    lab.sync(N2)
-    lab.settle()
-    assert lab.wrote(handle).on_disk == 2 and not isinstance(lab.wrote(handle).results, StampRun)
+    cluster = Writers(0)
+    handle = cluster.put(N1, 1, {b"a": b"1"}, [], needed=2)
+    store = next(message for sender, to, message in cluster.in_flight if to == N2)
+    cluster.drop()
+    cluster.handle_event(N2, Received(N1, store))
+    cluster.sync(N1)
+    assert not cluster.in_flight and handle not in cluster.answers
+    cluster.sync(N2)
+    cluster.settle()
+    assert cluster.wrote(handle).on_disk == 2 and not isinstance(cluster.wrote(handle).results, StampRun)

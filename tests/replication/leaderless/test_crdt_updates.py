@@ -15,7 +15,7 @@ from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
-from tests.replication.leaderless.cluster import Lab
+from tests.replication.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEY = b"k"
@@ -23,7 +23,7 @@ BITS = 62
 """So many amounts have a bit of their own in a counter."""
 
 
-class MergingLab(Lab):
+class CrdtCluster(LeaderlessCluster):
     """Replicas of a keyspace of values that merge."""
 
     def __init__(self, seed: int = 0, **settings: Any) -> None:
@@ -36,7 +36,7 @@ class MergingLab(Lab):
         kind, data = (Kind.UPDATE, updates.encode(update)) if update is not None else (Kind.DELETE, b"")
         seen = encode_context(context) if context is not None else b""
         command = Command(sequence or self.sequence, kind.value, KEY, data, context=seen)
-        self.hear(at, WriteRequested(self.handles, 7, [command], 2, Millis(self.now + 5_000)))
+        self.handle_event(at, WriteRequested(self.handles, 7, [command], 2, Millis(self.now + 5_000)))
         return self.handles
 
     def value(self, at: NodeId) -> Any:
@@ -59,62 +59,62 @@ def count(amount: int) -> Update:
 
 
 def test_updates_at_the_same_time_merge_and_the_next_one_leaves_one_sibling() -> None:
-    lab = MergingLab()
-    writes = [lab.update(N1, count(1)), lab.update(N2, count(10))]
-    lab.settle()
-    assert [lab.wrote(write).results[0][0] for write in writes] == [Status.WRITTEN] * 2
-    assert lab.values() == [11] * 3 and len(lab.tables[N3].known(KEY).siblings) == 2
-    lab.update(N3, count(100))
-    lab.settle()
-    assert lab.values() == [111] * 3 and len(lab.tables[N1].known(KEY).siblings) == 1
+    cluster = CrdtCluster()
+    writes = [cluster.update(N1, count(1)), cluster.update(N2, count(10))]
+    cluster.settle()
+    assert [cluster.wrote(write).results[0][0] for write in writes] == [Status.WRITTEN] * 2
+    assert cluster.values() == [11] * 3 and len(cluster.tables[N3].known(KEY).siblings) == 2
+    cluster.update(N3, count(100))
+    cluster.settle()
+    assert cluster.values() == [111] * 3 and len(cluster.tables[N1].known(KEY).siblings) == 1
 
 
 def test_a_retry_at_a_replica_that_heard_of_the_first_try_counts_once() -> None:
-    lab = MergingLab()
-    lab.update(N1, count(5))
-    lab.settle()
-    again = lab.update(N2, count(5), sequence=1)
-    lab.settle()
-    assert lab.wrote(again).results[0][0] == Status.WRITTEN and lab.values() == [5] * 3
+    cluster = CrdtCluster()
+    cluster.update(N1, count(5))
+    cluster.settle()
+    again = cluster.update(N2, count(5), sequence=1)
+    cluster.settle()
+    assert cluster.wrote(again).results[0][0] == Status.WRITTEN and cluster.values() == [5] * 3
 
 
 def test_of_two_tries_none_gives_way_for_each_holds_more_than_itself() -> None:
     """n2 knew another element when it took the second try; the first one was replaced meanwhile."""
-    lab = MergingLab()
-    lab.update(N1, add("twin"))
-    lab.drop(sender=N1)
-    lab.update(N2, add("only n2 knows"))
-    lab.drop(sender=N2)
-    lab.update(N2, add("twin"), sequence=1)
-    lab.update(N1, add("later"))
-    lab.run(5_000)
-    assert lab.values() == [{"twin", "only n2 knows", "later"}] * 3
+    cluster = CrdtCluster()
+    cluster.update(N1, add("twin"))
+    cluster.drop(sender=N1)
+    cluster.update(N2, add("only n2 knows"))
+    cluster.drop(sender=N2)
+    cluster.update(N2, add("twin"), sequence=1)
+    cluster.update(N1, add("later"))
+    cluster.run(5_000)
+    assert cluster.values() == [{"twin", "only n2 knows", "later"}] * 3
 
 
 def test_a_delete_removes_what_was_seen_whoever_updates_at_the_same_time() -> None:
-    lab = MergingLab()
-    lab.update(N1, add("milk"))
-    lab.settle()
-    seen = lab.tables[N3].known(KEY).context
-    lab.update(N1, None, seen)
-    lab.update(N2, add("tea"))
-    lab.settle()
-    assert lab.values() == [{"tea"}] * 3
-    lab.update(N2, None)
-    lab.settle()
-    assert lab.values() == [None] * 3
+    cluster = CrdtCluster()
+    cluster.update(N1, add("milk"))
+    cluster.settle()
+    seen = cluster.tables[N3].known(KEY).context
+    cluster.update(N1, None, seen)
+    cluster.update(N2, add("tea"))
+    cluster.settle()
+    assert cluster.values() == [{"tea"}] * 3
+    cluster.update(N2, None)
+    cluster.settle()
+    assert cluster.values() == [None] * 3
 
 
 def test_who_has_not_heard_what_a_client_saw_does_not_remove_it() -> None:
-    lab = MergingLab()
-    lab.update(N1, add("milk", "tea"))
-    seen = lab.tables[N1].known(KEY).context
-    refused = lab.answers[lab.update(N2, remove("milk"), seen)]
+    cluster = CrdtCluster()
+    cluster.update(N1, add("milk", "tea"))
+    seen = cluster.tables[N1].known(KEY).context
+    refused = cluster.answers[cluster.update(N2, remove("milk"), seen)]
     assert isinstance(refused, Refused) and isinstance(refused.error, NotReady) and refused.error.retryable
-    lab.settle()
-    lab.update(N2, remove("milk"), seen)
-    lab.settle()
-    assert lab.values() == [{"tea"}] * 3
+    cluster.settle()
+    cluster.update(N2, remove("milk"), seen)
+    cluster.settle()
+    assert cluster.values() == [{"tea"}] * 3
 
 
 REFUSED = [
@@ -125,77 +125,79 @@ REFUSED = [
 
 @pytest.mark.parametrize(("update", "expected"), REFUSED)
 def test_what_is_refused_changes_nothing(update: Update, expected: tuple[int, int]) -> None:
-    lab = MergingLab()
-    lab.update(N1, count(1))
-    lab.settle()
-    before = lab.tables[N1].record(KEY)
-    answer = lab.answers[lab.update(N1, update)]
+    cluster = CrdtCluster()
+    cluster.update(N1, count(1))
+    cluster.settle()
+    before = cluster.tables[N1].record(KEY)
+    answer = cluster.answers[cluster.update(N1, update)]
     assert isinstance(answer, WriteDone) and answer.results[0][:2] == expected
-    lab.settle()
-    assert lab.tables[N1].record(KEY) == before
+    cluster.settle()
+    assert cluster.tables[N1].record(KEY) == before
 
 
 def test_a_value_that_is_too_large_takes_only_what_makes_it_smaller() -> None:
-    lab = MergingLab(value_bytes_max=100)
-    lab.update(N1, add("x" * 40))
-    lab.update(N2, add("y" * 40))
-    lab.settle()
-    status, size, *_ = lab.wrote(lab.update(N1, add("z" * 40))).results[0]
+    cluster = CrdtCluster(value_bytes_max=100)
+    cluster.update(N1, add("x" * 40))
+    cluster.update(N2, add("y" * 40))
+    cluster.settle()
+    status, size, *_ = cluster.wrote(cluster.update(N1, add("z" * 40))).results[0]
     assert status == Status.TOO_LARGE and size > 100
-    lab.update(N1, remove("x" * 40))
-    lab.settle()
-    assert lab.values() == [{"y" * 40}] * 3
+    cluster.update(N1, remove("x" * 40))
+    cluster.settle()
+    assert cluster.values() == [{"y" * 40}] * 3
 
 
 @pytest.mark.parametrize("seed", range(40))
 def test_a_storm_leaves_what_the_updates_come_to(seed: int) -> None:
     """Loss, doubles and crashes: what was acknowledged counts, what was not may."""
-    dice, lab = Random(seed), MergingLab(seed)
+    rng, cluster = Random(seed), CrdtCluster(seed)
     amounts: dict[int, int] = {}
     for _ in range(150):
-        alive = sorted(lab.replicas)
-        match dice.choice("uuuuddddddssslcrw"):
+        alive = sorted(cluster.replicas)
+        match rng.choice("uuuuddddddssslcrw"):
             case "u" if alive and len(amounts) < BITS:
                 amount = 1 << len(amounts)
-                amounts[lab.update(dice.choice(alive), count(amount))] = amount
-            case "d" if lab.wire:
-                lab.deliver(dice.randrange(len(lab.wire)))
+                amounts[cluster.update(rng.choice(alive), count(amount))] = amount
+            case "d" if cluster.in_flight:
+                cluster.deliver(rng.randrange(len(cluster.in_flight)))
             case "s" if alive:
-                lab.sync(dice.choice(alive))
-            case "l" if lab.wire:
-                lab.wire.pop(dice.randrange(len(lab.wire)))
+                cluster.sync(rng.choice(alive))
+            case "l" if cluster.in_flight:
+                cluster.in_flight.pop(rng.randrange(len(cluster.in_flight)))
             case "c" if len(alive) > 2:
-                lab.crash(dice.choice(alive))
+                cluster.crash(rng.choice(alive))
             case "r" | "w":
-                for name in lab.names:
-                    if name not in lab.replicas:
-                        lab.start(name)
-                lab.now += 100
-                for name in sorted(lab.replicas):
-                    lab.hear(name, TimePassed())
-    for name in lab.names:
-        if name not in lab.replicas:
-            lab.start(name)
-    lab.run(12_000)
-    read = lab.read(N1, KEY, needed=3)  # which mends what nobody remembers to owe
-    lab.run(2_000)
-    value = value_of(merge_states(lab.found(read)))
-    assert lab.values() == [value] * 3
-    acknowledged = sum(amount for handle, amount in amounts.items() if isinstance(lab.answers.get(handle), WriteDone))
+                for name in cluster.names:
+                    if name not in cluster.replicas:
+                        cluster.start(name)
+                cluster.now += 100
+                for name in sorted(cluster.replicas):
+                    cluster.handle_event(name, TimePassed())
+    for name in cluster.names:
+        if name not in cluster.replicas:
+            cluster.start(name)
+    cluster.run(12_000)
+    read = cluster.read(N1, KEY, needed=3)  # which mends what nobody remembers to owe
+    cluster.run(2_000)
+    value = value_of(merge_states(cluster.found(read)))
+    assert cluster.values() == [value] * 3
+    acknowledged = sum(
+        amount for handle, amount in amounts.items() if isinstance(cluster.answers.get(handle), WriteDone)
+    )
     assert value & acknowledged == acknowledged, "each amount has a bit of its own"
     assert value & ~sum(amounts.values()) == 0, "nothing counts twice"
 
 
 def test_a_whole_value_is_merged_with_what_is_there_unless_it_is_forged() -> None:
-    lab = MergingLab()
-    lab.update(N1, add("milk", "tea"))
-    lab.settle()
-    stored = encode(merge_states(lab.tables[N1].known(KEY)))
-    lab.update(N2, remove("tea"))
-    lab.settle()
-    lab.write(N3, KEY, stored)
-    lab.settle()
-    assert lab.values() == [{"milk"}] * 3
-    forged = encode(State({lab.replicas[N3].actor: 1 << 40}, {}))
-    refused = lab.answers[lab.write(N3, KEY, forged)]
+    cluster = CrdtCluster()
+    cluster.update(N1, add("milk", "tea"))
+    cluster.settle()
+    stored = encode(merge_states(cluster.tables[N1].known(KEY)))
+    cluster.update(N2, remove("tea"))
+    cluster.settle()
+    cluster.write(N3, KEY, stored)
+    cluster.settle()
+    assert cluster.values() == [{"milk"}] * 3
+    forged = encode(State({cluster.replicas[N3].actor: 1 << 40}, {}))
+    refused = cluster.answers[cluster.write(N3, KEY, forged)]
     assert isinstance(refused, Refused) and isinstance(refused.error, InvalidRequest)

@@ -5,135 +5,135 @@ from kvstore.replication.events import PeerDown, TimePassed
 from kvstore.replication.leaderless.effects import ReadDone
 from kvstore.replication.leaderless.hedging import RESERVE
 from kvstore.replication.leaderless.messages import Fetch
-from tests.replication.leaderless.cluster import Lab
+from tests.replication.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEY = b"k"
 
 
-def written(count: int = 3) -> Lab:
-    lab = Lab(count)
-    lab.write(N1, KEY, b"v", needed=count)
-    lab.settle()
-    return lab
+def written(count: int = 3) -> LeaderlessCluster:
+    cluster = LeaderlessCluster(count)
+    cluster.write(N1, KEY, b"v", needed=count)
+    cluster.settle()
+    return cluster
 
 
-def asked(lab: Lab) -> list[NodeId]:
-    return [to for _, to, message in lab.wire if isinstance(message, Fetch)]
+def requested(cluster: LeaderlessCluster) -> list[NodeId]:
+    return [to for _, to, message in cluster.in_flight if isinstance(message, Fetch)]
 
 
-def wait(lab: Lab, ms: int) -> None:
-    lab.now += ms
-    lab.hear(N1, TimePassed())
+def wait(cluster: LeaderlessCluster, ms: int) -> None:
+    cluster.now += ms
+    cluster.handle_event(N1, TimePassed())
 
 
 def test_one_more_is_asked_when_an_answer_is_late_and_the_first_ones_count() -> None:
-    lab = written()
-    read = lab.read(N1, KEY)
-    assert asked(lab) == [N2] and lab.replicas[N1].reads.wake_at == lab.now + 5
-    wait(lab, 4)
-    assert asked(lab) == [N2]
-    wait(lab, 1)
-    assert asked(lab) == [N2, N3]
-    lab.deliver(1)
-    lab.deliver(1)
-    assert lab.found(read).values == [b"v"]
-    answer = lab.answers[read]
+    cluster = written()
+    read = cluster.read(N1, KEY)
+    assert requested(cluster) == [N2] and cluster.replicas[N1].reads.wake_at == cluster.now + 5
+    wait(cluster, 4)
+    assert requested(cluster) == [N2]
+    wait(cluster, 1)
+    assert requested(cluster) == [N2, N3]
+    cluster.deliver(1)
+    cluster.deliver(1)
+    assert cluster.found(read).values == [b"v"]
+    answer = cluster.answers[read]
     assert isinstance(answer, ReadDone) and answer.answered == 2
-    counts = lab.replicas[N1].hedging.counts
+    counts = cluster.replicas[N1].hedging.counts
     assert (counts.reads, counts.asked, counts.won, counts.refused) == (1, 1, 1, 0)
-    lab.settle()  # what comes late is nobody's
+    cluster.settle()  # what comes late is nobody's
 
 
 def test_the_same_replica_never_counts_twice() -> None:
-    lab = written(5)
-    read = lab.read(N1, KEY, needed=3)
-    assert asked(lab) == [N2, N3]
-    wait(lab, 5)
-    assert asked(lab) == [N2, N3, NodeId("n4")]
-    lab.wire = [each for each in lab.wire if each[1] == N2] * 3
-    while lab.wire:
-        lab.deliver()
-    assert read not in lab.answers, "n1 and n2 are two"
+    cluster = written(5)
+    read = cluster.read(N1, KEY, needed=3)
+    assert requested(cluster) == [N2, N3]
+    wait(cluster, 5)
+    assert requested(cluster) == [N2, N3, NodeId("n4")]
+    cluster.in_flight = [each for each in cluster.in_flight if each[1] == N2] * 3
+    while cluster.in_flight:
+        cluster.deliver()
+    assert read not in cluster.answers, "n1 and n2 are two"
 
 
 def test_the_alarm_comes_when_it_is_time_and_only_while_somebody_waits() -> None:
-    lab = written()
-    lab.run(100)  # it has looked through its records for deleted ones
-    replica = lab.replicas[N1]
-    idle = replica.step(lab.instant(), TimePassed()).wake_at
-    lab.read(N1, KEY)
-    assert replica.step(lab.instant(), TimePassed()).wake_at == lab.now + 5
-    lab.settle()
-    wait(lab, 5)
-    after = replica.step(lab.instant(), TimePassed()).wake_at
-    assert after is not None and after >= lab.now + 100 and (idle is None or idle >= lab.now + 100)
+    cluster = written()
+    cluster.run(100)  # it has looked through its records for deleted ones
+    replica = cluster.replicas[N1]
+    idle = replica.step(cluster.instant(), TimePassed()).wake_at
+    cluster.read(N1, KEY)
+    assert replica.step(cluster.instant(), TimePassed()).wake_at == cluster.now + 5
+    cluster.settle()
+    wait(cluster, 5)
+    after = replica.step(cluster.instant(), TimePassed()).wake_at
+    assert after is not None and after >= cluster.now + 100 and (idle is None or idle >= cluster.now + 100)
 
 
 def test_a_read_of_all_replicas_has_nobody_else_to_ask() -> None:
-    lab = written()
-    lab.read(N1, KEY, needed=3)
-    assert lab.replicas[N1].reads.wake_at > lab.now + 10_000
+    cluster = written()
+    cluster.read(N1, KEY, needed=3)
+    assert cluster.replicas[N1].reads.wake_at > cluster.now + 10_000
 
 
 def test_a_replica_that_is_late_again_and_again_is_asked_last() -> None:
-    lab = written()
+    cluster = written()
     for _ in range(12):
-        lab.read(N1, KEY)
-        wait(lab, 20)
-        lab.drop(to=N2)
-        lab.settle()
-    lab.wire.clear()
-    lab.read(N1, KEY)
-    assert asked(lab) == [N3]
+        cluster.read(N1, KEY)
+        wait(cluster, 20)
+        cluster.drop(to=N2)
+        cluster.settle()
+    cluster.in_flight.clear()
+    cluster.read(N1, KEY)
+    assert requested(cluster) == [N3]
 
 
 def test_when_the_budget_is_used_up_a_read_waits_for_its_retry() -> None:
-    lab = written()
-    reads = [lab.read(N1, KEY) for _ in range(int(RESERVE) + 50)]
-    lab.wire.clear()
-    wait(lab, 5)
-    counts = lab.replicas[N1].hedging.counts
-    assert len(asked(lab)) == counts.asked == RESERVE and counts.refused == 50
-    lab.run(300)
-    assert all(read in lab.answers for read in reads)
+    cluster = written()
+    reads = [cluster.read(N1, KEY) for _ in range(int(RESERVE) + 50)]
+    cluster.in_flight.clear()
+    wait(cluster, 5)
+    counts = cluster.replicas[N1].hedging.counts
+    assert len(requested(cluster)) == counts.asked == RESERVE and counts.refused == 50
+    cluster.run(300)
+    assert all(read in cluster.answers for read in reads)
 
 
 def test_a_lost_question_is_asked_of_somebody_else_and_no_more_often_than_it_was_lost() -> None:
-    lab = written()
-    lab.replicas[N1].hedging.begin()
-    while lab.replicas[N1].hedging.acquire():
+    cluster = written()
+    cluster.replicas[N1].hedging.begin()
+    while cluster.replicas[N1].hedging.acquire():
         pass
-    read = lab.read(N1, KEY)
-    lab.wire.clear()
-    wait(lab, 200)
-    assert asked(lab) == [N3]
-    lab.hear(N1, PeerDown(N3))
-    lab.settle()
-    lab.run(300)
-    assert lab.found(read).values == [b"v"]
+    read = cluster.read(N1, KEY)
+    cluster.in_flight.clear()
+    wait(cluster, 200)
+    assert requested(cluster) == [N3]
+    cluster.handle_event(N1, PeerDown(N3))
+    cluster.settle()
+    cluster.run(300)
+    assert cluster.found(read).values == [b"v"]
 
 
 def test_what_differs_is_asked_for_in_full_and_hedged_as_well() -> None:
-    lab = written()
-    lab.write(N2, KEY, b"newer", lab.tables[N2].known(KEY).context, needed=1)
-    lab.wire = [each for each in lab.wire if each[1] == N3]
-    lab.settle()
-    read = lab.read(N1, KEY)
-    lab.deliver()  # the question for digests
-    lab.deliver()  # the answer, which differs
-    assert asked(lab) == [N2]
-    wait(lab, 5)
-    lab.drop(to=N2)
-    assert asked(lab) == [N3]
-    lab.settle()
-    assert lab.found(read).values == [b"newer"]
+    cluster = written()
+    cluster.write(N2, KEY, b"newer", cluster.tables[N2].known(KEY).context, needed=1)
+    cluster.in_flight = [each for each in cluster.in_flight if each[1] == N3]
+    cluster.settle()
+    read = cluster.read(N1, KEY)
+    cluster.deliver()  # the question for digests
+    cluster.deliver()  # the answer, which differs
+    assert requested(cluster) == [N2]
+    wait(cluster, 5)
+    cluster.drop(to=N2)
+    assert requested(cluster) == [N3]
+    cluster.settle()
+    assert cluster.found(read).values == [b"newer"]
 
 
 def test_a_pause_of_our_own_does_not_stop_a_read() -> None:
-    lab = written()
-    read = lab.read(N1, KEY)
-    lab.now += 3_000
-    lab.replicas[N1].step(Instant(Millis(lab.now), Millis(lab.now)), TimePassed())
-    lab.settle()
-    assert lab.found(read).values == [b"v"]
+    cluster = written()
+    read = cluster.read(N1, KEY)
+    cluster.now += 3_000
+    cluster.replicas[N1].step(Instant(Millis(cluster.now), Millis(cluster.now)), TimePassed())
+    cluster.settle()
+    assert cluster.found(read).values == [b"v"]

@@ -21,10 +21,10 @@ def learned(times: list[int], hedging: Hedging | None = None) -> Hedging:
 
 @pytest.mark.parametrize(("low", "high"), [(0, 40), (20, 60), (50, 150)])
 def test_about_one_answer_in_twenty_takes_longer_than_the_patience(low: int, high: int) -> None:
-    dice = Random(low)
-    hedging, late, count = learned([dice.randrange(low, high) for _ in range(2_000)]), 0, 5_000
+    rng = Random(low)
+    hedging, late, count = learned([rng.randrange(low, high) for _ in range(2_000)]), 0, 5_000
     for now in range(2_000, 2_000 + count):
-        waited = dice.randrange(low, high)
+        waited = rng.randrange(low, high)
         late += waited >= hedging.delay_ms(N2, Millis(now))
         hedging.on_response(N2, Millis(now), Millis(waited))
     assert 0.03 < late / count < 0.07

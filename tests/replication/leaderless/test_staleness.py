@@ -11,9 +11,9 @@ def test_ages_are_told_by_bounds() -> None:
     found.read(Millis(0), 10)
     for age in (-5, 0, 10, 11, 100, 5_000, 3_600_001):
         found.stale(Millis(1), age)
-    told = found.last_hour(Millis(2))
-    assert (told.reads, told.stale, told.oldest_ms) == (10, 7, 3_600_001)
-    assert told.ages == {"10": 3, "100": 2, "10000": 1, "more": 1}
+    reported = found.last_hour(Millis(2))
+    assert (reported.reads, reported.stale, reported.oldest_ms) == (10, 7, 3_600_001)
+    assert reported.ages == {"10": 3, "100": 2, "10000": 1, "more": 1}
 
 
 def test_what_is_older_than_an_hour_is_forgotten() -> None:

@@ -69,26 +69,28 @@ class Write:
         self.key, self.dot = change.key, change.sibling.dot
 
 
-class Lab:
+class MultileaderCluster:
     """Leaders n1, n2 …, a network that holds every message until it is told to deliver, disks that hold entries."""
 
     def __init__(
-        self, count: int = 3, seed: int = 0, outside: Mapping[str, bytes] | None = None, **settings: object
+        self, count: int = 3, seed: int = 0, offline_leaders: Mapping[str, bytes] | None = None, **settings: object
     ) -> None:
-        """`outside`: further leaders that are no replicas, by their names, and the prefix of the keys they have."""
-        self.inside = tuple(NodeId(f"n{i}") for i in range(1, count + 1))
-        self.outside = {NodeId(name): prefix for name, prefix in (outside or {}).items()}
-        self.names = (*self.inside, *self.outside)
+        """`offline_leaders`: further leaders that are no replicas, by their names, and the prefix of the keys they
+        have.
+        """
+        self.members = tuple(NodeId(f"n{i}") for i in range(1, count + 1))
+        self.offline_leaders = {NodeId(name): prefix for name, prefix in (offline_leaders or {}).items()}
+        self.names = (*self.members, *self.offline_leaders)
         self.settings = MultileaderSettings(**settings)  # type: ignore[arg-type]
-        self.dice = Random(seed)
+        self.rng = Random(seed)
         self.now = 1_000
         self.replicas: dict[NodeId, MultileaderReplica] = {}
         self.tables: dict[NodeId, MemoryTable] = {}
         self.disks = {name: Disk() for name in self.names}
-        self.promised: dict[NodeId, list[tuple[int, NodeId, Message]]] = {}
-        self.wire: list[tuple[NodeId, NodeId, Message]] = []
+        self.awaiting_fsync: dict[NodeId, list[tuple[int, NodeId, Message]]] = {}
+        self.in_flight: list[tuple[NodeId, NodeId, Message]] = []
         self.answers: dict[int, Answer] = {}
-        self.handles = self.sequence = self.lives = 0
+        self.handles = self.sequence = self.starts = 0
         self.writes: dict[Dot, Write] = {}
         self.causes: list[Dot] = []
         """All writes there ever were, by their bits."""
@@ -102,7 +104,7 @@ class Lab:
     # ── lives ──
 
     def start(self, name: NodeId) -> None:
-        self.lives += 1
+        self.starts += 1
         disk, table = self.disks[name], MemoryTable()
         table.rows, table.operations = dict(disk.rows), dict(disk.operations)
         for index in range(disk.flushed + 1, disk.synced + 1):
@@ -115,31 +117,32 @@ class Lab:
         clock.observe(Stamp(max((stamp for _, stamp in table.operations.values()), default=0)))
         log = Log(Index(disk.begins), last, step, disk.read, lambda: Index(disk.readable), TAIL_BYTES)
         self.replicas[name] = MultileaderReplica(
-            me=name, replicas=(name,) if name in self.outside else self.inside, settings=self.settings, table=table,
-            log=log, clock=clock, rng=Random(f"{name}{self.lives}"),
-            recovering=disk.is_recovering, offline_relations=self.outside_of(name),
+            me=name, replicas=(name,) if name in self.offline_leaders else self.members, settings=self.settings,
+            table=table,
+            log=log, clock=clock, rng=Random(f"{name}{self.starts}"),
+            recovering=disk.is_recovering, offline_relations=self.offline_relations_of(name),
         )  # fmt: skip
-        self.promised[name] = []
+        self.awaiting_fsync[name] = []
         for other in self.names:
-            if other != name and not self.hears(name, other):
-                self.hear(name, PeerDown(other))
+            if other != name and not self.is_connected(name, other):
+                self.handle_event(name, PeerDown(other))
         for other in list(self.replicas):
-            if other != name and self.hears(name, other):
-                self.hear(other, PeerUp(name))
-                if other in self.outside_of(name):  # it is down until it is heard
-                    self.hear(name, PeerUp(other))
-        self.hear(name, TimePassed())
+            if other != name and self.is_connected(name, other):
+                self.handle_event(other, PeerUp(name))
+                if other in self.offline_relations_of(name):  # it is down until it is heard
+                    self.handle_event(name, PeerUp(other))
+        self.handle_event(name, TimePassed())
 
-    def outside_of(self, name: NodeId) -> dict[NodeId, OfflineRelation]:
-        if name in self.outside:
-            return dict.fromkeys(self.inside, OfflineRelation(self.outside[name], is_home=True))
-        return {other: OfflineRelation(prefix) for other, prefix in self.outside.items()}
+    def offline_relations_of(self, name: NodeId) -> dict[NodeId, OfflineRelation]:
+        if name in self.offline_leaders:
+            return dict.fromkeys(self.members, OfflineRelation(self.offline_leaders[name], is_home=True))
+        return {other: OfflineRelation(prefix) for other, prefix in self.offline_leaders.items()}
 
     def concerns(self, name: NodeId, key: bytes) -> bool:
         """Whether it is to have that key."""
-        return key.startswith(self.outside.get(name, b""))
+        return key.startswith(self.offline_leaders.get(name, b""))
 
-    def hears(self, one: NodeId, other: NodeId) -> bool:
+    def is_connected(self, one: NodeId, other: NodeId) -> bool:
         return other in self.replicas and frozenset((one, other)) not in self.cut
 
     def crash(self, name: NodeId) -> None:
@@ -155,7 +158,7 @@ class Lab:
         disk.last = disk.synced
         for other in list(self.replicas):
             if frozenset((name, other)) not in self.cut:
-                self.hear(other, PeerDown(name))
+                self.handle_event(other, PeerDown(name))
 
     def wipe(self, name: NodeId) -> None:
         self.crash(name)
@@ -175,26 +178,26 @@ class Lab:
             self.cut.add(frozenset((one, other)))
             for here, there in ((one, other), (other, one)):
                 if here in self.replicas and there in self.replicas:
-                    self.hear(here, PeerDown(there))
+                    self.handle_event(here, PeerDown(there))
 
     def heal_between(self, one: NodeId, other: NodeId) -> None:
         self.cut.remove(frozenset((one, other)))
-        self.hear(one, PeerUp(other))
-        self.hear(other, PeerUp(one))
+        self.handle_event(one, PeerUp(other))
+        self.handle_event(other, PeerUp(one))
 
     def heal(self) -> None:
         cut, self.cut = self.cut, set()
         for one, other in sorted(map(sorted, cut)):
             for here, there in ((one, other), (other, one)):
                 if here in self.replicas and there in self.replicas:
-                    self.hear(here, PeerUp(there))
+                    self.handle_event(here, PeerUp(there))
 
     # ── events ──
 
     def instant(self) -> Instant:
         return Instant(Millis(self.now), Millis(WALL + self.now))
 
-    def hear(self, name: NodeId, event: Event) -> Effects:
+    def handle_event(self, name: NodeId, event: Event) -> Effects:
         out = self.replicas[name].step(self.instant(), event)
         disk = self.disks[name]
         self.lost |= {lost.loser.dot for lost in out.lost}
@@ -205,19 +208,19 @@ class Lab:
             self._note_writes(name, decode_step(entry.payload))
         if out.append:
             self.check(name)
-        self.wire += [(name, peer, message) for peer, message in out.send]
-        self.promised[name] += [(disk.last, peer, message) for peer, message in out.send_after_fsync]
+        self.in_flight += [(name, peer, message) for peer, message in out.send]
+        self.awaiting_fsync[name] += [(disk.last, peer, message) for peer, message in out.send_after_fsync]
         for handle, answer in out.replies:
             assert handle not in self.answers, "answered twice"
             self.answers[handle] = answer
-        self._keep_promises(name)
+        self._send_after_fsync(name)
         return out
 
-    def _keep_promises(self, name: NodeId) -> None:
+    def _send_after_fsync(self, name: NodeId) -> None:
         synced = self.disks[name].synced
-        kept = [promise for promise in self.promised[name] if promise[0] <= synced]
-        self.promised[name] = [promise for promise in self.promised[name] if promise[0] > synced]
-        self.wire += [(name, peer, message) for _, peer, message in kept]
+        kept = [promise for promise in self.awaiting_fsync[name] if promise[0] <= synced]
+        self.awaiting_fsync[name] = [promise for promise in self.awaiting_fsync[name] if promise[0] > synced]
+        self.in_flight += [(name, peer, message) for _, peer, message in kept]
 
     def sync(self, name: NodeId) -> None:
         """The disk has everything."""
@@ -225,8 +228,8 @@ class Lab:
         if name in self.replicas and disk.synced < disk.last:
             disk.synced = disk.last
             disk.is_recovering = self.replicas[name].is_recovering
-            self.hear(name, Persisted(LogPosition(LOG_TERM, Index(disk.synced))))
-            self._keep_promises(name)
+            self.handle_event(name, Persisted(LogPosition(LOG_TERM, Index(disk.synced))))
+            self._send_after_fsync(name)
 
     def flush(self, name: NodeId) -> None:
         """The rows have everything that is in the log; of that goes what nobody needs."""
@@ -242,16 +245,16 @@ class Lab:
             del disk.entries[index]
 
     def deliver(self, position: int = 0) -> None:
-        sender, to, message = self.wire.pop(position)
+        sender, to, message = self.in_flight.pop(position)
         if to in self.replicas and frozenset((sender, to)) not in self.cut:
-            self.hear(to, Received(sender, message))
+            self.handle_event(to, Received(sender, message))
 
     def settle(self) -> None:
         """Everything that is under way arrives, everything that waits for a disk is on it."""
-        while self.wire or any(self.disks[name].synced < self.disks[name].last for name in self.replicas):
+        while self.in_flight or any(self.disks[name].synced < self.disks[name].last for name in self.replicas):
             for name in list(self.replicas):
                 self.sync(name)
-            while self.wire:
+            while self.in_flight:
                 self.deliver()
 
     def run(self, ms: int) -> None:
@@ -259,7 +262,7 @@ class Lab:
             self.settle()
             self.now += 100
             for name in list(self.replicas):
-                self.hear(name, TimePassed())
+                self.handle_event(name, TimePassed())
         self.settle()
 
     def run_far_apart(self, ms: int, latency_ms: int, meanwhile: Callable[[], object] = lambda: None) -> None:
@@ -269,16 +272,16 @@ class Lab:
             meanwhile()
             if turn % 10 == 0:
                 for name in list(self.replicas):
-                    self.hear(name, TimePassed())
+                    self.handle_event(name, TimePassed())
             while on_way and on_way[0][0] <= self.now:
-                self.wire.append(on_way.popleft()[1])
-                self.deliver(len(self.wire) - 1)
+                self.in_flight.append(on_way.popleft()[1])
+                self.deliver(len(self.in_flight) - 1)
             for name in list(self.replicas):
                 self.sync(name)
-            on_way += [(self.now + latency_ms, each) for each in self.wire]
-            self.wire = []
+            on_way += [(self.now + latency_ms, each) for each in self.in_flight]
+            self.in_flight = []
             self.now += 10
-        self.wire = [each for _, each in on_way]
+        self.in_flight = [each for _, each in on_way]
 
     # ── the model ──
 
@@ -330,7 +333,9 @@ class Lab:
         commands: list[Command] | PutBatch = [Command(sequence, Kind.DELETE.value, key, context=seen)]
         if value is not None:  # as a client sends them
             commands = PutBatch(7, 0, sequence, [key], [value], [seen] if seen else [])
-        self.hear(at, WritesRequested([WriteRequested(self.handles, 7, commands, needed, Millis(self.now + 5_000))]))
+        self.handle_event(
+            at, WritesRequested([WriteRequested(self.handles, 7, commands, needed, Millis(self.now + 5_000))])
+        )
         return self.handles
 
     def update(self, at: NodeId, key: bytes, update: Update, context: dict[int, int] | None = None) -> int:
@@ -339,17 +344,19 @@ class Lab:
         self.sequence += 1
         seen = encode_context(context) if context is not None else b""
         command = Command(self.sequence, Kind.UPDATE.value, key, encode_update(update), context=seen)
-        self.hear(at, WritesRequested([WriteRequested(self.handles, 7, [command], 1, Millis(self.now + 5_000))]))
+        self.handle_event(
+            at, WritesRequested([WriteRequested(self.handles, 7, [command], 1, Millis(self.now + 5_000))])
+        )
         return self.handles
 
     def read(self, at: NodeId, key: bytes) -> int:
         self.handles += 1
-        self.hear(at, ReadRequested(self.handles, [key]))
+        self.handle_event(at, ReadRequested(self.handles, [key]))
         return self.handles
 
     def page(self, at: NodeId, limit: int = 100) -> int:
         self.handles += 1
-        self.hear(at, PageRequested(self.handles, b"", b"", limit, 1 << 20))
+        self.handle_event(at, PageRequested(self.handles, b"", b"", limit, 1 << 20))
         return self.handles
 
     def wrote(self, handle: int) -> WriteDone:

@@ -26,97 +26,99 @@ from kvstore.replication.multileader.effects import (
     WriteDone,
 )
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated
-from tests.replication.multileader.cluster import Lab
+from tests.replication.multileader.cluster import MultileaderCluster
 
 
-class Stage:
+class ScriptRunner:
     """See `tests.golden`."""
 
     def __init__(self) -> None:
-        self.lab = Lab()
+        self.cluster = MultileaderCluster()
         self.names: dict[int, str] = {}
 
     def remedy(self, command: str) -> list[str]:
         verb, *words = command.split()
-        on_wire, answers = list(self.lab.wire), set(self.lab.answers)
-        said: list[str] = getattr(self, f"do_{verb}")(*words) or []
+        on_wire, answers = list(self.cluster.in_flight), set(self.cluster.answers)
+        output: list[str] = getattr(self, f"do_{verb}")(*words) or []
         before = {id(each) for each in on_wire}
-        said += [self.told(*each) for each in self.lab.wire if id(each) not in before]
-        said += [self.answered(self.lab.answers[handle]) for handle in sorted(set(self.lab.answers) - answers)]
-        return said
+        output += [self.told(*each) for each in self.cluster.in_flight if id(each) not in before]
+        output += [
+            self.answered(self.cluster.answers[handle]) for handle in sorted(set(self.cluster.answers) - answers)
+        ]
+        return output
 
     # ── verbs ──
 
     def do_leaders(self, count: str, *settings: str) -> None:
         pairs = [word.partition("=") for word in settings]
         chosen = {name: int(value) if value.isdecimal() else value for name, _, value in pairs}
-        self.lab = Lab(int(count), **chosen)
-        self.lab.run(1_000)
+        self.cluster = MultileaderCluster(int(count), **chosen)
+        self.cluster.run(1_000)
 
     def do_write(self, at: str, pair: str, seen: str = "") -> None:
         key, _, value = pair.partition("=")
-        context = self.lab.tables[NodeId(at)].known(key.encode()).context if seen else None
-        self.lab.write(NodeId(at), key.encode(), value.encode(), context)
+        context = self.cluster.tables[NodeId(at)].known(key.encode()).context if seen else None
+        self.cluster.write(NodeId(at), key.encode(), value.encode(), context)
 
     def do_delete(self, at: str, key: str) -> None:
-        self.lab.write(NodeId(at), key.encode(), None)
+        self.cluster.write(NodeId(at), key.encode(), None)
 
     def do_read(self, at: str, key: str) -> None:
-        self.lab.read(NodeId(at), key.encode())
+        self.cluster.read(NodeId(at), key.encode())
 
     def do_sync(self, at: str) -> None:
-        self.lab.sync(NodeId(at))
+        self.cluster.sync(NodeId(at))
 
     def do_deliver(self, *names: str) -> None:
         sender, to = ("", *names)[-2:]
-        arriving = [each for each in self.lab.wire if each[1] == to and sender in ("", each[0])]
+        arriving = [each for each in self.cluster.in_flight if each[1] == to and sender in ("", each[0])]
         for each in arriving:
-            self.lab.deliver(self.lab.wire.index(each))
+            self.cluster.deliver(self.cluster.in_flight.index(each))
 
     def do_lose(self, to: str) -> None:
-        self.lab.wire = [each for each in self.lab.wire if each[1] != to]
+        self.cluster.in_flight = [each for each in self.cluster.in_flight if each[1] != to]
 
     def do_wait(self, ms: str) -> None:
-        self.lab.now += int(ms)
-        for name in list(self.lab.replicas):
-            self.lab.hear(name, TimePassed())
+        self.cluster.now += int(ms)
+        for name in list(self.cluster.replicas):
+            self.cluster.handle_event(name, TimePassed())
 
     def do_settle(self, ms: str) -> None:
-        self.lab.run(int(ms))
+        self.cluster.run(int(ms))
 
     def do_cut(self, *names: str) -> None:
-        self.lab.cut_off(*map(NodeId, names))
+        self.cluster.cut_off(*map(NodeId, names))
 
     def do_heal(self) -> None:
-        self.lab.heal()
+        self.cluster.heal()
 
     def do_crash(self, name: str) -> None:
-        self.lab.crash(NodeId(name))
+        self.cluster.crash(NodeId(name))
 
     def do_wipe(self, name: str) -> None:
-        self.lab.wipe(NodeId(name))
+        self.cluster.wipe(NodeId(name))
 
     def do_start(self, name: str) -> None:
-        self.lab.start(NodeId(name))
+        self.cluster.start(NodeId(name))
 
     def do_flush(self, name: str) -> list[str]:
-        self.lab.flush(NodeId(name))
-        disk = self.lab.disks[NodeId(name)]
+        self.cluster.flush(NodeId(name))
+        disk = self.cluster.disks[NodeId(name)]
         return [f"{name} log {disk.begins} to {disk.last}"]
 
     def do_show(self) -> list[str]:
-        said = []
-        for name, replica in self.lab.replicas.items():
-            rows = {key: self.lab.tables[name].known(key).values for key in sorted(self.lab.tables[name].rows)}
+        output = []
+        for name, replica in self.cluster.replicas.items():
+            rows = {key: self.cluster.tables[name].known(key).values for key in sorted(self.cluster.tables[name].rows)}
             known = " ".join(f"{key.decode()}={'|'.join(map(bytes.decode, values))}" for key, values in rows.items())
             waiting = f", {len(replica.causal_buffer)} waiting" if len(replica.causal_buffer) else ""
-            said.append(f"{name} applied {self.vector(replica.vector)}{waiting}: {known or 'nothing'}")
-        return said
+            output.append(f"{name} applied {self.vector(replica.vector)}{waiting}: {known or 'nothing'}")
+        return output
 
     # ── words ──
 
     def vector(self, vector: Context) -> str:
-        for name, replica in self.lab.replicas.items():
+        for name, replica in self.cluster.replicas.items():
             self.names.setdefault(replica.actor, name)
         return "[" + " ".join(sorted(f"{self.names.get(actor, '?')}:{last}" for actor, last in vector.items())) + "]"
 

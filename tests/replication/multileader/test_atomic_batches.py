@@ -11,7 +11,7 @@ from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import decode_commit
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.multileader.messages import Commits
-from tests.replication.multileader.cluster import Lab
+from tests.replication.multileader.cluster import MultileaderCluster
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 KEYS = [b"a", b"b", b"c"]
@@ -19,54 +19,54 @@ WRITTEN, TOO_MANY, NOT_EXECUTED = Status.WRITTEN, Status.TOO_MANY_SIBLINGS, Stat
 PUT, DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
-def asked(lab: Lab, commands: list[Command], *, atomic: bool = True) -> WritesRequested:
-    lab.handles += 1
-    return WritesRequested([WriteRequested(lab.handles, 9, commands, 1, Millis(lab.now + 5_000), atomic)])
+def requested(cluster: MultileaderCluster, commands: list[Command], *, atomic: bool = True) -> WritesRequested:
+    cluster.handles += 1
+    return WritesRequested([WriteRequested(cluster.handles, 9, commands, 1, Millis(cluster.now + 5_000), atomic)])
 
 
-def told(lab: Lab, commands: list[Command], *, atomic: bool = True) -> list[int]:
+def reported(cluster: MultileaderCluster, commands: list[Command], *, atomic: bool = True) -> list[int]:
     """How each of them ended at n1."""
-    lab.hear(N1, asked(lab, commands, atomic=atomic))
-    lab.sync(N1)
-    return [status for status, *_ in lab.wrote(lab.handles).results]
+    cluster.handle_event(N1, requested(cluster, commands, atomic=atomic))
+    cluster.sync(N1)
+    return [status for status, *_ in cluster.wrote(cluster.handles).results]
 
 
 def puts(*keys: bytes) -> list[Command]:
     return [Command(number, PUT, key, b"new") for number, key in enumerate(keys, 1)]
 
 
-def lab_with(earlier: list[tuple[NodeId, bytes, bool]], **settings: int) -> Lab:
+def cluster_with(earlier: list[tuple[NodeId, bytes, bool]], **settings: int) -> MultileaderCluster:
     """Two leaders that know of these writes, which had seen what was there, or had not."""
-    lab = Lab(2, **settings)
-    lab.run(500)
+    cluster = MultileaderCluster(2, **settings)
+    cluster.run(500)
     for at, key, has_seen in earlier:
-        lab.write(at, key, b"old", lab.tables[at].known(key).context if has_seen else None)
-        lab.run(100)
-    return lab
+        cluster.write(at, key, b"old", cluster.tables[at].known(key).context if has_seen else None)
+        cluster.run(100)
+    return cluster
 
 
 def test_if_one_write_is_refused_the_others_are_not_executed() -> None:
-    lab = lab_with([(N1, b"b", False), (N2, b"b", False)], siblings_max=2)
+    cluster = cluster_with([(N1, b"b", False), (N2, b"b", False)], siblings_max=2)
     for _ in range(2):
-        assert told(lab, puts(*KEYS)) == [NOT_EXECUTED, TOO_MANY, NOT_EXECUTED]
-    lab.run(500)
-    assert all(list(table.rows) == [b"b"] for table in lab.tables.values())
-    assert told(lab, puts(*KEYS), atomic=False) == [WRITTEN, TOO_MANY, WRITTEN]
+        assert reported(cluster, puts(*KEYS)) == [NOT_EXECUTED, TOO_MANY, NOT_EXECUTED]
+    cluster.run(500)
+    assert all(list(table.rows) == [b"b"] for table in cluster.tables.values())
+    assert reported(cluster, puts(*KEYS), atomic=False) == [WRITTEN, TOO_MANY, WRITTEN]
 
 
 def test_the_other_leaders_get_it_as_one_commit() -> None:
-    lab = lab_with([])
-    assert told(lab, puts(*KEYS)) == [WRITTEN] * 3
-    (message,) = [message for _, to, message in lab.wire if to == N2 and isinstance(message, Commits)]
+    cluster = cluster_with([])
+    assert reported(cluster, puts(*KEYS)) == [WRITTEN] * 3
+    (message,) = [message for _, to, message in cluster.in_flight if to == N2 and isinstance(message, Commits)]
     (commit,) = map(decode_commit, message.commits)
     assert [change.key for change in commit.changes] == KEYS
 
 
 def test_a_retry_where_a_part_of_the_batch_is_known_completes_it() -> None:
     """Who has fetched the state of another leader remembers only the writes whose values are still there."""
-    lab = lab_with([(N1, b"b", False)], siblings_max=1)
-    lab.tables[N1].remember(9, 1, 7)
-    assert told(lab, puts(b"a", b"b")) == [WRITTEN, WRITTEN]
+    cluster = cluster_with([(N1, b"b", False)], siblings_max=1)
+    cluster.tables[N1].remember(9, 1, 7)
+    assert reported(cluster, puts(b"a", b"b")) == [WRITTEN, WRITTEN]
 
 
 EARLIER = st.lists(st.tuples(st.sampled_from((N1, N2)), st.sampled_from(KEYS), st.booleans()), max_size=6)
@@ -80,15 +80,15 @@ def test_all_or_nothing(
     siblings_max: int,
     record_bytes_max: int,
 ) -> None:
-    lab = lab_with(earlier, siblings_max=siblings_max, record_bytes_max=record_bytes_max)
-    replica, table = lab.replicas[N1], lab.tables[N1]
+    cluster = cluster_with(earlier, siblings_max=siblings_max, record_bytes_max=record_bytes_max)
+    replica, table = cluster.replicas[N1], cluster.tables[N1]
     commands = [
         Command(number, kind, key, b"new", context=encode_context(table.known(key).context) if has_seen else b"")
         for number, (key, kind, has_seen) in enumerate(batch, 1)
     ]
     rows, operations, counter = dict(table.rows), dict(table.operations), replica.counter
-    replica.step(lab.instant(), TimePassed())
-    effects = replica.step(lab.instant(), asked(lab, commands))
+    replica.step(cluster.instant(), TimePassed())
+    effects = replica.step(cluster.instant(), requested(cluster, commands))
     if not effects.replies:  # it waits for our disk
         assert {(9, command.sequence) for command in commands} <= table.operations.keys()
         assert replica.counter == counter + len(commands) and len(effects.append) == 1
@@ -100,4 +100,4 @@ def test_all_or_nothing(
     assert (table.rows, table.operations, replica.counter, effects.append) == (rows, operations, counter, [])
     refused = [command.key for command, status in zip(commands, statuses, strict=True) if status == TOO_MANY]
     assert [(lost.key, lost.reason) for lost in effects.lost] == [(key, Reason.TOO_MANY_SIBLINGS) for key in refused]
-    assert told(lab, commands) == statuses
+    assert reported(cluster, commands) == statuses

@@ -11,65 +11,67 @@ from kvstore.replication.multileader import batch_puts
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS, Policy
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.multileader.log import decode_step
-from tests.replication.multileader.cluster import Lab
+from tests.replication.multileader.cluster import MultileaderCluster
 
 KEYS = [b"key%d" % number for number in range(8)]
 
 
-def put(lab: Lab, at: NodeId, keys: list[bytes], contexts: list[bytes]) -> WriteDone:
-    lab.handles += 1
-    values = [b"%d %d" % (lab.handles, nth) for nth in range(len(keys))]
-    batch = PutBatch(7, 0, lab.sequence + 1, keys, values, contexts)
-    lab.sequence += len(keys)
-    lab.hear(at, WritesRequested([WriteRequested(lab.handles, 7, batch, 1, Millis(lab.now + 5_000))]))
-    lab.sync(at)
-    return lab.wrote(lab.handles)
+def put(cluster: MultileaderCluster, at: NodeId, keys: list[bytes], contexts: list[bytes]) -> WriteDone:
+    cluster.handles += 1
+    values = [b"%d %d" % (cluster.handles, nth) for nth in range(len(keys))]
+    batch = PutBatch(7, 0, cluster.sequence + 1, keys, values, contexts)
+    cluster.sequence += len(keys)
+    cluster.handle_event(
+        at, WritesRequested([WriteRequested(cluster.handles, 7, batch, 1, Millis(cluster.now + 5_000))])
+    )
+    cluster.sync(at)
+    return cluster.wrote(cluster.handles)
 
 
-def played(seed: int, policy: Policy) -> tuple[Lab, list[WriteDone]]:
+def played(seed: int, policy: Policy) -> tuple[MultileaderCluster, list[WriteDone]]:
     """Two leaders that are put to by clients who have seen all there is, or something else, and hear of it late."""
-    lab, dice, answers = Lab(2, seed, policy=policy), Random(seed), []
-    lab.run(1_000)
+    cluster, rng, answers = MultileaderCluster(2, seed, policy=policy), Random(seed), []
+    cluster.run(1_000)
     for _ in range(60):
-        at = dice.choice(lab.names)
-        keys = dice.choices(KEYS, k=3) if dice.random() < 0.2 else dice.sample(KEYS, dice.randint(1, 4))
-        seen = [encode_context(found) if (found := lab.tables[at].known(key).context) else b"" for key in keys]
-        if dice.random() < 0.2:
+        at = rng.choice(cluster.names)
+        keys = rng.choices(KEYS, k=3) if rng.random() < 0.2 else rng.sample(KEYS, rng.randint(1, 4))
+        seen = [encode_context(found) if (found := cluster.tables[at].known(key).context) else b"" for key in keys]
+        if rng.random() < 0.2:
             seen[0] = b""
-        answers.append(put(lab, at, keys, seen if any(seen) else []))
-        if dice.random() < 0.5:
-            lab.run(100)
-    lab.run(1_000)
-    return lab, answers
+        answers.append(put(cluster, at, keys, seen if any(seen) else []))
+        if rng.random() < 0.5:
+            cluster.run(100)
+    cluster.run(1_000)
+    return cluster, answers
 
 
 @pytest.mark.parametrize("policy", [SIBLINGS, LAST_WRITER_WINS])
 @pytest.mark.parametrize("seed", range(10))
 def test_they_are_what_they_are_one_by_one(seed: int, policy: Policy, monkeypatch: pytest.MonkeyPatch) -> None:
-    quick, told = played(seed, policy)
+    quick, reported = played(seed, policy)
     monkeypatch.setattr(batch_puts, "are_plain", lambda settings: False)
     monkeypatch.setattr("kvstore.replication.multileader.step_log.are_plain", lambda settings: False)
-    slow, told_slowly = played(seed, policy)
+    slow, replay_events = played(seed, policy)
     for name in quick.names:
         assert quick.tables[name].rows == slow.tables[name].rows
         assert quick.tables[name].operations == slow.tables[name].operations
-        steps = [[decode_step(entry) for entry in lab.disks[name].entries.values()] for lab in (quick, slow)]
+        steps = [[decode_step(entry) for entry in cluster.disks[name].entries.values()] for cluster in (quick, slow)]
         assert steps[0] == steps[1]
-    assert [list(answer.results) for answer in told] == [list(answer.results) for answer in told_slowly]
-    assert [answer.siblings for answer in told] == [answer.siblings for answer in told_slowly]
+    assert [list(answer.results) for answer in reported] == [list(answer.results) for answer in replay_events]
+    assert [answer.siblings for answer in reported] == [answer.siblings for answer in replay_events]
 
 
 def test_what_must_be_looked_at_one_by_one() -> None:
-    lab = Lab(1)
-    lab.run(1_000)
-    (n1,) = lab.names
-    replica = lab.replicas[n1]
-    now = lab.instant()
+    cluster = MultileaderCluster(1)
+    cluster.run(1_000)
+    (n1,) = cluster.names
+    replica = cluster.replicas[n1]
+    now = cluster.instant()
 
     def taken(keys: list[bytes], contexts: list[bytes], sequence: int, needed: int = 1) -> tuple[StampRun, int] | None:
         batch = PutBatch(7, 0, sequence, keys, [b"v"] * len(keys), contexts)
-        asked = WriteRequested(1, 7, batch, needed, Millis(0))
-        return batch_puts.put_all(replica, now, asked, lambda *_: None)
+        requested = WriteRequested(1, 7, batch, needed, Millis(0))
+        return batch_puts.put_all(replica, now, requested, lambda *_: None)
 
     first = taken([b"a", b"b"], [], 1)
     assert first is not None and (len(first[0]), first[1]) == (2, 1)
@@ -79,6 +81,6 @@ def test_what_must_be_looked_at_one_by_one() -> None:
     assert taken([b"c"], [], 3, needed=2) is None, "there are not so many leaders"
     assert taken([b"a"], [b"nonsense"], 3) is None
     assert taken([b"a"], [first[0].contexts[0]], 3) is not None
-    lab.tables[n1].damaged.add(b"b")
+    cluster.tables[n1].damaged.add(b"b")
     assert taken([b"b"], [first[0].contexts[1]], 4) is None
     assert not batch_puts.are_plain(replica.settings._replace(policy=CRDT))

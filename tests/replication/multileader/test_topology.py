@@ -10,7 +10,7 @@ from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import ALL_TO_ALL, RING, STAR, TOPOLOGIES
 from kvstore.replication.multileader.log_shipping import Share, current_hub, shares
 from kvstore.replication.multileader.messages import Commits
-from tests.replication.multileader.cluster import Lab
+from tests.replication.multileader.cluster import MultileaderCluster
 
 NEVER = 1_000_000_000
 N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
@@ -31,10 +31,10 @@ def arrivals(leaders: list[NodeId], away: set[NodeId], topology: str, hub: str, 
 
 @given(st.integers(1, 9), st.sets(st.integers(1, 9)), st.sampled_from(TOPOLOGIES), st.integers(0, 10), st.randoms())
 def test_every_write_comes_to_everybody_once(
-    count: int, missing: set[int], topology: str, hub: int, dice: object
+    count: int, missing: set[int], topology: str, hub: int, rng: object
 ) -> None:
     leaders = [NodeId(f"n{number}") for number in range(1, count + 1)]
-    dice.shuffle(leaders)  # type: ignore[attr-defined]
+    rng.shuffle(leaders)  # type: ignore[attr-defined]
     away = {leader for leader in leaders if int(leader[1:]) in missing}
     for writer in set(leaders) - away:
         others = {leader: 1 for leader in leaders if leader != writer}
@@ -51,57 +51,59 @@ def test_the_hub_moves_when_it_is_gone_and_returns() -> None:
     assert current_hub(N4, leaders, set(leaders), N3) == N4, "all others are lost"
 
 
-def known(lab: Lab) -> set[bytes]:
+def known(cluster: MultileaderCluster) -> set[bytes]:
     """What all leaders that are up have of one key, one set if they agree."""
-    return {lab.tables[name].rows.get(b"k", b"") for name in lab.replicas}
+    return {cluster.tables[name].rows.get(b"k", b"") for name in cluster.replicas}
 
 
 @pytest.mark.parametrize("count", [2, 3, 5])
 @pytest.mark.parametrize("topology", TOPOLOGIES)
 def test_a_write_is_sent_once_to_each_and_all_acknowledge_it(topology: str, count: int) -> None:
-    lab = Lab(count, topology=topology, hub="n2", stuck_ms=NEVER)
-    lab.run(1_000)
+    cluster = MultileaderCluster(count, topology=topology, hub="n2", stuck_ms=NEVER)
+    cluster.run(1_000)
     commits = 0
-    for writer in lab.names:
-        handle = lab.write(writer, b"k", writer.encode(), needed=count)
-        while handle not in lab.answers:
-            assert lab.wire or any(lab.disks[name].synced < lab.disks[name].last for name in lab.names), "it waits"
-            for name in lab.names:
-                lab.sync(name)
-            commits += sum(len(each.commits) for _, _, each in lab.wire if isinstance(each, Commits))
-            for _ in list(lab.wire):
-                lab.deliver()
-        assert lab.wrote(handle).on_disk == count
+    for writer in cluster.names:
+        handle = cluster.write(writer, b"k", writer.encode(), needed=count)
+        while handle not in cluster.answers:
+            assert cluster.in_flight or any(
+                cluster.disks[name].synced < cluster.disks[name].last for name in cluster.names
+            ), "it waits"
+            for name in cluster.names:
+                cluster.sync(name)
+            commits += sum(len(each.commits) for _, _, each in cluster.in_flight if isinstance(each, Commits))
+            for _ in list(cluster.in_flight):
+                cluster.deliver()
+        assert cluster.wrote(handle).on_disk == count
     assert commits == count * (count - 1)
-    assert len(known(lab)) == 1
+    assert len(known(cluster)) == 1
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES)
 @pytest.mark.parametrize("gone", [N1, N2, N3, N4])
 def test_others_take_the_place_of_who_is_gone(topology: str, gone: NodeId) -> None:
-    lab = Lab(4, topology=topology, hub=N2, stuck_ms=NEVER)
-    lab.run(1_000)
-    lab.crash(gone)
-    for writer in lab.replicas:
-        lab.write(writer, b"k", writer.encode())
-    lab.run(1_000)
-    assert len(known(lab)) == 1, "they wait for who is gone"
-    lab.start(gone)
-    lab.write(gone, b"k", b"again")
-    lab.run(1_000)
-    assert len(known(lab)) == 1, "who was away lacks something"
-    assert len(lab.tables[gone].known(b"k").siblings) == 4
+    cluster = MultileaderCluster(4, topology=topology, hub=N2, stuck_ms=NEVER)
+    cluster.run(1_000)
+    cluster.crash(gone)
+    for writer in cluster.replicas:
+        cluster.write(writer, b"k", writer.encode())
+    cluster.run(1_000)
+    assert len(known(cluster)) == 1, "they wait for who is gone"
+    cluster.start(gone)
+    cluster.write(gone, b"k", b"again")
+    cluster.run(1_000)
+    assert len(known(cluster)) == 1, "who was away lacks something"
+    assert len(cluster.tables[gone].known(b"k").siblings) == 4
 
 
 @pytest.mark.parametrize("topology", [RING, STAR])
 def test_who_is_cut_off_from_some_gets_their_writes_later(topology: str) -> None:
-    lab = Lab(3, topology=topology, stuck_ms=1_000)
-    lab.run(1_000)
-    lab.cut_off_pair(N1, N2)
-    lab.write(N1, b"k", b"1")
-    lab.write(N2, b"k", b"2")
-    lab.run(5_000)
-    assert len(known(lab)) == 1, "n3 hears both, and passes on what they lack"
+    cluster = MultileaderCluster(3, topology=topology, stuck_ms=1_000)
+    cluster.run(1_000)
+    cluster.cut_off_pair(N1, N2)
+    cluster.write(N1, b"k", b"1")
+    cluster.write(N2, b"k", b"2")
+    cluster.run(5_000)
+    assert len(known(cluster)) == 1, "n3 hears both, and passes on what they lack"
 
 
 def test_leaders_in_all_to_all_pass_nothing_on() -> None:

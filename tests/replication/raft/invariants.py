@@ -16,7 +16,7 @@ from kvstore.replication.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from tests.raft_cluster import Lab, Node, Watch
+from tests.raft_cluster import Node, Observer, RaftCluster
 
 
 def must_wait_for_the_disk(message: Message) -> bool:
@@ -29,7 +29,7 @@ def must_wait_for_the_disk(message: Message) -> bool:
     return False
 
 
-class Laws(Watch):
+class Invariants(Observer):
     """Raises AssertionError, naming the law, at the step that breaks it."""
 
     def __init__(self) -> None:
@@ -37,40 +37,40 @@ class Laws(Watch):
         self.entries: dict[tuple[Term, Index], tuple[Term | None, bytes]] = {}  # and the term of the one before
         self.committed: list[Entry] = []
         self.votes: dict[tuple[NodeId, Term], NodeId] = {}
-        self.asked_when: dict[int, int] = {}  # a read's context: how much was committed when it was asked
+        self.requested_at: dict[int, int] = {}  # a read's context: how much was committed when it was asked
         self.history: list[tuple[int, int]] = [(0, 0)]  # (our time, committed) whenever it grew
         self.wiped = False  # then "on a majority of disks" cannot be looked up any more
 
-    def stepped(self, lab: Lab, node: Node, event: Event, effects: Effects) -> None:
+    def stepped(self, cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
         for _, message in effects.send:
             assert not must_wait_for_the_disk(message), f"persist before promise: {node.name} sends {message} at once"
         self._log_matching(node, effects)
         if node.alive.is_leader:
             self._leader(node)
-        self._state_machine_safety(lab, node, effects)
-        self._readers(lab, node, event, effects)
+        self._state_machine_safety(cluster, node, effects)
+        self._readers(cluster, node, event, effects)
 
-    def left(self, lab: Lab, sender: NodeId, to: NodeId, message: Message) -> None:
-        disk = lab.nodes[sender].disk
+    def left(self, cluster: RaftCluster, sender: NodeId, to: NodeId, message: Message) -> None:
+        disk = cluster.nodes[sender].disk
         match message:
             case VoteReply(term=term, granted=True, pre=False):
-                self._vote(sender, term, to, disk.ballot)
+                self._vote(sender, term, to, disk.hard_state)
             case VoteRequest(term=term, pre=False):
-                self._vote(sender, term, sender, disk.ballot)
+                self._vote(sender, term, sender, disk.hard_state)
             case AppendReply(rejected=0, recovering=recovering, match=match):
                 assert disk.end.index >= match, f"persist before promise: {sender} has {disk.end}, says {match}"
                 assert recovering or disk.voter_status is VoterStatus.VOTER, f"{sender} is no voter on its disk"
             case TermReply(term=term):
-                assert disk.ballot.term >= term, f"persist before promise: {sender} tells an unrecorded term"
+                assert disk.hard_state.term >= term, f"persist before promise: {sender} tells an unrecorded term"
 
     def disk_lost(self, node: NodeId) -> None:
         """Its votes for others stand; the one for itself counted in the memory of its own campaign only."""
         self.wiped = True
         self.votes = {vote: who for vote, who in self.votes.items() if not (vote[0] == who == node)}
 
-    def _vote(self, voter: NodeId, term: Term, candidate: NodeId, ballot: HardState) -> None:
-        recorded = ballot.term > term or ballot == (term, candidate)
-        assert recorded, f"persist before promise: {voter} votes for {candidate} in {term}, its disk says {ballot}"
+    def _vote(self, voter: NodeId, term: Term, candidate: NodeId, hard_state: HardState) -> None:
+        recorded = hard_state.term > term or hard_state == (term, candidate)
+        assert recorded, f"persist before promise: {voter} votes for {candidate} in {term}, its disk says {hard_state}"
         assert self.votes.setdefault((voter, term), candidate) == candidate, f"one vote a term: {voter} in term {term}"
 
     def _log_matching(self, node: Node, effects: Effects) -> None:
@@ -93,7 +93,7 @@ class Laws(Watch):
             has = replica.log.has(LogPosition(last.term, last.index))
             assert has, f"leader completeness: {node.name} leads term {replica.term} without {last.index}@{last.term}"
 
-    def _state_machine_safety(self, lab: Lab, node: Node, effects: Effects) -> None:
+    def _state_machine_safety(self, cluster: RaftCluster, node: Node, effects: Effects) -> None:
         for entry in effects.committed:
             if entry.index <= len(self.committed):
                 known = self.committed[entry.index - 1]
@@ -101,21 +101,23 @@ class Laws(Watch):
                 continue
             assert entry.index == len(self.committed) + 1, f"{node.name} commits {entry.index} too early"
             if not self.wiped:
-                holders = sum(other.disk.term_at(entry.index) == entry.term for other in lab.nodes.values())
-                assert holders >= majority(len(lab.nodes)), f"{entry} is committed and on {holders} disks only"
+                holders = sum(other.disk.term_at(entry.index) == entry.term for other in cluster.nodes.values())
+                assert holders >= majority(len(cluster.nodes)), f"{entry} is committed and on {holders} disks only"
             self.committed.append(entry)
         if effects.committed:
-            self.history.append((lab.now, len(self.committed)))
+            self.history.append((cluster.now, len(self.committed)))
 
-    def _readers(self, lab: Lab, node: Node, event: Event, effects: Effects) -> None:
+    def _readers(self, cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
         replica = node.alive
         if isinstance(event, ReadRequested):
-            self.asked_when[event.context] = len(self.committed)
+            self.requested_at[event.context] = len(self.committed)
         for context, index in effects.reads_ready:
-            asked = self.asked_when[context]
-            assert index >= asked, f"stale read: {node.name} answers from {index}, {asked} was committed before it"
-        for other in lab.nodes.values():
-            if other.replica is not None and other.replica.has_lease(lab.clock(other)):
+            requested = self.requested_at[context]
+            assert index >= requested, (
+                f"stale read: {node.name} answers from {index}, {requested} was committed before it"
+            )
+        for other in cluster.nodes.values():
+            if other.replica is not None and other.replica.has_lease(cluster.clock(other)):
                 behind = len(self.committed) > other.replica.commit
                 assert not behind, f"stale lease: {other.name} holds one at {other.replica.commit}"
         if replica.fresh is not None:

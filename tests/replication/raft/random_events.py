@@ -12,10 +12,10 @@ from kvstore.replication.raft.effects import (
     VoterStatus,
 )
 from kvstore.replication.raft.settings import RaftSettings
-from tests.raft_cluster import Lab, Node
-from tests.replication.raft.invariants import Laws
+from tests.raft_cluster import Node, RaftCluster
+from tests.replication.raft.invariants import Invariants
 
-CALM = {"deliver": 300, "sync": 60, "pass_time": 90, "propose": 25, "read": 12}
+WITHOUT_FAULTS = {"deliver": 300, "sync": 60, "pass_time": 90, "propose": 25, "read": 12}
 WILD = {
     "drop": 40,
     "repeat": 30,
@@ -27,16 +27,16 @@ WILD = {
     "compact": 6,
     "damage": 2,
     "transfer": 2,
-    "sync_unheard": 25,
+    "sync_unreported": 25,
     "liveness": 6,
     "pause": 4,
     "surge": 3,
     "campaign": 3,
-    "flush_mail": 6,
+    "deliver_all": 6,
 }
 
 
-class Storm:
+class RandomRun:
     """Draws what kind of day it is, then lives it step by step. The laws watch."""
 
     def __init__(self, seed: int, rng: Random | None = None) -> None:
@@ -53,16 +53,16 @@ class Storm:
             slow_disk_ms=Millis(rng.choice((200, 2_000))),
         )
         names = ("n1", "n2", "n3", "n4", "n5")[: rng.choice((3, 3, 3, 5))]
-        self.laws = Laws()
-        self.lab = Lab(names, settings=self.settings, seed=seed, preferred=rng.choice((None, "n1", "n2")))
-        self.lab.watch = self.laws
-        for node in self.lab.nodes.values():
+        self.laws = Invariants()
+        self.cluster = RaftCluster(names, settings=self.settings, seed=seed, preferred=rng.choice((None, "n1", "n2")))
+        self.cluster.observer = self.laws
+        for node in self.cluster.nodes.values():
             node.holds_disk = True
             node.clock_rate = 1 + rng.random() * 0.1  # as far apart as `clock_drift_percent` allows
             node.clock_offset = rng.randrange(-500, 5_000)
             self._restart_clock(node)
         chosen = {verb: weight for verb, weight in WILD.items() if rng.random() < 0.5}
-        self.weights = CALM | chosen | ({"start": 12} if chosen.keys() & {"crash", "wipe"} else {})
+        self.weights = WITHOUT_FAULTS | chosen | ({"start": 12} if chosen.keys() & {"crash", "wipe"} else {})
         self.weights["propose"] = rng.choice((25, 25, 3))
         self.weights["read"] = rng.choice((12, 12, 1))
         if restless:
@@ -70,11 +70,11 @@ class Storm:
         self.verbs = tuple(self.weights)
         self.context = 0
         self.paused: dict[NodeId, int] = {}  # until when
-        self.tells_liveness = rng.random() < 0.7
+        self.reports_liveness = rng.random() < 0.7
 
     def _restart_clock(self, node: Node) -> None:
-        self.lab.crash(node.name)
-        self.lab.start(node.name)
+        self.cluster.crash(node.name)
+        self.cluster.start(node.name)
 
     def live(self, steps: int) -> None:
         """So many random events."""
@@ -87,8 +87,8 @@ class Storm:
     def _nodes(self, alive: bool = True) -> list[Node]:
         return [
             node
-            for node in self.lab.nodes.values()
-            if (node.replica is not None) == alive and self.paused.get(node.name, 0) <= self.lab.now
+            for node in self.cluster.nodes.values()
+            if (node.replica is not None) == alive and self.paused.get(node.name, 0) <= self.cluster.now
         ]
 
     def _node(self, alive: bool = True) -> Node | None:
@@ -103,31 +103,31 @@ class Storm:
     # --- what happens ---
 
     def deliver(self) -> None:
-        mail = self.lab.mail
+        mail = self.cluster.in_flight
         reach = len(mail) if self.rng.random() < 0.3 else min(len(mail), 3)  # mostly in order, sometimes not at all
         if mail:
             letter = mail[self.rng.randrange(reach)]
-            if self.paused.get(letter.to, 0) <= self.lab.now:
-                self.lab.deliver(letter)
+            if self.paused.get(letter.to, 0) <= self.cluster.now:
+                self.cluster.deliver(letter)
 
-    def flush_mail(self) -> None:
+    def deliver_all(self) -> None:
         for _ in range(self.rng.randrange(1, 40)):
             self.deliver()
 
     def drop(self) -> None:
-        if self.lab.mail:
-            self.lab.mail.pop(self.rng.randrange(len(self.lab.mail)))
+        if self.cluster.in_flight:
+            self.cluster.in_flight.pop(self.rng.randrange(len(self.cluster.in_flight)))
 
     def repeat(self) -> None:
-        if self.lab.mail:
-            self.lab.mail.append(self.rng.choice(self.lab.mail))
+        if self.cluster.in_flight:
+            self.cluster.in_flight.append(self.rng.choice(self.cluster.in_flight))
 
     def sync(self) -> None:
         node = self._node()
         if node:
-            self.lab.sync(node.name, self.rng.choice((None, None, 1, 2)))
+            self.cluster.sync(node.name, self.rng.choice((None, None, 1, 2)))
 
-    def sync_unheard(self) -> None:
+    def sync_unreported(self) -> None:
         """The disk is done, and dies or goes on writing before the replica hears of it."""
         node = self._node()
         if node:
@@ -135,146 +135,148 @@ class Storm:
 
     def pass_time(self) -> None:
         """Time passes for those who are awake."""
-        self.lab.now += self.rng.choice((1, 5, 20, 60))
+        self.cluster.now += self.rng.choice((1, 5, 20, 60))
         for node in self._nodes():
-            when = self.lab.wake_time(node)
-            if when is not None and when <= self.lab.now:
-                self.lab.pass_time_of(node)
+            when = self.cluster.wake_time(node)
+            if when is not None and when <= self.cluster.now:
+                self.cluster.pass_time_of(node)
 
     def surge(self) -> None:
         """A long while without any mail."""
-        self.lab.now += self.rng.choice((200, 600, 1_000))
+        self.cluster.now += self.rng.choice((200, 600, 1_000))
         self.pass_time()
 
     def campaign(self) -> None:
         """One node's alarm goes off at the earliest moment."""
         node = self._node()
         if node and node.alive.wake_at is not None and not node.alive.is_leader:
-            self.lab.now = max(self.lab.now, self.lab.wake_time(node) or 0)
-            self.lab.pass_time_of(node)
+            self.cluster.now = max(self.cluster.now, self.cluster.wake_time(node) or 0)
+            self.cluster.pass_time_of(node)
 
     def pause(self) -> None:
         node = self._node()
         if node:
-            self.paused[node.name] = self.lab.now + self.rng.choice((50, 400, 1_500))
+            self.paused[node.name] = self.cluster.now + self.rng.choice((50, 400, 1_500))
 
     def propose(self) -> None:
         node = self._leader()
         if node:
             self.context += 1
-            self.lab.propose(node.name, *(f"{self.context}.{i}" for i in range(self.rng.choice((1, 1, 3)))))
+            self.cluster.propose(node.name, *(f"{self.context}.{i}" for i in range(self.rng.choice((1, 1, 3)))))
 
     def read(self) -> None:
         node = self._leader()
         if node:
             self.context += 1
-            self.lab.step(node.name, ReadRequested(self.context))
+            self.cluster.step(node.name, ReadRequested(self.context))
 
     def transfer(self) -> None:
         node = self._leader()
         if node:
-            to = self.rng.choice((None, *self.lab.names))
-            self.lab.step(node.name, TransferLeadership(to))
+            to = self.rng.choice((None, *self.cluster.names))
+            self.cluster.step(node.name, TransferLeadership(to))
 
     def crash(self) -> None:
         node = self._node()
         if node:
-            self.lab.crash(node.name)
-            self._tell(PeerDown(node.name))
+            self.cluster.crash(node.name)
+            self._report_liveness(PeerDown(node.name))
 
     def topple(self) -> None:
         """Whoever has just been elected loses what it was about to say, and its power or its peers."""
         leaders = [node for node in self._nodes() if node.alive.is_leader]
         if leaders:
             node = max(leaders, key=lambda node: node.alive.term)
-            said = [letter for letter in self.lab.mail if letter.sender == node.name]
-            lost = said[self.rng.randrange(len(said) + 1) :]
-            self.lab.mail = [letter for letter in self.lab.mail if not any(letter is other for other in lost)]
+            output = [letter for letter in self.cluster.in_flight if letter.sender == node.name]
+            lost = output[self.rng.randrange(len(output) + 1) :]
+            self.cluster.in_flight = [
+                letter for letter in self.cluster.in_flight if not any(letter is other for other in lost)
+            ]
             if self.rng.random() < 0.5:
-                self.lab.crash(node.name)
+                self.cluster.crash(node.name)
             else:
-                self.lab.cut([node.name], [name for name in self.lab.names if name != node.name])
+                self.cluster.cut([node.name], [name for name in self.cluster.names if name != node.name])
 
     def start(self) -> None:
         node = self._node(alive=False)
         if node:
-            self.lab.start(node.name)
-            self._tell(PeerUp(node.name, restarted=True))
+            self.cluster.start(node.name)
+            self._report_liveness(PeerUp(node.name, restarted=True))
 
     def wipe(self) -> None:
         """A minority at most may be without its memory at any time."""
-        lost = sum(node.disk.voter_status is VoterStatus.RECOVERING for node in self.lab.nodes.values())
-        node = self.rng.choice(list(self.lab.nodes.values()))
-        if lost < (len(self.lab.nodes) - 1) // 2 or node.disk.voter_status is VoterStatus.RECOVERING:
+        lost = sum(node.disk.voter_status is VoterStatus.RECOVERING for node in self.cluster.nodes.values())
+        node = self.rng.choice(list(self.cluster.nodes.values()))
+        if lost < (len(self.cluster.nodes) - 1) // 2 or node.disk.voter_status is VoterStatus.RECOVERING:
             self.laws.disk_lost(node.name)
-            self.lab.wipe(node.name)
-            self._tell(PeerDown(node.name))
+            self.cluster.wipe(node.name)
+            self._report_liveness(PeerDown(node.name))
 
     def compact(self) -> None:
         node = self._node()
         if node and not node.disk.queue and not node.disk.synced:
-            self.lab.compact(node.name, self.rng.randrange(len(node.applied) + 1))
+            self.cluster.compact(node.name, self.rng.randrange(len(node.applied) + 1))
 
     def damage(self) -> None:
-        damaged = sum(node.replica is not None and node.replica.damaged for node in self.lab.nodes.values())
+        damaged = sum(node.replica is not None and node.replica.damaged for node in self.cluster.nodes.values())
         node = self._node()
         if node and not damaged:
-            self.lab.step(node.name, Damaged())
+            self.cluster.step(node.name, Damaged())
 
     def cut(self) -> None:
-        names = list(self.lab.names)
+        names = list(self.cluster.names)
         self.rng.shuffle(names)
         here = self.rng.randrange(1, len(names))
         if self.rng.random() < 0.5:
-            self.lab.cut(names[:here], names[here:])
+            self.cluster.cut(names[:here], names[here:])
         else:
-            self.lab.cuts.add((names[0], names[1]))
+            self.cluster.cuts.add((names[0], names[1]))
 
     def heal(self) -> None:
-        self.lab.heal()
+        self.cluster.heal()
 
     def liveness(self) -> None:
         """The node-level failure detector says something, true or not."""
-        name = self.rng.choice(self.lab.names)
+        name = self.rng.choice(self.cluster.names)
         up = self.rng.random() < 0.6
-        self._tell(PeerUp(name, restarted=self.rng.random() < 0.3) if up else PeerDown(name))
+        self._report_liveness(PeerUp(name, restarted=self.rng.random() < 0.3) if up else PeerDown(name))
 
-    def _tell(self, event: PeerUp | PeerDown) -> None:
-        if self.tells_liveness:
+    def _report_liveness(self, event: PeerUp | PeerDown) -> None:
+        if self.reports_liveness:
             for node in self._nodes():
                 if node.name != event.node and self.rng.random() < 0.8:
-                    self.lab.step(node.name, event)
+                    self.cluster.step(node.name, event)
 
     # --- the end ---
 
-    def calm_down(self) -> None:
+    def stop_faults(self) -> None:
         """Everything works again: there must be one leader, progress, recovery of everyone, and equal logs."""
-        lab = self.lab
-        lab.heal()
+        cluster = self.cluster
+        cluster.heal()
         self.paused.clear()
-        for node in lab.nodes.values():
+        for node in cluster.nodes.values():
             node.holds_disk = False
             if node.replica is None:
-                lab.start(node.name)
-        for node in lab.nodes.values():
-            lab.sync(node.name)
+                cluster.start(node.name)
+        for node in cluster.nodes.values():
+            cluster.sync(node.name)
             for peer in node.alive.peers:
-                lab.step(node.name, PeerUp(peer, restarted=True))
-        lab.run(12_000, step_ms=20)
-        leaders = [node for node in lab.nodes.values() if node.alive.is_leader]
-        assert leaders, f"nobody leads: {lab.describe()}"
+                cluster.step(node.name, PeerUp(peer, restarted=True))
+        cluster.run(12_000, step_ms=20)
+        leaders = [node for node in cluster.nodes.values() if node.alive.is_leader]
+        assert leaders, f"nobody leads: {cluster.describe()}"
         leader = max(leaders, key=lambda node: node.alive.term)
-        for node in lab.nodes.values():
-            assert node.alive.voter_status is VoterStatus.VOTER, f"{node.name} did not recover: {lab.describe()}"
-            assert not node.alive.damaged, f"{node.name} was not mended: {lab.describe()}"
+        for node in cluster.nodes.values():
+            assert node.alive.voter_status is VoterStatus.VOTER, f"{node.name} did not recover: {cluster.describe()}"
+            assert not node.alive.damaged, f"{node.name} was not mended: {cluster.describe()}"
         before = len(self.laws.committed)
-        effects = lab.propose(leader.name, "at last")
+        effects = cluster.propose(leader.name, "at last")
         if effects.refused:  # it was just handing over
-            lab.run(3_000)
-            leader = next(node for node in lab.nodes.values() if node.alive.is_leader)
-            lab.propose(leader.name, "at last")
-        lab.run(3_000, step_ms=20)
-        assert len(self.laws.committed) > before, f"no progress: {lab.describe()}"
-        for node in lab.nodes.values():
-            assert node.applied == self.laws.committed, f"{node.name} is not like the others: {lab.describe()}"
+            cluster.run(3_000)
+            leader = next(node for node in cluster.nodes.values() if node.alive.is_leader)
+            cluster.propose(leader.name, "at last")
+        cluster.run(3_000, step_ms=20)
+        assert len(self.laws.committed) > before, f"no progress: {cluster.describe()}"
+        for node in cluster.nodes.values():
+            assert node.applied == self.laws.committed, f"{node.name} is not like the others: {cluster.describe()}"
             assert node.alive.commit == len(self.laws.committed)

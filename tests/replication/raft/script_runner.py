@@ -37,8 +37,8 @@ from kvstore.replication.raft.messages import (
     VoteRequest,
 )
 from kvstore.replication.raft.settings import RaftSettings
-from tests.raft_cluster import Lab, Letter, Node
-from tests.replication.raft.invariants import Laws
+from tests.raft_cluster import Envelope, Node, RaftCluster
+from tests.replication.raft.invariants import Invariants
 
 
 def span(entries: list[Entry] | tuple[Entry, ...]) -> str:
@@ -73,13 +73,13 @@ def tell(message: Message) -> str:
         case AppendReply():
             return f"rejects: lacks {message.rejected}, try {message.hint}, term {message.term}" + _condition(message)
         case Heartbeat(term=term, commit=commit, sent=sent, context=context, quiesce=quiesce, echo=echo):
-            said = words((context > 0, f"round {context}"), (quiesce, "be quiet?"), (echo is not None, "fresh"))
-            return f"leads term {term}, commit {commit} sent {sent}{said}"
+            output = words((context > 0, f"round {context}"), (quiesce, "be quiet?"), (echo is not None, "fresh"))
+            return f"leads term {term}, commit {commit} sent {sent}{output}"
         case HeartbeatReply(term=term, received=received, persisted=persisted, context=context):
-            said = words(
+            output = words(
                 (context > 0, f"round {context}"), (message.missing, "missing some"), (message.quiesced, "quiet")
             )
-            return f"follows term {term}, has {received} on disk {persisted}{said}" + _condition(message)
+            return f"follows term {term}, has {received} on disk {persisted}{output}" + _condition(message)
         case TimeoutNow(term=term):
             return f"hands over, term {term}"
         case SnapshotChunk(mark=mark, cursor=cursor, next_cursor=next_cursor, done=done):
@@ -101,7 +101,7 @@ def _condition(reply: AppendReply | HeartbeatReply) -> str:
     return words((reply.recovering, "recovering"), (reply.needs_snapshot is not None, "needs an image"))
 
 
-class Narrator(Laws):
+class Transcript(Invariants):
     """Tells what each step decided, and objects to a broken law."""
 
     def __init__(self) -> None:
@@ -110,8 +110,8 @@ class Narrator(Laws):
         self.brief = False
         self.known: dict[NodeId, str] = {}
 
-    def stepped(self, lab: Lab, node: Node, event: Event, effects: Effects) -> None:
-        super().stepped(lab, node, event, effects)
+    def stepped(self, cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
+        super().stepped(cluster, node, event, effects)
         replica = node.alive
         role = f"{replica.role.value} in term {replica.term}"
         if replica.leader is not None and not replica.is_leader:
@@ -123,39 +123,39 @@ class Narrator(Laws):
         self.lines += [f"  {node.name} {line}" for line in self._decided(effects)]
 
     def _decided(self, effects: Effects) -> list[str]:
-        said: list[str] = []
+        output: list[str] = []
         if effects.voter_status is not None:
-            said.append(f"is a {effects.standing.name.lower()} again")
+            output.append(f"is a {effects.voter_status.name.lower()} again")
         if not self.brief:
             if effects.hard_state is not None:
-                said.append(
+                output.append(
                     f"votes {effects.hard_state.voted_for or 'for nobody yet'} in term {effects.hard_state.term}"
                 )
             if effects.truncate_from is not None:
-                said.append(f"deletes from {effects.truncate_from} on")
+                output.append(f"deletes from {effects.truncate_from} on")
             if effects.append:
-                said.append(f"writes {span(effects.append)}")
+                output.append(f"writes {span(effects.append)}")
         if effects.install is not None:
-            said.append(f"installs the image {effects.install}")
+            output.append(f"installs the image {effects.install}")
         if effects.committed:
-            said.append(f"commits {span(effects.committed)}")
+            output.append(f"commits {span(effects.committed)}")
         if effects.refused:
-            said.append("refuses the proposal" + (": overloaded" if effects.overloaded else ""))
-        said += [f"answers read {context} at {index}" for context, index in effects.reads_ready]
-        said += [f"cannot answer read {context}" for context in effects.reads_failed]
-        return said
+            output.append("refuses the proposal" + (": overloaded" if effects.overloaded else ""))
+        output += [f"answers read {context} at {index}" for context, index in effects.reads_ready]
+        output += [f"cannot answer read {context}" for context in effects.reads_failed]
+        return output
 
 
-class Stage:
+class ScriptRunner:
     """Carries out commands."""
 
     def __init__(self) -> None:
-        self.narrator = Narrator()
-        self._lab: Lab | None = None
-        self.delayed: list[Letter] = []
+        self.transcript = Transcript()
+        self._lab: RaftCluster | None = None
+        self.delayed: list[Envelope] = []
 
     @property
-    def lab(self) -> Lab:
+    def cluster(self) -> RaftCluster:
         assert self._lab is not None, "a script begins with `cluster`"
         return self._lab
 
@@ -163,11 +163,11 @@ class Stage:
         verb, *arguments = command.split()
         action: Callable[..., None] = getattr(self, f"do_{verb}")
         action(*arguments)
-        lines, self.narrator.lines = self.narrator.lines, []
+        lines, self.transcript.lines = self.transcript.lines, []
         return lines
 
-    def say(self, line: str) -> None:
-        self.narrator.lines.append(line)
+    def write_line(self, line: str) -> None:
+        self.transcript.lines.append(line)
 
     # --- beginnings and ends ---
 
@@ -176,151 +176,151 @@ class Stage:
         preferred = chosen.pop("preferred", None)
         settings = RaftSettings(**{name: Millis(int(value)) for name, value in chosen.items()})  # type: ignore[arg-type]
         names = [f"n{number}" for number in range(1, int(count) + 1)]
-        self._lab = Lab(names, settings=settings, preferred=preferred, watch=self.narrator)
+        self._lab = RaftCluster(names, settings=settings, preferred=preferred, watch=self.transcript)
         if len(names) > 1:
-            self.narrator.lines.clear()  # they are followers, of course
+            self.transcript.lines.clear()  # they are followers, of course
 
     def do_crash(self, name: str) -> None:
-        self.lab.crash(name)
+        self.cluster.crash(name)
 
     def do_restart(self, name: str) -> None:
-        if self.lab.nodes[NodeId(name)].replica is not None:
-            self.lab.crash(name)
-        self.narrator.known.pop(NodeId(name), None)
-        self.lab.start(name)
+        if self.cluster.nodes[NodeId(name)].replica is not None:
+            self.cluster.crash(name)
+        self.transcript.known.pop(NodeId(name), None)
+        self.cluster.start(name)
 
     def do_wipe(self, name: str) -> None:
-        self.narrator.disk_lost(NodeId(name))
-        self.lab.wipe(name)
+        self.transcript.disk_lost(NodeId(name))
+        self.cluster.wipe(name)
 
     # --- time ---
 
     def do_campaign(self, name: str) -> None:
-        self.lab.now += self.lab.settings.election_timeout_ms_min
+        self.cluster.now += self.cluster.settings.election_timeout_ms_min
         self.do_alarm(name)
 
     def do_alarm(self, name: str) -> None:
-        node = self.lab.nodes[NodeId(name)]
+        node = self.cluster.nodes[NodeId(name)]
         if node.alive.wake_at is None:
-            self.say(f"  {name} has stopped its clock")
+            self.write_line(f"  {name} has stopped its clock")
             return
-        node.clock_offset += max(0, node.alive.wake_at - self.lab.clock(node))
-        self.lab.pass_time_of(node)
+        node.clock_offset += max(0, node.alive.wake_at - self.cluster.clock(node))
+        self.cluster.pass_time_of(node)
 
     def do_elect(self, name: str) -> None:
         self.do_campaign(name)
-        self.lab.settle()
-        self.narrator.lines.clear()
-        self.say(f"  {self.lab[name]}")
+        self.cluster.settle()
+        self.transcript.lines.clear()
+        self.write_line(f"  {self.cluster[name]}")
 
     def do_pass(self, ms: str) -> None:
-        self.lab.pass_time(int(ms))
+        self.cluster.pass_time(int(ms))
 
     def do_run(self, ms: str) -> None:
-        self.narrator.brief = True
-        self.lab.run(int(ms))
-        self.narrator.brief = False
+        self.transcript.brief = True
+        self.cluster.run(int(ms))
+        self.transcript.brief = False
 
     # --- mail ---
 
-    def _chosen(self, names: tuple[str, ...]) -> list[Letter]:
-        return [letter for letter in self.lab.mail if not names or letter.to in names]
+    def _chosen(self, names: tuple[str, ...]) -> list[Envelope]:
+        return [letter for letter in self.cluster.in_flight if not names or letter.to in names]
 
     def do_deliver(self, *names: str) -> None:
         for letter in self._chosen(names):
             self._deliver(letter)
 
-    def _deliver(self, letter: Letter) -> None:
+    def _deliver(self, letter: Envelope) -> None:
         line = f"{letter.sender} → {letter.to}: {tell(letter.message)}"
-        lost = (letter.sender, letter.to) in self.lab.cuts or self.lab.nodes[letter.to].replica is None
-        self.say(f"{line}  (lost)" if lost else line)
-        self.lab.deliver(letter)
+        lost = (letter.sender, letter.to) in self.cluster.cuts or self.cluster.nodes[letter.to].replica is None
+        self.write_line(f"{line}  (lost)" if lost else line)
+        self.cluster.deliver(letter)
 
     def do_settle(self) -> None:
-        while self.lab.mail:
-            self._deliver(self.lab.mail[0])
+        while self.cluster.in_flight:
+            self._deliver(self.cluster.in_flight[0])
 
     def do_drop(self, *names: str) -> None:
         for letter in self._chosen(names):
-            self.say(f"{letter.sender} → {letter.to}: {tell(letter.message)}  (lost)")
-            self.lab.mail.remove(letter)
+            self.write_line(f"{letter.sender} → {letter.to}: {tell(letter.message)}  (lost)")
+            self.cluster.in_flight.remove(letter)
 
     def do_repeat(self) -> None:
-        copies = [Letter(letter.sender, letter.to, letter.message) for letter in self.lab.mail]
+        copies = [Envelope(letter.sender, letter.to, letter.message) for letter in self.cluster.in_flight]
         self.do_deliver()
-        self.lab.mail += copies
+        self.cluster.in_flight += copies
 
     def do_delay(self) -> None:
-        self.delayed += self.lab.mail
-        self.lab.mail.clear()
+        self.delayed += self.cluster.in_flight
+        self.cluster.in_flight.clear()
 
     def do_arrive(self) -> None:
-        self.lab.mail += self.delayed
+        self.cluster.in_flight += self.delayed
         self.delayed.clear()
 
     def do_mail(self) -> None:
-        for letter in self.lab.mail:
-            self.say(f"{letter.sender} → {letter.to}: {tell(letter.message)}")
+        for letter in self.cluster.in_flight:
+            self.write_line(f"{letter.sender} → {letter.to}: {tell(letter.message)}")
 
     def do_cut(self, *sides: str) -> None:
         if ">" in sides:
-            self.lab.cuts.add((NodeId(sides[0]), NodeId(sides[2])))
+            self.cluster.cuts.add((NodeId(sides[0]), NodeId(sides[2])))
             return
         here, there = " ".join(sides).split("|")
-        self.lab.cut(here.split(), there.split())
+        self.cluster.cut(here.split(), there.split())
 
     def do_heal(self) -> None:
-        self.lab.heal()
+        self.cluster.heal()
 
     # --- wishes ---
 
     def do_propose(self, name: str, *payloads: str) -> None:
-        self.lab.propose(name, *payloads)
+        self.cluster.propose(name, *payloads)
 
     def do_read(self, name: str, context: str) -> None:
-        self.lab.read(name, int(context))
+        self.cluster.read(name, int(context))
 
     def do_transfer(self, name: str, to: str | None = None) -> None:
-        self.lab.step(name, TransferLeadership(NodeId(to) if to else None))
+        self.cluster.step(name, TransferLeadership(NodeId(to) if to else None))
 
     def do_compact(self, name: str, upto: str = "0") -> None:
-        self.lab.compact(name, Index(int(upto)) or None)
-        self.say(f"  {self.lab[name]}")
+        self.cluster.compact(name, Index(int(upto)) or None)
+        self.write_line(f"  {self.cluster[name]}")
 
     def do_damage(self, name: str) -> None:
-        self.lab.step(name, Damaged())
+        self.cluster.step(name, Damaged())
 
     def do_down(self, name: str, peer: str) -> None:
-        self.lab.step(name, PeerDown(NodeId(peer)))
+        self.cluster.step(name, PeerDown(NodeId(peer)))
 
     def do_up(self, name: str, peer: str, restarted: str = "") -> None:
-        self.lab.step(name, PeerUp(NodeId(peer), restarted=restarted == "restarted"))
+        self.cluster.step(name, PeerUp(NodeId(peer), restarted=restarted == "restarted"))
 
     # --- disks ---
 
     def do_hold(self, name: str) -> None:
-        self.lab.nodes[NodeId(name)].holds_disk = True
+        self.cluster.nodes[NodeId(name)].holds_disk = True
 
     def do_sync(self, name: str, count: str | None = None) -> None:
-        self.lab.sync(name, int(count) if count else None)
+        self.cluster.sync(name, int(count) if count else None)
 
     def do_release(self, name: str) -> None:
-        self.lab.nodes[NodeId(name)].holds_disk = False
-        self.lab.sync(name)
+        self.cluster.nodes[NodeId(name)].holds_disk = False
+        self.cluster.sync(name)
 
     # --- looking ---
 
     def do_status(self) -> None:
-        for node in self.lab.nodes.values():
-            self.say(f"  {node.replica or f'{node.name} is down'}")
+        for node in self.cluster.nodes.values():
+            self.write_line(f"  {node.replica or f'{node.name} is down'}")
 
     def do_followers(self, name: str) -> None:
-        for peer in self.lab[name].followers():
+        for peer in self.cluster[name].followers():
             state = words((peer.recovering, "recovering"), (peer.down, "down"))
             window = f" inflight {peer.inflight}" if peer.inflight else ""
-            self.say(f"  {peer.peer} {peer.pace} match {peer.match} next {peer.next}{window}{state}")
+            self.write_line(f"  {peer.peer} {peer.pace} match {peer.match} next {peer.next}{window}{state}")
 
     def do_log(self, name: str) -> None:
-        replica = self.lab[name]
+        replica = self.cluster[name]
         entries = [f"{entry.index}@{entry.term}:{entry.payload.decode() or '-'}" for entry in replica.log.entries]
-        self.say(f"  {name} after {replica.log_start}: " + (" ".join(entries) or "nothing"))
+        self.write_line(f"  {name} after {replica.log_start}: " + (" ".join(entries) or "nothing"))

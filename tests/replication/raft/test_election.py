@@ -13,147 +13,147 @@ from kvstore.replication.raft.messages import (
     VoteRequest,
 )
 from kvstore.replication.raft.replica import Role
-from tests.raft_cluster import Lab
-from tests.replication.raft.invariants import Laws
+from tests.raft_cluster import RaftCluster
+from tests.replication.raft.invariants import Invariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-def hear(lab: Lab, name: str, sender: str, message: Message) -> Effects:
-    return lab.step(name, Received(NodeId(sender), message))
+def receive(cluster: RaftCluster, name: str, sender: str, message: Message) -> Effects:
+    return cluster.step(name, Received(NodeId(sender), message))
 
 
-def candidate(count: int = 3, term: int = 1) -> Lab:
+def candidate(count: int = 3, term: int = 1) -> RaftCluster:
     """n1 campaigns in earnest, for the `term`-th time."""
-    lab = Lab([f"n{i + 1}" for i in range(count)], watch=Laws())
-    node = lab.nodes[N1]
+    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=Invariants())
+    node = cluster.nodes[N1]
     for attempt in range(1, term + 1):
-        node.clock_offset += max(0, (node.alive.wake_at or Millis(0)) - lab.clock(node))
-        lab.step("n1", TimePassed())
+        node.clock_offset += max(0, (node.alive.wake_at or Millis(0)) - cluster.clock(node))
+        cluster.step("n1", TimePassed())
         for peer in node.alive.peers:
             if node.alive.role is Role.PRE_CANDIDATE:
-                hear(lab, "n1", peer, VoteReply(Term(attempt), granted=True, pre=True))
+                receive(cluster, "n1", peer, VoteReply(Term(attempt), granted=True, pre=True))
     assert node.alive.role is Role.CANDIDATE and node.alive.term == term
-    return lab
+    return cluster
 
 
 def test_an_answer_to_an_earlier_campaign_does_not_count() -> None:
-    lab = candidate(term=2)
-    hear(lab, "n1", "n2", VoteReply(Term(1), granted=True))
-    assert not lab["n1"].is_leader
-    hear(lab, "n1", "n2", VoteReply(Term(2), granted=True))
-    assert lab["n1"].is_leader
+    cluster = candidate(term=2)
+    receive(cluster, "n1", "n2", VoteReply(Term(1), granted=True))
+    assert not cluster["n1"].is_leader
+    receive(cluster, "n1", "n2", VoteReply(Term(2), granted=True))
+    assert cluster["n1"].is_leader
 
 
 def test_an_answer_to_the_pre_vote_is_no_vote() -> None:
-    lab = candidate()
-    hear(lab, "n1", "n3", VoteReply(Term(1), granted=True, pre=True))
-    assert not lab["n1"].is_leader
+    cluster = candidate()
+    receive(cluster, "n1", "n3", VoteReply(Term(1), granted=True, pre=True))
+    assert not cluster["n1"].is_leader
 
 
 def test_a_vote_is_no_answer_to_a_pre_vote() -> None:
     """A vote of the term before, which comes when the candidate has begun to ask anew."""
-    lab = candidate()
-    node = lab.nodes[N1]
+    cluster = candidate()
+    node = cluster.nodes[N1]
     node.clock_offset += 1_000
-    lab.step("n1", TimePassed())
+    cluster.step("n1", TimePassed())
     assert node.alive.role is Role.PRE_CANDIDATE
-    hear(lab, "n1", "n2", VoteReply(Term(1), granted=True))
+    receive(cluster, "n1", "n2", VoteReply(Term(1), granted=True))
     assert node.alive.role is Role.PRE_CANDIDATE
 
 
 def test_a_lost_election_is_over_at_once() -> None:
-    lab = candidate(5)
+    cluster = candidate(5)
     for peer in ("n2", "n3"):
-        hear(lab, "n1", peer, VoteReply(Term(1), granted=False))
-        assert lab["n1"].role is Role.CANDIDATE
-    hear(lab, "n1", "n4", VoteReply(Term(1), granted=False))
-    assert str(lab["n1"].role.value) == "follower"
+        receive(cluster, "n1", peer, VoteReply(Term(1), granted=False))
+        assert cluster["n1"].role is Role.CANDIDATE
+    receive(cluster, "n1", "n4", VoteReply(Term(1), granted=False))
+    assert str(cluster["n1"].role.value) == "follower"
 
 
 def test_a_voter_that_changes_its_mind_counts_once() -> None:
-    lab = candidate(5)
-    hear(lab, "n1", "n2", VoteReply(Term(1), granted=False))
+    cluster = candidate(5)
+    receive(cluster, "n1", "n2", VoteReply(Term(1), granted=False))
     for _ in range(3):
-        hear(lab, "n1", "n2", VoteReply(Term(1), granted=True))
-    assert lab["n1"].role is Role.CANDIDATE
+        receive(cluster, "n1", "n2", VoteReply(Term(1), granted=True))
+    assert cluster["n1"].role is Role.CANDIDATE
 
 
 def test_a_refusal_from_a_later_term_ends_a_campaign() -> None:
-    lab = candidate()
-    hear(lab, "n1", "n2", VoteReply(Term(7), granted=False))
-    assert lab["n1"].hard_state == HardState(Term(7), None) and str(lab["n1"].role.value) == "follower"
+    cluster = candidate()
+    receive(cluster, "n1", "n2", VoteReply(Term(7), granted=False))
+    assert cluster["n1"].hard_state == HardState(Term(7), None) and str(cluster["n1"].role.value) == "follower"
 
 
 def test_a_denied_request_does_not_make_a_voter_more_patient() -> None:
     """Or a candidate that cannot win would keep the others from trying."""
-    lab = Lab(watch=Laws())
-    lab.elect("n1")
-    lab.crash("n1")
-    lab.run(500)
-    before = lab["n2"].wake_at
-    hear(lab, "n2", "n3", VoteRequest(Term(5), LOG_START))
-    assert lab["n2"].wake_at == before and lab["n2"].term == 5
+    cluster = RaftCluster(watch=Invariants())
+    cluster.elect("n1")
+    cluster.crash("n1")
+    cluster.run(500)
+    before = cluster["n2"].wake_at
+    receive(cluster, "n2", "n3", VoteRequest(Term(5), LOG_START))
+    assert cluster["n2"].wake_at == before and cluster["n2"].term == 5
 
 
 def test_a_granted_vote_makes_it_patient() -> None:
-    lab = Lab(watch=Laws())
-    lab.now += 500
-    hear(lab, "n2", "n3", VoteRequest(Term(5), LOG_START))
-    wake = lab["n2"].wake_at
-    assert wake is not None and wake >= lab.clock(lab.nodes[N2]) + lab.settings.election_timeout_ms_min
+    cluster = RaftCluster(watch=Invariants())
+    cluster.now += 500
+    receive(cluster, "n2", "n3", VoteRequest(Term(5), LOG_START))
+    wake = cluster["n2"].wake_at
+    assert wake is not None and wake >= cluster.clock(cluster.nodes[N2]) + cluster.settings.election_timeout_ms_min
 
 
 def test_a_pre_vote_for_a_term_we_are_in_is_refused_with_our_term() -> None:
-    lab = Lab(watch=Laws())
-    lab.now += 500
-    hear(lab, "n2", "n3", VoteRequest(Term(5), LOG_START))
-    effects = hear(lab, "n2", "n1", VoteRequest(Term(5), LogPosition(Term(4), Index(9)), pre=True))
+    cluster = RaftCluster(watch=Invariants())
+    cluster.now += 500
+    receive(cluster, "n2", "n3", VoteRequest(Term(5), LOG_START))
+    effects = receive(cluster, "n2", "n1", VoteRequest(Term(5), LogPosition(Term(4), Index(9)), pre=True))
     assert effects.send == [(N1, VoteReply(Term(5), granted=False, pre=True))]
 
 
 def test_a_leader_does_not_campaign() -> None:
-    lab = Lab(watch=Laws())
-    lab.elect("n1")
-    effects = hear(lab, "n1", "n2", TimeoutNow(Term(1)))
-    assert not effects.send_after_fsync and lab["n1"].is_leader
+    cluster = RaftCluster(watch=Invariants())
+    cluster.elect("n1")
+    effects = receive(cluster, "n1", "n2", TimeoutNow(Term(1)))
+    assert not effects.send_after_fsync and cluster["n1"].is_leader
 
 
 def test_a_candidate_that_lost_knows_nothing_of_the_new_leaders_log() -> None:
     """What it has from the leader before may differ, and is not committed because the new one has got that far."""
-    lab = Lab()
+    cluster = RaftCluster()
     entries = tuple(Entry(Term(1), Index(i), b"x") for i in (1, 2, 3))
-    hear(lab, "n1", "n2", AppendRequest(Term(1), LOG_START, entries, Index(0), Millis(1)))
-    lab.nodes[N1].clock_offset += 1_000
-    lab.step("n1", TimePassed())
-    hear(lab, "n1", "n2", VoteReply(Term(2), granted=True, pre=True))
-    assert lab["n1"].role is Role.CANDIDATE and lab["n1"].term == 2
-    effects = hear(lab, "n1", "n3", Heartbeat(Term(2), Index(3), Index(3), Millis(1)))
-    assert not effects.committed and lab["n1"].commit == 0
+    receive(cluster, "n1", "n2", AppendRequest(Term(1), LOG_START, entries, Index(0), Millis(1)))
+    cluster.nodes[N1].clock_offset += 1_000
+    cluster.step("n1", TimePassed())
+    receive(cluster, "n1", "n2", VoteReply(Term(2), granted=True, pre=True))
+    assert cluster["n1"].role is Role.CANDIDATE and cluster["n1"].term == 2
+    effects = receive(cluster, "n1", "n3", Heartbeat(Term(2), Index(3), Index(3), Millis(1)))
+    assert not effects.committed and cluster["n1"].commit == 0
     ((_, reply),) = effects.send
     assert isinstance(reply, HeartbeatReply) and (reply.received, reply.persisted, reply.missing) == (0, 0, True)
 
 
 def test_a_handover_of_an_earlier_term_is_over() -> None:
-    lab = Lab(watch=Laws())
-    lab.elect("n1")
-    lab.crash("n1")
-    lab.elect("n2")
-    effects = hear(lab, "n3", "n1", TimeoutNow(Term(1)))
-    assert not effects.send_after_fsync and lab["n3"].leader == N2
+    cluster = RaftCluster(watch=Invariants())
+    cluster.elect("n1")
+    cluster.crash("n1")
+    cluster.elect("n2")
+    effects = receive(cluster, "n3", "n1", TimeoutNow(Term(1)))
+    assert not effects.send_after_fsync and cluster["n3"].leader == N2
 
 
 def test_a_candidates_own_vote_and_request_wait_for_the_disk() -> None:
-    lab = Lab(watch=Laws())
-    node = lab.nodes[N1]
+    cluster = RaftCluster(watch=Invariants())
+    node = cluster.nodes[N1]
     node.holds_disk = True
     node.clock_offset += 1_000
-    lab.step("n1", TimePassed())
-    hear(lab, "n1", "n2", VoteReply(Term(1), granted=True, pre=True))
-    asked = [m.message for m in lab.mail if isinstance(m.message, VoteRequest) and not m.message.pre]
-    assert lab["n1"].role is Role.CANDIDATE and not asked
-    lab.sync("n1")
-    assert lab.nodes[N1].disk.ballot == HardState(Term(1), N1) and len(lab.mail) == 4
+    cluster.step("n1", TimePassed())
+    receive(cluster, "n1", "n2", VoteReply(Term(1), granted=True, pre=True))
+    requested = [m.message for m in cluster.in_flight if isinstance(m.message, VoteRequest) and not m.message.pre]
+    assert cluster["n1"].role is Role.CANDIDATE and not requested
+    cluster.sync("n1")
+    assert cluster.nodes[N1].disk.hard_state == HardState(Term(1), N1) and len(cluster.in_flight) == 4
 
 
 def test_a_term_that_comes_with_a_refusal_does_not_end_loyalty() -> None:
@@ -161,11 +161,11 @@ def test_a_term_that_comes_with_a_refusal_does_not_end_loyalty() -> None:
 
     Its leader may hold a lease that counts on n1, so n1 elects nobody before the election timeout is over (seed 22390).
     """
-    lab = Lab(["n1", "n2", "n3"], watch=Laws())
-    hear(lab, "n1", "n2", AppendRequest(Term(1), LOG_START, (), Index(0), Millis(0)))
-    hear(lab, "n1", "n3", VoteReply(Term(2), granted=False, pre=True))
-    assert lab["n1"].term == 2
-    asked = VoteRequest(Term(2), LOG_START, pre=False, transfer=False)
-    assert hear(lab, "n1", "n3", asked).send_after_fsync == [(N3, VoteReply(Term(2), granted=False))]
-    lab.nodes[N1].clock_offset += 1_000
-    assert hear(lab, "n1", "n3", asked).send_after_fsync == [(N3, VoteReply(Term(2), granted=True))]
+    cluster = RaftCluster(["n1", "n2", "n3"], watch=Invariants())
+    receive(cluster, "n1", "n2", AppendRequest(Term(1), LOG_START, (), Index(0), Millis(0)))
+    receive(cluster, "n1", "n3", VoteReply(Term(2), granted=False, pre=True))
+    assert cluster["n1"].term == 2
+    requested = VoteRequest(Term(2), LOG_START, pre=False, transfer=False)
+    assert receive(cluster, "n1", "n3", requested).send_after_fsync == [(N3, VoteReply(Term(2), granted=False))]
+    cluster.nodes[N1].clock_offset += 1_000
+    assert receive(cluster, "n1", "n3", requested).send_after_fsync == [(N3, VoteReply(Term(2), granted=True))]

@@ -130,12 +130,12 @@ def test_the_meeting_point_like_the_slow_twin(mine: list[int], index: int, term:
 def test_two_logs_meet_within_one_question_per_term(mine: list[int], yours: list[int]) -> None:
     """The leader asks at its end; each rejection's hint is turned into the next question, as `appending` does it."""
     leader, follower = log(*mine), log(*yours)
-    questions, asked = 0, leader.last
-    while not follower.has(asked):
+    questions, requested = 0, leader.last
+    while not follower.has(requested):
         questions += 1
-        hint = follower.last_possible_match(asked)
-        asked = leader.last_possible_match(hint)
-    assert leader.has(asked)
+        hint = follower.last_possible_match(requested)
+        requested = leader.last_possible_match(hint)
+    assert leader.has(requested)
     assert questions <= len(set(mine)) + len(set(yours))
 
 

@@ -4,125 +4,127 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received
 from kvstore.replication.raft.messages import HeartbeatReply
 from kvstore.replication.raft.settings import RaftSettings
-from tests.raft_cluster import Lab, Watch
-from tests.replication.raft.invariants import Laws
+from tests.raft_cluster import Observer, RaftCluster
+from tests.replication.raft.invariants import Invariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
-def led_by_n1(count: int = 3, settings: RaftSettings | None = None) -> Lab:
-    lab = Lab([f"n{i + 1}" for i in range(count)], settings=settings, watch=Laws())
-    lab.elect("n1")
-    return lab
+def led_by_n1(count: int = 3, settings: RaftSettings | None = None) -> RaftCluster:
+    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], settings=settings, watch=Invariants())
+    cluster.elect("n1")
+    return cluster
 
 
-def answer(lab: Lab, sender: str, context: int, *, recovering: bool = False, sent_at: int = 1) -> None:
+def answer(cluster: RaftCluster, sender: str, context: int, *, recovering: bool = False, sent_at: int = 1) -> None:
     reply = HeartbeatReply(
         Term(1), Millis(sent_at), Millis(1), context, Index(1), Index(1), Index(1), recovering=recovering
     )
-    lab.step("n1", Received(NodeId(sender), reply))
+    cluster.step("n1", Received(NodeId(sender), reply))
 
 
 def test_followers_answer_none() -> None:
-    lab = led_by_n1()
-    lab.read("n2", 5)
-    assert lab.nodes[N2].failed == [5]
+    cluster = led_by_n1()
+    cluster.read("n2", 5)
+    assert cluster.nodes[N2].failed == [5]
 
 
 def test_a_read_waits_for_a_majority() -> None:
-    lab = led_by_n1(5)
-    lab.read("n1", 5)
-    answer(lab, "n2", 1)
-    answer(lab, "n2", 1)
-    assert lab.nodes[N1].answered == []
-    answer(lab, "n4", 1)
-    assert lab.nodes[N1].answered == [(5, 1)]
+    cluster = led_by_n1(5)
+    cluster.read("n1", 5)
+    answer(cluster, "n2", 1)
+    answer(cluster, "n2", 1)
+    assert cluster.nodes[N1].answered == []
+    answer(cluster, "n4", 1)
+    assert cluster.nodes[N1].answered == [(5, 1)]
 
 
 def test_an_earlier_round_confirms_nothing() -> None:
-    lab = led_by_n1()
-    lab.read("n1", 5)
-    answer(lab, "n2", 0)
-    assert lab.nodes[N1].answered == []
+    cluster = led_by_n1()
+    cluster.read("n1", 5)
+    answer(cluster, "n2", 0)
+    assert cluster.nodes[N1].answered == []
 
 
 def test_a_recovering_replica_confirms_nothing() -> None:
     """Its promise not to vote for another may be one of those it forgot."""
-    lab = led_by_n1()
-    lab.read("n1", 5)
-    answer(lab, "n2", 1, recovering=True)
-    assert lab.nodes[N1].answered == []
-    answer(lab, "n3", 1)
-    assert lab.nodes[N1].answered == [(5, 1)]
+    cluster = led_by_n1()
+    cluster.read("n1", 5)
+    answer(cluster, "n2", 1, recovering=True)
+    assert cluster.nodes[N1].answered == []
+    answer(cluster, "n3", 1)
+    assert cluster.nodes[N1].answered == [(5, 1)]
 
 
 def test_what_a_replica_confirmed_before_it_lost_its_disk_does_not_count_later() -> None:
-    lab = led_by_n1(5)
-    lab.read("n1", 5)
-    answer(lab, "n2", 1)
-    answer(lab, "n2", 0, recovering=True)
-    answer(lab, "n3", 1)
-    assert lab.nodes[N1].answered == []
+    cluster = led_by_n1(5)
+    cluster.read("n1", 5)
+    answer(cluster, "n2", 1)
+    answer(cluster, "n2", 0, recovering=True)
+    answer(cluster, "n3", 1)
+    assert cluster.nodes[N1].answered == []
 
 
 def test_reads_of_one_round_are_answered_together() -> None:
-    lab = led_by_n1()
+    cluster = led_by_n1()
     for context in (1, 2, 3):
-        lab.read("n1", context)
-    heartbeats = len(lab.mail)
-    lab.settle()
-    assert sorted(context for context, _ in lab.nodes[N1].answered) == [1, 2, 3]
+        cluster.read("n1", context)
+    heartbeats = len(cluster.in_flight)
+    cluster.settle()
+    assert sorted(context for context, _ in cluster.nodes[N1].answered) == [1, 2, 3]
     assert heartbeats == 2, "one round for the first; the others wait for the next"
 
 
 def test_the_lease_can_be_switched_off() -> None:
-    lab = led_by_n1(settings=RaftSettings(lease_reads=False))
-    lab.run(200)
-    assert lab["n1"].has_lease(lab.clock(lab.nodes[N1]))
-    lab.read("n1", 1)
-    assert lab.nodes[N1].answered == [] and len(lab.mail) == 2
+    cluster = led_by_n1(settings=RaftSettings(lease_reads=False))
+    cluster.run(200)
+    assert cluster["n1"].has_lease(cluster.clock(cluster.nodes[N1]))
+    cluster.read("n1", 1)
+    assert cluster.nodes[N1].answered == [] and len(cluster.in_flight) == 2
 
 
 def test_a_lease_is_not_renewed_by_recovering_replicas() -> None:
-    lab = led_by_n1()
-    lab.cut(["n1"], ["n2", "n3"])
-    lab.run(400)
-    now = lab.clock(lab.nodes[N1])
-    answer(lab, "n2", 0, recovering=True, sent_at=now)
-    assert not lab["n1"].has_lease(Millis(now + 100))
-    answer(lab, "n3", 0, sent_at=now)
-    assert lab["n1"].has_lease(Millis(now + 100))
+    cluster = led_by_n1()
+    cluster.cut(["n1"], ["n2", "n3"])
+    cluster.run(400)
+    now = cluster.clock(cluster.nodes[N1])
+    answer(cluster, "n2", 0, recovering=True, sent_at=now)
+    assert not cluster["n1"].has_lease(Millis(now + 100))
+    answer(cluster, "n3", 0, sent_at=now)
+    assert cluster["n1"].has_lease(Millis(now + 100))
 
 
 def test_a_lease_needs_a_majority() -> None:
-    lab = led_by_n1(5)
-    lab.cut(["n1"], ["n2", "n3", "n4", "n5"])
-    lab.run(600)
-    lab.watch = Watch()  # the others have elected somebody else meanwhile: what they answer from here on is made up
-    now = lab.clock(lab.nodes[N1])
-    answer(lab, "n2", 0, sent_at=now)
-    assert not lab["n1"].has_lease(now)
-    answer(lab, "n3", 0, sent_at=now)
-    assert lab["n1"].has_lease(now)
+    cluster = led_by_n1(5)
+    cluster.cut(["n1"], ["n2", "n3", "n4", "n5"])
+    cluster.run(600)
+    cluster.observer = (
+        Observer()
+    )  # the others have elected somebody else meanwhile: what they answer from here on is made up
+    now = cluster.clock(cluster.nodes[N1])
+    answer(cluster, "n2", 0, sent_at=now)
+    assert not cluster["n1"].has_lease(now)
+    answer(cluster, "n3", 0, sent_at=now)
+    assert cluster["n1"].has_lease(now)
 
 
 def test_a_lease_counts_from_when_the_heartbeat_left() -> None:
     """The follower may have heard it long before we hear of that."""
-    lab = led_by_n1()
-    lab.cut(["n1"], ["n2", "n3"])
-    lab.run(600)
-    lab.watch = Watch()
-    now = lab.clock(lab.nodes[N1])
-    answer(lab, "n2", 0, sent_at=now - 300)
-    assert lab["n1"].lease_until == now - 300 + lab.settings.lease_ms
+    cluster = led_by_n1()
+    cluster.cut(["n1"], ["n2", "n3"])
+    cluster.run(600)
+    cluster.observer = Observer()
+    now = cluster.clock(cluster.nodes[N1])
+    answer(cluster, "n2", 0, sent_at=now - 300)
+    assert cluster["n1"].lease_until == now - 300 + cluster.settings.lease_ms
 
 
 def test_a_lease_ends_with_the_disk_it_rests_on() -> None:
-    lab = led_by_n1()
-    lab.cut(["n1"], ["n2", "n3"])
-    lab.run(400)
-    now = lab.clock(lab.nodes[N1])
-    answer(lab, "n2", 0, sent_at=now)
-    assert lab["n1"].has_lease(Millis(now + 100))
-    answer(lab, "n2", 0, recovering=True, sent_at=now)
-    assert not lab["n1"].has_lease(Millis(now + 100))
+    cluster = led_by_n1()
+    cluster.cut(["n1"], ["n2", "n3"])
+    cluster.run(400)
+    now = cluster.clock(cluster.nodes[N1])
+    answer(cluster, "n2", 0, sent_at=now)
+    assert cluster["n1"].has_lease(Millis(now + 100))
+    answer(cluster, "n2", 0, recovering=True, sent_at=now)
+    assert not cluster["n1"].has_lease(Millis(now + 100))

@@ -12,8 +12,8 @@ from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, Persiste
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.replication.raft.settings import RaftSettings
-from tests.raft_cluster import Lab
-from tests.replication.raft.invariants import Laws
+from tests.raft_cluster import RaftCluster
+from tests.replication.raft.invariants import Invariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
@@ -70,12 +70,12 @@ def test_strangers_are_not_heard() -> None:
 
 
 def test_what_only_a_leader_knows() -> None:
-    lab = Lab(watch=Laws())
-    lab.elect("n1")
-    lab.cut(["n1", "n2"], ["n3"])
-    lab.propose("n1", "a")
-    lab.settle()
-    leader, follower = lab["n1"], lab["n2"]
+    cluster = RaftCluster(watch=Invariants())
+    cluster.elect("n1")
+    cluster.cut(["n1", "n2"], ["n3"])
+    cluster.propose("n1", "a")
+    cluster.settle()
+    leader, follower = cluster["n1"], cluster["n2"]
     assert (leader.stored_on_all, leader.replicas_with(Index(2)), leader.replicas_with(Index(1))) == (1, 2, 3)
     assert (follower.stored_on_all, follower.replicas_with(Index(1)), follower.followers()) == (0, 0, [])
     assert follower.lease_until is None and not follower.has_lease(Millis(0))
@@ -83,13 +83,13 @@ def test_what_only_a_leader_knows() -> None:
 
 
 def test_a_role_is_told_when_it_changes_and_only_then() -> None:
-    lab = Lab(watch=Laws())
-    lab.elect("n1")
+    cluster = RaftCluster(watch=Invariants())
+    cluster.elect("n1")
     beat = Heartbeat(Term(1), Index(1), Index(1), Millis(1))
-    assert not lab.step("n2", Received(N1, beat)).role_changed
-    lab.crash("n2")
-    lab.start("n2")
-    assert lab.step("n2", Received(N1, beat)).role_changed, "it knows its leader now"
+    assert not cluster.step("n2", Received(N1, beat)).role_changed
+    cluster.crash("n2")
+    cluster.start("n2")
+    assert cluster.step("n2", Received(N1, beat)).role_changed, "it knows its leader now"
 
 
 @pytest.mark.parametrize(
@@ -129,21 +129,21 @@ def test_every_event_and_message_is_heard_in_every_role(kind: type) -> None:
     optional = len(kind.__struct_defaults__)  # type: ignore[attr-defined]
     event = kind(*[plausible[name] for name in wanted[: len(wanted) - optional]])
     for leads in (False, True):
-        lab = Lab()
+        cluster = RaftCluster()
         if leads:
-            lab.elect("n1")
+            cluster.elect("n1")
         known = event if not isinstance(event, typing.get_args(messages.Message)) else Received(N2, event)
         if leads and isinstance(event, (AppendRequest, Heartbeat, messages.SnapshotChunk)):
             with pytest.raises(AssertionError, match="both lead term 1"):
-                lab.step("n1", known)
+                cluster.step("n1", known)
             continue
-        lab.step("n1", known)
-        lab.run(3_000)
-        assert any(node.alive.is_leader for node in lab.nodes.values())
+        cluster.step("n1", known)
+        cluster.run(3_000)
+        assert any(node.alive.is_leader for node in cluster.nodes.values())
 
 
 def test_an_answer_nobody_asked_for_is_no_answer() -> None:
-    lab = Lab(watch=Laws())
-    lab.elect("n1")
-    effects = lab.step("n2", Received(N1, RecoveryReply(Term(1), 0, Index(1))))
-    assert effects == Effects(wake_at=lab["n2"].wake_at)
+    cluster = RaftCluster(watch=Invariants())
+    cluster.elect("n1")
+    effects = cluster.step("n2", Received(N1, RecoveryReply(Term(1), 0, Index(1))))
+    assert effects == Effects(wake_at=cluster["n2"].wake_at)

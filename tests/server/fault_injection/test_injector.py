@@ -17,7 +17,17 @@ from kvstore.server.fault_injection import disk as failpoints
 from kvstore.server.fault_injection.injector import FILE, FaultInjector
 from kvstore.v1 import testing_pb2 as pb
 from kvstore.v1 import testing_pb2_grpc
-from tests.server.real_nodes import PATIENCE_S, Conversation, Stage, get, put, refused, staged, until, values_of
+from tests.server.real_nodes import (
+    TIMEOUT_S,
+    InProcessCluster,
+    RawSession,
+    get,
+    put,
+    refused,
+    running_cluster,
+    until,
+    values_of,
+)
 from tests.server.real_nodes import pb as kv
 
 FAULTS = config.TestingConfig(faults=True)
@@ -25,121 +35,123 @@ KEY = b"key"
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
     """Three nodes that can be hurt."""
-    async with staged(tmp_path, 3, testing=FAULTS) as stage:
-        yield stage
+    async with running_cluster(tmp_path, 3, testing=FAULTS) as cluster:
+        yield cluster
 
 
-async def hurt(stage: Stage, name: str, **faults: Any) -> dict[str, int]:
+async def hurt(cluster: InProcessCluster, name: str, **faults: Any) -> dict[str, int]:
     """Say what is wrong with a node; returns what was done so far."""
-    stub = testing_pb2_grpc.TestingStub(stage.channel(name))
+    stub = testing_pb2_grpc.TestingStub(cluster.channel(name))
     return dict((await stub.SetFaults(pb.Faults(**faults))).counts)
 
 
-async def conversation(stage: Stage, name: str) -> Conversation:
-    talk = Conversation(stage.kv(name))
-    await talk.say(kv.SessionHello(cluster="stage"))
-    return talk
+async def conversation(cluster: InProcessCluster, name: str) -> RawSession:
+    session = RawSession(cluster.kv(name))
+    await session.send(kv.SessionHello(cluster="stage"))
+    return session
 
 
 async def test_a_node_that_was_not_started_for_it_cannot_be_hurt(tmp_path: Path) -> None:
-    async with staged(tmp_path, 1) as stage:
+    async with running_cluster(tmp_path, 1) as cluster:
         with pytest.raises(grpc.aio.AioRpcError) as error:
-            await hurt(stage, "n1")
+            await hurt(cluster, "n1")
         assert error.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
-async def test_a_node_that_is_cut_off_hears_nobody_until_the_network_is_whole(stage: Stage) -> None:
-    peers = stage.runtimes["n1"].node.liveness.peers
-    await hurt(stage, "n1", links=[pb.LinkFaults(peer=peer, is_cut=True, is_deaf=True) for peer in ("n2", "n3")])
+async def test_a_node_that_is_cut_off_hears_nobody_until_the_network_is_whole(cluster: InProcessCluster) -> None:
+    peers = cluster.runtimes["n1"].node.liveness.peers
+    await hurt(cluster, "n1", links=[pb.LinkFaults(peer=peer, is_cut=True, is_deaf=True) for peer in ("n2", "n3")])
     await until(lambda: not any(peer.up for peer in peers.values()), "n1 still hears somebody")
-    await until(lambda: not stage.runtimes["n2"].node.liveness.peers[NodeId("n1")].up, "n2 still hears n1")
-    counts = await hurt(stage, "n1")
+    await until(lambda: not cluster.runtimes["n2"].node.liveness.peers[NodeId("n1")].up, "n2 still hears n1")
+    counts = await hurt(cluster, "n1")
     assert counts["frames cut"] > 0 and counts["frames unheard"] > 0
     await until(lambda: all(peer.up for peer in peers.values()), "n1 does not hear everybody again")
 
 
-async def test_a_cut_may_be_one_way(stage: Stage) -> None:
-    there, here = stage.runtimes["n2"].node.liveness.peers, stage.runtimes["n1"].node.liveness.peers
-    await hurt(stage, "n1", links=[pb.LinkFaults(peer="n2", is_cut=True)])
+async def test_a_cut_may_be_one_way(cluster: InProcessCluster) -> None:
+    there, here = cluster.runtimes["n2"].node.liveness.peers, cluster.runtimes["n1"].node.liveness.peers
+    await hurt(cluster, "n1", links=[pb.LinkFaults(peer="n2", is_cut=True)])
     await until(lambda: not there[NodeId("n1")].up, "n2 still hears n1")
     assert here[NodeId("n2")].up
 
 
-async def test_a_flipped_bit_fails_the_checksum(stage: Stage) -> None:
+async def test_a_flipped_bit_fails_the_checksum(cluster: InProcessCluster) -> None:
     def malformed() -> float:
-        value = stage.runtimes["n2"].metrics.registry.get_sample_value("kvstore_peer_frames_malformed_total")
+        value = cluster.runtimes["n2"].metrics.registry.get_sample_value("kvstore_peer_frames_malformed_total")
         assert value is not None
         return value
 
-    await hurt(stage, "n1", links=[pb.LinkFaults(peer="n2", weather=pb.Weather(corrupt_per_mille=1_000))])
+    await hurt(cluster, "n1", links=[pb.LinkFaults(peer="n2", weather=pb.Weather(corrupt_per_mille=1_000))])
     await until(lambda: malformed() > 0, "n2 saw nothing")
-    assert (await hurt(stage, "n1"))["frames corrupted"] > 0
-    assert b'kvstore_testing_faults_total{kind="frames corrupted"}' in stage.runtimes["n1"].metrics.text()
+    assert (await hurt(cluster, "n1"))["frames corrupted"] > 0
+    assert b'kvstore_testing_faults_total{kind="frames corrupted"}' in cluster.runtimes["n1"].metrics.text()
 
 
-async def test_strangers_and_unknown_points_are_refused_and_nothing_is_changed(stage: Stage) -> None:
+async def test_strangers_and_unknown_points_are_refused_and_nothing_is_changed(cluster: InProcessCluster) -> None:
     async with refused(InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
-        await hurt(stage, "n1", disk_full=True, links=[pb.LinkFaults(peer="n9", is_cut=True)])
+        await hurt(cluster, "n1", disk_full=True, links=[pb.LinkFaults(peer="n9", is_cut=True)])
     async with refused(InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
         await hurt(
-            stage,
+            cluster,
             "n1",
             disk_full=True,
             traps=[pb.Trap(number=2, point="before-send", visits=1), pb.Trap(number=1, point="nowhere", visits=1)],
         )
-    assert not stage.runtimes["n1"].engine.is_full()
+    assert not cluster.runtimes["n1"].engine.is_full()
 
 
-async def test_a_lost_message_of_a_client_is_never_answered_and_a_broken_connection_ends(stage: Stage) -> None:
-    leader, group = stage.leader_of(KEY), stage.group_of(KEY)
-    await hurt(stage, leader, clients=pb.Weather(loss_per_mille=1_000))
-    talk = await conversation(stage, leader)
-    await talk.say(calls=[put(1, group, KEY, b"lost", 1)])
-    await until(lambda: _saboteur(stage, leader).counts["messages lost"] == 1, "nothing was lost")
-    await hurt(stage, leader)
-    await talk.say(calls=[get(2, group, KEY)])
-    (reply,) = await talk.answers(2)
-    assert values_of(reply) == [None] and 1 not in talk.replies
-    await hurt(stage, leader, clients=pb.Weather(reset_per_mille=1_000))
-    await talk.say(calls=[get(3, group, KEY)])
+async def test_a_lost_message_of_a_client_is_never_answered_and_a_broken_connection_ends(
+    cluster: InProcessCluster,
+) -> None:
+    leader, group = cluster.leader_of(KEY), cluster.group_of(KEY)
+    await hurt(cluster, leader, clients=pb.Weather(loss_per_mille=1_000))
+    session = await conversation(cluster, leader)
+    await session.send(calls=[put(1, group, KEY, b"lost", 1)])
+    await until(lambda: _injector(cluster, leader).counts["messages lost"] == 1, "nothing was lost")
+    await hurt(cluster, leader)
+    await session.send(calls=[get(2, group, KEY)])
+    (reply,) = await session.answers(2)
+    assert values_of(reply) == [None] and 1 not in session.replies
+    await hurt(cluster, leader, clients=pb.Weather(reset_per_mille=1_000))
+    await session.send(calls=[get(3, group, KEY)])
     with pytest.raises(grpc.aio.AioRpcError) as error:
-        await talk.answers(3)
+        await session.answers(3)
     assert error.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-async def test_a_client_does_not_mind_messages_that_come_twice_and_late(stage: Stage) -> None:
+async def test_a_client_does_not_mind_messages_that_come_twice_and_late(cluster: InProcessCluster) -> None:
     rough = pb.Weather(repeat_per_mille=1_000, repeat_us_max=30_000, delay_us_max=5_000, overtakes=True)
-    for member in stage.members:
-        await hurt(stage, member.id, clients=rough)
-    async with AsyncClient(f"kv://{stage.members[0].client}", timeout=PATIENCE_S) as client:
+    for member in cluster.members:
+        await hurt(cluster, member.id, clients=rough)
+    async with AsyncClient(f"kv://{cluster.members[0].client}", timeout=TIMEOUT_S) as client:
         for number in range(20):
             version = await client.put(KEY, b"%d" % number)
             assert await client.put(KEY, b"again", if_version=version), "it was written twice"
         assert await client.get(KEY) == b"again"
-    assert sum(_saboteur(stage, member.id).counts["messages repeated"] for member in stage.members) >= 80
+    assert sum(_injector(cluster, member.id).counts["messages repeated"] for member in cluster.members) >= 80
 
 
-async def test_single_calls_have_the_same_weather(stage: Stage) -> None:
-    await hurt(stage, "n1", clients=pb.Weather(loss_per_mille=1_000))
+async def test_single_calls_have_the_same_weather(cluster: InProcessCluster) -> None:
+    await hurt(cluster, "n1", clients=pb.Weather(loss_per_mille=1_000))
     with pytest.raises(grpc.aio.AioRpcError) as error:
-        await stage.kv("n1").Get(kv.GetRequest(key=KEY), timeout=0.3)
+        await cluster.kv("n1").Get(kv.GetRequest(key=KEY), timeout=0.3)
     assert error.value.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-    await hurt(stage, "n1", clients=pb.Weather(delay_us_min=1_000, delay_us_max=2_000))
-    await stage.kv("n1").Put(kv.PutRequest(key=KEY, value=b"late"))
-    assert (await hurt(stage, "n1"))["messages delayed"] == 2
+    await hurt(cluster, "n1", clients=pb.Weather(delay_us_min=1_000, delay_us_max=2_000))
+    await cluster.kv("n1").Put(kv.PutRequest(key=KEY, value=b"late"))
+    assert (await hurt(cluster, "n1"))["messages delayed"] == 2
 
 
-def _saboteur(stage: Stage, name: str) -> FaultInjector:
-    saboteur = stage.doors[name].fault_injector
-    assert saboteur is not None
-    return saboteur
+def _injector(cluster: InProcessCluster, name: str) -> FaultInjector:
+    injector = cluster.listeners[name].fault_injector
+    assert injector is not None
+    return injector
 
 
-async def test_clocks_go_wrong_and_right_again_and_never_back(stage: Stage) -> None:
-    runtime = stage.runtimes["n1"]
-    await hurt(stage, "n1", wall_offset_ms=60_000, clock_rate=3_000_000)
+async def test_clocks_go_wrong_and_right_again_and_never_back(cluster: InProcessCluster) -> None:
+    runtime = cluster.runtimes["n1"]
+    await hurt(cluster, "n1", wall_offset_ms=60_000, clock_rate=3_000_000)
     before = runtime.now()
     true = time.monotonic()
     assert before.wall - time.time() * 1_000 == pytest.approx(60_000, abs=5_000)
@@ -148,21 +160,21 @@ async def test_clocks_go_wrong_and_right_again_and_never_back(stage: Stage) -> N
     assert runtime.now().monotonic - before.monotonic == pytest.approx(3 * passed_ms, rel=0.2, abs=20)
     assert runtime.clock.seconds_until(type(before.monotonic)(runtime.now().monotonic + 3_000)) <= 1
     fast = runtime.now().monotonic
-    await hurt(stage, "n1")
+    await hurt(cluster, "n1")
     assert fast <= runtime.now().monotonic and abs(runtime.now().wall - time.time() * 1_000) < 5_000
 
 
 async def test_what_was_wrong_before_a_node_began_is_wrong_from_its_first_step_on(tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(pb.Faults(disk_full=True).SerializeToString())
-    stage = Stage(tmp_path, 1, testing=FAULTS)
+    cluster = InProcessCluster(tmp_path, 1, testing=FAULTS)
     try:
-        assert (await stage.start("n1")).engine.is_full()
+        assert (await cluster.start("n1")).engine.is_full()
     finally:
-        await stage.close()
+        await cluster.close()
     (tmp_path / FILE).write_bytes(b"\xff")
     with pytest.raises(ConfigError, match="is not a valid faults file"):
-        await stage.start("n1")
-    await stage.one.close()
+        await cluster.start("n1")
+    await cluster.one.close()
 
 
 def test_a_trap_springs_once_at_its_visit_also_if_it_is_told_again() -> None:

@@ -10,21 +10,25 @@ from kvstore.server.fault_injection.message_faults import QUEUE_US_MAX, SECOND_U
 from kvstore.v1 import testing_pb2 as pb
 
 
-def fates(count: int, gap_us: int = 0, **weather: Any) -> list[MessageFault]:
+def draw_faults(count: int, gap_us: int = 0, **weather: Any) -> list[MessageFault]:
     """Of so many messages of 100 bytes, one after the other."""
-    forecast = MessageFaultModel(Random(1))
-    forecast.conditions = pb.Weather(**weather)
-    return [forecast.next(number * gap_us, 100) for number in range(count)]
+    model = MessageFaultModel(Random(1))
+    model.conditions = pb.Weather(**weather)
+    return [model.next(number * gap_us, 100) for number in range(count)]
 
 
-def arrivals(told: list[MessageFault], gap_us: int = 0) -> list[int]:
+def arrivals(reported: list[MessageFault], gap_us: int = 0) -> list[int]:
     """The numbers of the messages in the order in which they arrive."""
-    times = [(number * gap_us + delay, number) for number, fate in enumerate(told) for delay in fate.delays_us]
+    times = [
+        (number * gap_us + delay, number)
+        for number, fault_drawn in enumerate(reported)
+        for delay in fault_drawn.delays_us
+    ]
     return [number for _, number in sorted(times)]
 
 
 def test_in_good_weather_nothing_happens() -> None:
-    assert set(fates(100)) == {MessageFault()}
+    assert set(draw_faults(100)) == {MessageFault()}
     assert MessageFaultModel(Random(1)).is_idle(0)
 
 
@@ -38,45 +42,45 @@ def test_in_good_weather_nothing_happens() -> None:
     ],
 )
 def test_each_thing_happens_as_often_as_it_should(what: str, weather: dict[str, int]) -> None:
-    counts = Counter(fate.kind for fate in fates(10_000, **weather))
+    counts = Counter(fault_drawn.kind for fault_drawn in draw_faults(10_000, **weather))
     assert set(counts) == {what, ""}
     assert counts[what] == pytest.approx(1_000, abs=100)
 
 
 def test_a_lost_message_never_arrives_and_a_repeated_one_twice() -> None:
-    assert arrivals(fates(50, loss_per_mille=1_000)) == []
-    twice = Counter(arrivals(fates(50, repeat_per_mille=1_000, repeat_us_max=1_000)))
+    assert arrivals(draw_faults(50, loss_per_mille=1_000)) == []
+    twice = Counter(arrivals(draw_faults(50, repeat_per_mille=1_000, repeat_us_max=1_000)))
     assert set(twice.values()) == {2} and len(twice) == 50
 
 
 def test_messages_keep_their_order_unless_they_may_overtake() -> None:
     weather = {"delay_us_min": 100, "delay_us_max": 50_000}
-    kept = fates(500, gap_us=100, **weather)
+    kept = draw_faults(500, gap_us=100, **weather)
     assert arrivals(kept, gap_us=100) == list(range(500))
-    mixed = arrivals(fates(500, gap_us=100, overtakes=True, **weather), gap_us=100)
+    mixed = arrivals(draw_faults(500, gap_us=100, overtakes=True, **weather), gap_us=100)
     assert mixed != sorted(mixed) == list(range(500))
-    assert all(delay >= 100 for fate in kept for delay in fate.delays_us)
+    assert all(delay >= 100 for fault_drawn in kept for delay in fault_drawn.delays_us)
 
 
 def test_a_few_are_much_slower() -> None:
-    told = fates(5_000, overtakes=True, delay_us_max=10, slow_per_mille=50, slow_us_max=90_000)
-    slow = [fate for fate in told if fate.delays_us[0] > 10]
+    reported = draw_faults(5_000, overtakes=True, delay_us_max=10, slow_per_mille=50, slow_us_max=90_000)
+    slow = [fault_drawn for fault_drawn in reported if fault_drawn.delays_us[0] > 10]
     assert len(slow) == pytest.approx(250, abs=60) and max(slow).delays_us[0] > 45_000
 
 
 def test_a_narrow_way_lets_through_so_much_and_loses_what_queues_for_long() -> None:
-    told = fates(1_000, bytes_per_s=10_000)  # 100 a second
-    through = [fate for fate in told if fate.kind != "dropped"]
-    assert [fate.delays_us[0] for fate in through] == [(number + 1) * SECOND_US // 100 for number in range(201 + 1)][
-        : len(through)
-    ]
+    reported = draw_faults(1_000, bytes_per_s=10_000)  # 100 a second
+    through = [fault_drawn for fault_drawn in reported if fault_drawn.kind != "dropped"]
+    assert [fault_drawn.delays_us[0] for fault_drawn in through] == [
+        (number + 1) * SECOND_US // 100 for number in range(201 + 1)
+    ][: len(through)]
     assert through[-1].delays_us[0] == pytest.approx(QUEUE_US_MAX, abs=SECOND_US // 50)
 
 
 def test_calm_comes_when_all_that_was_on_its_way_has_arrived() -> None:
-    forecast = MessageFaultModel(Random(1))
-    forecast.conditions = pb.Weather(delay_us_min=5_000, delay_us_max=5_000)
-    assert forecast.next(1_000, 1).delays_us == (5_000,)
-    forecast.conditions = pb.Weather()
-    assert not forecast.is_idle(2_000) and forecast.next(2_000, 1).delays_us == (4_000,)
-    assert forecast.is_idle(6_000)
+    model = MessageFaultModel(Random(1))
+    model.conditions = pb.Weather(delay_us_min=5_000, delay_us_max=5_000)
+    assert model.next(1_000, 1).delays_us == (5_000,)
+    model.conditions = pb.Weather()
+    assert not model.is_idle(2_000) and model.next(2_000, 1).delays_us == (4_000,)
+    assert model.is_idle(6_000)

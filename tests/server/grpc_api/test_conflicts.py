@@ -14,7 +14,7 @@ from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.server.grpc_api.conflicts import merge_pages
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import kv_pb2
-from tests.server.real_nodes import refused, staged
+from tests.server.real_nodes import refused, running_cluster
 from tests.server.test_http_server import fetch
 
 N1, N2 = NodeId("n1"), NodeId("n2")
@@ -52,33 +52,35 @@ def test_what_was_lost_after_all_is_no_refusal() -> None:
 
 
 async def test_refused_values_are_listed_from_any_node_and_after_a_restart(tmp_path: Path) -> None:
-    async with staged(tmp_path, 3) as stage:
-        await stage.admin("n1").CreateKeyspace(pb.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=2))
+    async with running_cluster(tmp_path, 3) as cluster:
+        await cluster.admin("n1").CreateKeyspace(
+            pb.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=2)
+        )
         values = [b"%d" % number for number in range(SIBLINGS_MAX + 3)]
         for value in values:
             put = kv_pb2.PutRequest(keyspace="carts", key=b"key", value=value, write_quorum=3)
             try:
-                await stage.kv("n1").Put(put)
+                await cluster.kv("n1").Put(put)
             except grpc.aio.AioRpcError as error:
                 assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
-        _, text = await fetch(stage, "n1", "/metrics")
+        _, text = await fetch(cluster, "n1", "/metrics")
         assert 'kvstore_conflicts_total{reason="siblings"} 3.0' in text and "kvstore_conflicts_kept 3.0" in text
-        await stage.stop("n1")
+        await cluster.stop("n1")
         listed = pb.ListConflictsRequest(keyspace="carts")
-        silent = await stage.admin("n2").ListConflicts(listed)
+        silent = await cluster.admin("n2").ListConflicts(listed)
         assert (list(silent.values), list(silent.silent)) == ([], ["n1"])
-        assert (await stage.admin("n2").CountConflicts(pb.CountConflictsRequest(keyspace="carts"))).silent == ["n1"]
-        await stage.start("n1")
-        await stage.ready()
+        assert (await cluster.admin("n2").CountConflicts(pb.CountConflictsRequest(keyspace="carts"))).silent == ["n1"]
+        await cluster.start("n1")
+        await cluster.ready()
         async with asyncio.timeout(20):
             while silent.silent:
-                silent = await stage.admin("n2").ListConflicts(listed)
+                silent = await cluster.admin("n2").ListConflicts(listed)
         assert [lost.loser.value for lost in silent.values] == values[: SIBLINGS_MAX - 1 : -1]
-        (lost,) = (await stage.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="carts", limit=1))).values
+        (lost,) = (await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="carts", limit=1))).values
         assert (lost.reason, lost.node, lost.HasField("winner")) == ("siblings", "n1", False)
-        counted = await stage.admin("n3").CountConflicts(pb.CountConflictsRequest(keyspace="carts", prefix=b"k"))
+        counted = await cluster.admin("n3").CountConflicts(pb.CountConflictsRequest(keyspace="carts", prefix=b"k"))
         assert dict(counted.reasons) == {"siblings": 3}
         async with refused(errors.UnknownKeyspace, grpc.StatusCode.NOT_FOUND):
-            await stage.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="nothing"))
+            await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="nothing"))
         async with refused(errors.InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
-            await stage.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="carts", operation="nonsense"))
+            await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="carts", operation="nonsense"))

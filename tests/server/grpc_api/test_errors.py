@@ -24,8 +24,8 @@ from kvstore.server.grpc_api.errors import (
 from kvstore.v1 import admin_pb2, details_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
-from tests.server.real_nodes import PATIENCE_S, Stage, staged
-from tests.server.test_integer_borders import REQUESTS
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
+from tests.server.test_integer_limits import REQUESTS
 
 METADATA_BYTES_MAX = 8 << 10
 """What grpc-java takes by default; each entry counts 32 bytes more than its name and value."""
@@ -101,12 +101,12 @@ def test_only_transactions_are_aborted() -> None:
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        yield cluster
 
 
-async def test_no_name_key_or_token_is_too_long_for_a_typed_error(stage: Stage) -> None:
+async def test_no_name_key_or_token_is_too_long_for_a_typed_error(cluster: InProcessCluster) -> None:
     """Every text of every request, one by one."""
 
     async def call(stub: Any, name: str, request: Any, field: FieldDescriptor, text: str) -> str:
@@ -114,7 +114,7 @@ async def test_no_name_key_or_token_is_too_long_for_a_typed_error(stage: Stage) 
         changed.CopyFrom(request)
         value = text.encode() if field.type == FieldDescriptor.TYPE_BYTES else text
         getattr(changed, field.name).append(value) if field.is_repeated else setattr(changed, field.name, value)
-        called = getattr(stub, name)(changed, timeout=PATIENCE_S)
+        called = getattr(stub, name)(changed, timeout=TIMEOUT_S)
         try:
             await (called.read() if hasattr(called, "read") else called)
         except grpc.aio.AioRpcError as error:
@@ -126,12 +126,12 @@ async def test_no_name_key_or_token_is_too_long_for_a_typed_error(stage: Stage) 
             called.cancel()
         return ""
 
-    asked = [
+    requested = [
         call(stub, name, request, field, text)
-        for stub, requests in ((stage.kv(), REQUESTS), (stage.admin(), ADMIN))
+        for stub, requests in ((cluster.kv(), REQUESTS), (cluster.admin(), ADMIN))
         for name, request in requests.items()
         for field in request.DESCRIPTOR.fields
         if field.type in (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_STRING)
         for text in LONG
     ]
-    assert not [wrong for wrong in await asyncio.gather(*asked) if wrong]
+    assert not [wrong for wrong in await asyncio.gather(*requested) if wrong]

@@ -22,33 +22,33 @@ def asking(*answers: KvError | Answer) -> tuple[Callable[[int], Awaitable[Answer
     given = list(answers)
     lefts: list[int] = []
 
-    async def ask(left_ms: int) -> Answer:
+    async def request(left_ms: int) -> Answer:
         lefts.append(left_ms)
         answer = given.pop(0) if len(given) > 1 else given[0]
         await asyncio.sleep(0)
         return Failure.of(answer) if isinstance(answer, KvError) else answer
 
-    return ask, lefts
+    return request, lefts
 
 
 async def test_an_election_is_waited_for() -> None:
     done = AdminResult()
-    ask, lefts = asking(NoLeader(), NotLeader(), OutcomeUnknown(), NotReady(), done)
-    assert await retry(ask, 60_000, lambda: False) is done
+    request, lefts = asking(NoLeader(), NotLeader(), OutcomeUnknown(), NotReady(), done)
+    assert await retry(request, 60_000, lambda: False) is done
     assert len(lefts) == 5 and lefts == sorted(lefts, reverse=True) and lefts[0] <= 60_000
 
 
 @pytest.mark.parametrize("error", [Overloaded(), InvalidRequest()])
 async def test_what_no_election_mends_is_told_at_once(error: KvError) -> None:
-    ask, lefts = asking(error, AdminResult())
-    answer = await retry(ask, 60_000, lambda: False)
+    request, lefts = asking(error, AdminResult())
+    answer = await retry(request, 60_000, lambda: False)
     assert isinstance(answer, Failure) and answer.code == error.code and len(lefts) == 1
 
 
 async def test_the_deadline_ends_it_with_the_last_failure() -> None:
-    ask, lefts = asking(NoLeader("nobody leads"))
+    request, lefts = asking(NoLeader("nobody leads"))
     began = time.monotonic()
-    answer = await retry(ask, 100, lambda: False)
+    answer = await retry(request, 100, lambda: False)
     assert time.monotonic() - began < 60
     assert isinstance(answer, Failure) and (answer.code, answer.message) == ("NoLeader", "nobody leads")
     assert len(lefts) > 1
@@ -56,13 +56,13 @@ async def test_the_deadline_ends_it_with_the_last_failure() -> None:
 
 async def test_a_lost_try_is_not_forgotten() -> None:
     """The first may have happened; that the last one did not is no comfort."""
-    ask, _ = asking(OutcomeUnknown("the connection to n1 was lost"), NoLeader("nobody leads"))
-    answer = await retry(ask, 100, lambda: False)
+    request, _ = asking(OutcomeUnknown("the connection to n1 was lost"), NoLeader("nobody leads"))
+    answer = await retry(request, 100, lambda: False)
     assert isinstance(answer, Failure) and answer.code == "OutcomeUnknown" and not answer.definite
     assert answer.message == "an earlier attempt may have been applied; the last one failed: nobody leads"
 
 
 async def test_a_node_that_stops_sends_the_caller_away() -> None:
-    ask, lefts = asking(NotReady("the node is stopping"), AdminResult())
-    answer = await retry(ask, 60_000, lambda: True)
+    request, lefts = asking(NotReady("the node is stopping"), AdminResult())
+    answer = await retry(request, 60_000, lambda: True)
     assert isinstance(answer, Failure) and answer.code == "NotReady" and len(lefts) == 1

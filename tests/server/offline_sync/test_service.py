@@ -25,40 +25,40 @@ from kvstore.core.ids import Millis
 from kvstore.v1 import admin_pb2, peer_pb2, sync_pb2_grpc
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
-from tests.server.real_nodes import DEADLINE_MS, Stage, staged, until
+from tests.server.real_nodes import DEADLINE_MS, InProcessCluster, running_cluster, until
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        await stage.admin().CreateKeyspace(
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        await cluster.admin().CreateKeyspace(
             admin_pb2.CreateKeyspaceRequest(name="notes", mode="multileader", partitions=2), timeout=DEADLINE_MS / 1000
         )
-        yield stage
+        yield cluster
 
 
-def hello(stage: Stage, **changes: Any) -> pb.SyncHello:
-    ring = stage.one.node.ring
+def hello(cluster: InProcessCluster, /, **changes: Any) -> pb.SyncHello:
+    ring = cluster.one.node.ring
     assert ring is not None
-    said = {"cluster": "stage", "timeline": ring.timeline, "keyspace": "notes", "name": "laptop", "session": 7}
-    return pb.SyncHello(**{**said, **changes})
+    output = {"cluster": "stage", "timeline": ring.timeline, "keyspace": "notes", "name": "laptop", "session": 7}
+    return pb.SyncHello(**{**output, **changes})
 
 
-async def refusal(stage: Stage, *said: pb.SyncMessage) -> KvError:
+async def refusal(cluster: InProcessCluster, *output: pb.SyncMessage) -> KvError:
     """Why the stream ends that begins so."""
-    stream = sync_pb2_grpc.SyncStub(stage.channel()).Lead()
-    for message in said:
+    stream = sync_pb2_grpc.SyncStub(cluster.channel()).Lead()
+    for message in output:
         await stream.write(message)
-    while (told := await stream.read()) is not grpc.aio.EOF:
-        if told.HasField("refused"):
-            return decode_failure(told.refused).error()
+    while (reported := await stream.read()) is not grpc.aio.EOF:
+        if reported.HasField("refused"):
+            return decode_failure(reported.refused).error()
     raise AssertionError("it was not refused")
 
 
-async def greeted(stage: Stage, said: pb.SyncHello) -> Any:
+async def greeted(cluster: InProcessCluster, output: pb.SyncHello) -> Any:
     """The stream, after the welcome."""
-    stream = sync_pb2_grpc.SyncStub(stage.channel()).Lead()
-    await stream.write(pb.SyncMessage(hello=said))
+    stream = sync_pb2_grpc.SyncStub(cluster.channel()).Lead()
+    await stream.write(pb.SyncMessage(hello=output))
     assert (await stream.read()).welcome
     return stream
 
@@ -77,35 +77,37 @@ REFUSED: list[tuple[dict[str, Any], type[KvError], str]] = [
 
 
 @pytest.mark.parametrize(("changes", "kind", "words"), REFUSED)
-async def test_who_is_not_let_in(stage: Stage, changes: dict[str, Any], kind: type[KvError], words: str) -> None:
-    error = await refusal(stage, pb.SyncMessage(hello=hello(stage, **changes)))
+async def test_who_is_not_let_in(
+    cluster: InProcessCluster, changes: dict[str, Any], kind: type[KvError], words: str
+) -> None:
+    error = await refusal(cluster, pb.SyncMessage(hello=hello(cluster, **changes)))
     assert type(error) is kind
     with pytest.raises(kind, match=words):
         raise error
-    ring = stage.one.node.ring
+    ring = cluster.one.node.ring
     assert ring is not None and ring.keyspace("notes").offline_leaders == ()
 
 
-async def test_a_stream_begins_with_a_hello(stage: Stage) -> None:
-    assert type(await refusal(stage, pb.SyncMessage(welcome=True))) is MalformedFrame
+async def test_a_stream_begins_with_a_hello(cluster: InProcessCluster) -> None:
+    assert type(await refusal(cluster, pb.SyncMessage(welcome=True))) is MalformedFrame
 
 
-async def test_each_life_names_the_one_before_and_a_copy_cannot(stage: Stage) -> None:
-    await greeted(stage, hello(stage))
-    await greeted(stage, hello(stage))  # the welcome was lost
-    await greeted(stage, hello(stage, session=8, before=[7]))
-    copy = await refusal(stage, pb.SyncMessage(hello=hello(stage, session=9, before=[7])))
+async def test_each_life_names_the_one_before_and_a_copy_cannot(cluster: InProcessCluster) -> None:
+    await greeted(cluster, hello(cluster))
+    await greeted(cluster, hello(cluster))  # the welcome was lost
+    await greeted(cluster, hello(cluster, session=8, before=[7]))
+    copy = await refusal(cluster, pb.SyncMessage(hello=hello(cluster, session=9, before=[7])))
     assert type(copy) is ClonedLeader and "rejoin=True" in str(copy)
-    assert type(await refusal(stage, pb.SyncMessage(hello=hello(stage, session=9)))) is InvalidRequest
-    await greeted(stage, hello(stage, session=9, before=[8]))
+    assert type(await refusal(cluster, pb.SyncMessage(hello=hello(cluster, session=9)))) is InvalidRequest
+    await greeted(cluster, hello(cluster, session=9, before=[8]))
 
 
-async def test_who_is_replaced_by_its_copy_hears_no_more(stage: Stage) -> None:
-    first = await greeted(stage, hello(stage))
-    await greeted(stage, hello(stage, session=8, before=[7]))
+async def test_who_is_replaced_by_its_copy_hears_no_more(cluster: InProcessCluster) -> None:
+    first = await greeted(cluster, hello(cluster))
+    await greeted(cluster, hello(cluster, session=8, before=[7]))
     while await first.read() is not grpc.aio.EOF:
         pass
-    assert "laptop" in stage.one.sync_streams
+    assert "laptop" in cluster.one.sync_streams
 
 
 def addressed(group: int, **message: Any) -> pb.SyncMessage:
@@ -113,7 +115,7 @@ def addressed(group: int, **message: Any) -> pb.SyncMessage:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "output",
     [
         addressed(0, vote_request=peer_pb2.VoteRequest()),
         addressed(0, forward=peer_pb2.Forward()),
@@ -122,8 +124,10 @@ def addressed(group: int, **message: Any) -> pb.SyncMessage:
         addressed(0),
     ],
 )
-async def test_nobody_says_there_what_only_nodes_may_or_what_makes_no_sense(stage: Stage, said: pb.SyncMessage) -> None:
-    error = await refusal(stage, pb.SyncMessage(hello=hello(stage)), said)
+async def test_nobody_says_there_what_only_nodes_may_or_what_makes_no_sense(
+    cluster: InProcessCluster, output: pb.SyncMessage
+) -> None:
+    error = await refusal(cluster, pb.SyncMessage(hello=hello(cluster)), output)
     assert type(error) is MalformedFrame
-    await until(lambda: "laptop" not in stage.one.sync_streams, "the stream went on")
-    assert not stage.one.ended.done()
+    await until(lambda: "laptop" not in cluster.one.sync_streams, "the stream went on")
+    assert not cluster.one.ended.done()

@@ -15,19 +15,28 @@ from kvstore.server.sessions import framed_endpoint
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, encode_session_frame
-from tests.server.real_nodes import Conversation, FramedConversation, Stage, get, put, staged, until, values_of
+from tests.server.real_nodes import (
+    InProcessCluster,
+    RawFramedSession,
+    RawSession,
+    get,
+    put,
+    running_cluster,
+    until,
+    values_of,
+)
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        yield cluster
 
 
-async def welcomed(stage: Stage) -> FramedConversation:
-    talk = FramedConversation(stage.kv())
-    await talk.open(pb.SessionHello(client=77))
-    return talk
+async def welcomed(cluster: InProcessCluster) -> RawFramedSession:
+    session = RawFramedSession(cluster.kv())
+    await session.open(pb.SessionHello(client=77))
+    return session
 
 
 async def is_refused(port: int, ticket: bytes) -> bool:
@@ -41,27 +50,29 @@ async def is_refused(port: int, ticket: bytes) -> bool:
         writer.close()
 
 
-async def test_calls_keep_their_order_across_the_move(stage: Stage) -> None:
-    talk, group = await welcomed(stage), stage.group_of(b"key")
-    await talk.connect()
-    talk.writer.write(encode_session_frame(pb.SessionRequest(calls=[put(2, group, b"key", b"second", 2)])))
-    await until(lambda: any(not one._transport.is_reading() for one in stage.doors["n1"].framed.connections), "unread")
-    await talk.move([put(1, group, b"key", b"first", 1)])
-    await talk.answers(1, 2)
-    await talk.say(calls=[get(3, group, b"key")])
-    assert values_of((await talk.answers(3))[0]) == [b"second"]
-    assert b"kvstore_framed_sessions_total 1.0" in stage.one.metrics.text()
-    await talk.end()
+async def test_calls_keep_their_order_across_the_move(cluster: InProcessCluster) -> None:
+    session, group = await welcomed(cluster), cluster.group_of(b"key")
+    await session.connect()
+    session.writer.write(encode_session_frame(pb.SessionRequest(calls=[put(2, group, b"key", b"second", 2)])))
+    await until(
+        lambda: any(not one._transport.is_reading() for one in cluster.listeners["n1"].framed.connections), "unread"
+    )
+    await session.move([put(1, group, b"key", b"first", 1)])
+    await session.answers(1, 2)
+    await session.send(calls=[get(3, group, b"key")])
+    assert values_of((await session.answers(3))[0]) == [b"second"]
+    assert b"kvstore_framed_sessions_total 1.0" in cluster.one.metrics.text()
+    await session.end()
 
 
 async def test_a_ticket_is_valid_once_and_only_during_its_session(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    used, ended = await welcomed(stage), await welcomed(stage)
+    used, ended = await welcomed(cluster), await welcomed(cluster)
     await used.connect()
-    await used.move([get(1, stage.group_of(b"key"), b"key")])
-    await used.say(calls=[get(2, stage.group_of(b"key"), b"key")])
-    await until(lambda: stage.one.node.operations["read"] == 2, "the session did not move")
+    await used.move([get(1, cluster.group_of(b"key"), b"key")])
+    await used.send(calls=[get(2, cluster.group_of(b"key"), b"key")])
+    await until(lambda: cluster.one.node.operations["read"] == 2, "the session did not move")
     await ended.end()
     port = used.welcome.framed.port
     for ticket in (used.welcome.framed.ticket, ended.welcome.framed.ticket, bytes(TOKEN_BYTES)):
@@ -76,62 +87,64 @@ async def test_a_ticket_is_valid_once_and_only_during_its_session(
     [(b"\0\0\0\2\xff\xff", MalformedFrame), ((MESSAGE_BYTES_MAX + 1).to_bytes(4) + bytes(1 << 20), RequestTooLarge)],
     ids=["malformed", "too large"],
 )
-async def test_an_invalid_frame_ends_the_session_with_its_reason(stage: Stage, frame: bytes, error: type) -> None:
-    talk = FramedConversation(stage.kv())
-    await talk.say(pb.SessionHello(client=77))
-    talk.writer.write(frame + encode_session_frame(pb.SessionRequest(calls=[get(1, stage.group_of(b"a"), b"a")])))
-    while await talk.hear():
+async def test_an_invalid_frame_ends_the_session_with_its_reason(
+    cluster: InProcessCluster, frame: bytes, error: type
+) -> None:
+    session = RawFramedSession(cluster.kv())
+    await session.send(pb.SessionHello(client=77))
+    session.writer.write(frame + encode_session_frame(pb.SessionRequest(calls=[get(1, cluster.group_of(b"a"), b"a")])))
+    while await session.receive():
         pass
-    assert type(talk.refused) is error and stage.one.node.operations["read"] == 0
-    assert await talk._stream.read() is grpc.aio.EOF
-    await until(lambda: not stage.doors["n1"].framed.connections, "the connection stayed open")
+    assert type(session.refused) is error and cluster.one.node.operations["read"] == 0
+    assert await session._stream.read() is grpc.aio.EOF
+    await until(lambda: not cluster.listeners["n1"].framed.connections, "the connection stayed open")
 
 
-async def test_a_session_ends_with_either_connection(stage: Stage) -> None:
-    first, second = FramedConversation(stage.kv()), FramedConversation(stage.kv())
-    for talk in (first, second):
-        await talk.say(pb.SessionHello(client=77), [get(1, stage.group_of(b"a"), b"a")])
-        await talk.answers(1)
+async def test_a_session_ends_with_either_connection(cluster: InProcessCluster) -> None:
+    first, second = RawFramedSession(cluster.kv()), RawFramedSession(cluster.kv())
+    for session in (first, second):
+        await session.send(pb.SessionHello(client=77), [get(1, cluster.group_of(b"a"), b"a")])
+        await session.answers(1)
     first.writer.close()
     assert await first._stream.read() is grpc.aio.EOF
     second._stream.cancel()
-    assert not await second.hear()
-    assert not stage.one._ring_watchers
+    assert not await second.receive()
+    assert not cluster.one._ring_watchers
 
 
-async def test_a_stopping_node_answers_the_open_calls(stage: Stage) -> None:
-    talk, group, runtime = FramedConversation(stage.kv()), stage.group_of(b"key"), stage.one
-    await talk.say(pb.SessionHello(client=77), [put(1, group, b"key", bytes(1 << 20), 1)])
-    await talk.answers(1)
-    await talk.say(calls=[get(number, group, b"key") for number in range(2, 14)])
+async def test_a_stopping_node_answers_the_open_calls(cluster: InProcessCluster) -> None:
+    session, group, runtime = RawFramedSession(cluster.kv()), cluster.group_of(b"key"), cluster.one
+    await session.send(pb.SessionHello(client=77), [put(1, group, b"key", bytes(1 << 20), 1)])
+    await session.answers(1)
+    await session.send(calls=[get(number, group, b"key") for number in range(2, 14)])
     await until(lambda: runtime.node.operations["read"] == 12, "the calls did not arrive")
-    _, replies = await asyncio.gather(stage.stop("n1"), talk.answers(*range(2, 14)))
+    _, replies = await asyncio.gather(cluster.stop("n1"), session.answers(*range(2, 14)))
     assert all(values_of(reply) == [bytes(1 << 20)] for reply in replies)
-    assert not await talk.hear()
+    assert not await session.receive()
 
 
-async def test_only_a_client_that_asks_gets_an_offer(stage: Stage) -> None:
-    talk = Conversation(stage.kv())
-    await talk.say(pb.SessionHello(client=77))
-    await talk.end()
-    assert not talk.welcome.HasField("framed")
+async def test_only_a_client_that_asks_gets_an_offer(cluster: InProcessCluster) -> None:
+    session = RawSession(cluster.kv())
+    await session.send(pb.SessionHello(client=77))
+    await session.end()
+    assert not session.welcome.HasField("framed")
 
 
 async def test_the_endpoint_can_be_switched_off(tmp_path: Path) -> None:
-    async with staged(tmp_path, 1, framed=FramedConfig(enabled=False)) as stage:
-        talk = await welcomed(stage)
-        await talk.end()
-        assert not talk.welcome.HasField("framed") and not stage.doors["n1"].framed.port
+    async with running_cluster(tmp_path, 1, framed=FramedConfig(enabled=False)) as cluster:
+        session = await welcomed(cluster)
+        await session.end()
+        assert not session.welcome.HasField("framed") and not cluster.listeners["n1"].framed.port
 
 
 async def test_a_fixed_port_is_offered_to_all_clients_and_must_be_free(tmp_path: Path) -> None:
     (port,) = free_ports(1)
-    async with staged(tmp_path / "free", 1, framed=FramedConfig(port=port)) as stage:
-        talk = await welcomed(stage)
-        await talk.end()
-        assert (talk.welcome.framed.port, talk.welcome.framed.grpc_port) == (port, 0)
+    async with running_cluster(tmp_path / "free", 1, framed=FramedConfig(port=port)) as cluster:
+        session = await welcomed(cluster)
+        await session.end()
+        assert (session.welcome.framed.port, session.welcome.framed.grpc_port) == (port, 0)
         with pytest.raises(ConfigError, match=rf"framed\.port: cannot listen on port {port} of 127\.0\.0\.1"):
-            async with staged(tmp_path / "taken", 1, framed=FramedConfig(port=port)):
+            async with running_cluster(tmp_path / "taken", 1, framed=FramedConfig(port=port)):
                 pass
 
 

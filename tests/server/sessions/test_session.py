@@ -12,12 +12,12 @@ from kvstore.server.sessions import session
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import (
     DEADLINE_MS,
-    Conversation,
-    FramedConversation,
-    Stage,
+    InProcessCluster,
+    RawFramedSession,
+    RawSession,
     get,
     put,
-    staged,
+    running_cluster,
     until,
     values_of,
 )
@@ -26,55 +26,57 @@ MIB = 1 << 20
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        yield cluster
 
 
-@pytest.fixture(params=[Conversation, FramedConversation], ids=["grpc", "framed"])
-def talk(request: pytest.FixtureRequest, stage: Stage) -> Conversation:
-    return request.param(stage.kv())
+@pytest.fixture(params=[RawSession, RawFramedSession], ids=["grpc", "framed"])
+def raw_session(request: pytest.FixtureRequest, cluster: InProcessCluster) -> RawSession:
+    return request.param(cluster.kv())
 
 
-def timeline_of(stage: Stage) -> int:
-    ring = stage.one.node.ring
+def timeline_of(cluster: InProcessCluster) -> int:
+    ring = cluster.one.node.ring
     assert ring is not None
     return ring.timeline
 
 
-async def test_a_hello_is_answered_with_welcome_and_ring(stage: Stage) -> None:
-    talk = Conversation(stage.kv())
-    await talk.say(pb.SessionHello(client=77, cluster="stage", timeline=timeline_of(stage)))
-    while not (talk.welcome and talk.rings):
-        assert await talk.hear()
-    assert (talk.welcome.node, talk.welcome.cluster) == ("n1", "stage")
-    assert talk.welcome.timeline == timeline_of(stage) == talk.rings[0].timeline
-    assert all(partition.leader == "n1" for partition in talk.rings[0].keyspaces[0].partitions)
-    await talk.end()
+async def test_a_hello_is_answered_with_welcome_and_ring(cluster: InProcessCluster) -> None:
+    raw_session = RawSession(cluster.kv())
+    await raw_session.send(pb.SessionHello(client=77, cluster="stage", timeline=timeline_of(cluster)))
+    while not (raw_session.welcome and raw_session.rings):
+        assert await raw_session.receive()
+    assert (raw_session.welcome.node, raw_session.welcome.cluster) == ("n1", "stage")
+    assert raw_session.welcome.timeline == timeline_of(cluster) == raw_session.rings[0].timeline
+    assert all(partition.leader == "n1" for partition in raw_session.rings[0].keyspaces[0].partitions)
+    await raw_session.end()
 
 
-async def test_many_calls_of_all_kinds_in_one_message_are_each_answered_once(stage: Stage, talk: Conversation) -> None:
+async def test_many_calls_of_all_kinds_in_one_message_are_each_answered_once(
+    cluster: InProcessCluster, raw_session: RawSession
+) -> None:
     keys = [b"key%d" % i for i in range(500)]
-    calls = [put(i, stage.group_of(key), key, b"v%d" % i, i + 1) for i, key in enumerate(keys)]
-    await talk.say(pb.SessionHello(client=77), calls)
-    written = await talk.answers(*range(500))
+    calls = [put(i, cluster.group_of(key), key, b"v%d" % i, i + 1) for i, key in enumerate(keys)]
+    await raw_session.send(pb.SessionHello(client=77), calls)
+    written = await raw_session.answers(*range(500))
     assert {reply.WhichOneof("body") for reply in written} == {"results"}
     assert all(reply.receipt.on_disk == 1 and reply.receipt.mode == "leader" for reply in written)
-    await talk.say(calls=[get(1_000 + i, stage.group_of(key), key) for i, key in enumerate(keys)])
-    assert [values_of(reply)[0] for reply in await talk.answers(*range(1_000, 1_500))] == [
+    await raw_session.send(calls=[get(1_000 + i, cluster.group_of(key), key) for i, key in enumerate(keys)])
+    assert [values_of(reply)[0] for reply in await raw_session.answers(*range(1_000, 1_500))] == [
         b"v%d" % i for i in range(500)
     ]
-    group = stage.group_of(keys[0])
+    group = cluster.group_of(keys[0])
     page = pb.Call(id=2_000, group=group, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"key"))
     outcome = pb.Call(id=2_001, group=group, deadline_ms=DEADLINE_MS, outcome=pb.OutcomeQuery(client=77, sequence=1))
-    await talk.say(calls=[page, outcome])
-    paged, known = await talk.answers(2_000, 2_001)
+    await raw_session.send(calls=[page, outcome])
+    paged, known = await raw_session.answers(2_000, 2_001)
     assert [row[0] for row in msgspec.msgpack.decode(paged.page.rows)] == sorted(
-        key for key in keys if stage.group_of(key) == group
+        key for key in keys if cluster.group_of(key) == group
     )
     assert msgspec.msgpack.decode(known.outcome)[0] == 0
-    await talk.end()
-    assert len(talk.replies) == 1_002
+    await raw_session.end()
+    assert len(raw_session.replies) == 1_002
 
 
 REFUSED_HELLOS: list[tuple[pb.SessionHello | None, type[KvError], str]] = [
@@ -90,23 +92,23 @@ REFUSED_HELLOS: list[tuple[pb.SessionHello | None, type[KvError], str]] = [
 
 @pytest.mark.parametrize(("hello", "kind", "words"), REFUSED_HELLOS)
 async def test_a_foreign_or_speechless_client_is_refused_and_nothing_it_asked_happens(
-    stage: Stage, hello: pb.SessionHello | None, kind: type[KvError], words: str
+    cluster: InProcessCluster, hello: pb.SessionHello | None, kind: type[KvError], words: str
 ) -> None:
-    talk = Conversation(stage.kv())
-    group = stage.group_of(b"key")
-    await talk.say(hello, [put(1, group, b"key", b"v", 1)])
-    await talk.end()
-    assert type(talk.refused) is kind and words in str(talk.refused)
-    assert talk.replies == {} and talk.welcome is None
-    other = Conversation(stage.kv())
-    await other.say(pb.SessionHello(client=2), [get(1, group, b"key")])
+    raw_session = RawSession(cluster.kv())
+    group = cluster.group_of(b"key")
+    await raw_session.send(hello, [put(1, group, b"key", b"v", 1)])
+    await raw_session.end()
+    assert type(raw_session.refused) is kind and words in str(raw_session.refused)
+    assert raw_session.replies == {} and raw_session.welcome is None
+    other = RawSession(cluster.kv())
+    await other.send(pb.SessionHello(client=2), [get(1, group, b"key")])
     [reply] = await other.answers(1)
     assert values_of(reply) == [None]
     await other.end()
 
 
-async def test_bad_calls_fail_alone_and_the_session_goes_on(stage: Stage, talk: Conversation) -> None:
-    group = stage.group_of(b"key")
+async def test_bad_calls_fail_alone_and_the_session_goes_on(cluster: InProcessCluster, raw_session: RawSession) -> None:
+    group = cluster.group_of(b"key")
     malformed = pb.Call(id=1, group=group, deadline_ms=DEADLINE_MS, write=pb.Write(commands=b"\xc1garbage"))
     calls = {
         malformed.id: (malformed, "MalformedFrame"),
@@ -123,186 +125,196 @@ async def test_bad_calls_fail_alone_and_the_session_goes_on(stage: Stage, talk: 
             "KeyTooLarge",
         ),
     }
-    await talk.say(pb.SessionHello(client=77), [call for call, _ in calls.values()])
-    replies = dict(zip(calls, await talk.answers(*calls), strict=True))
+    await raw_session.send(pb.SessionHello(client=77), [call for call, _ in calls.values()])
+    replies = dict(zip(calls, await raw_session.answers(*calls), strict=True))
     assert {number: reply.failure.code for number, reply in replies.items()} == {
         number: code for number, (_, code) in calls.items()
     }
     assert all(reply.failure.definite for reply in replies.values())
-    await talk.say(calls=[put(20, group, b"key", b"good", 9), get(21, group, b"key")])
-    await talk.answers(20, 21)
-    await talk.say(calls=[get(22, group, b"key")])
-    [reply] = await talk.answers(22)
+    await raw_session.send(calls=[put(20, group, b"key", b"good", 9), get(21, group, b"key")])
+    await raw_session.answers(20, 21)
+    await raw_session.send(calls=[get(22, group, b"key")])
+    [reply] = await raw_session.answers(22)
     assert values_of(reply) == [b"good"]
-    await talk.end()
+    await raw_session.end()
 
 
-async def test_a_client_of_no_cluster_in_particular_is_welcome(stage: Stage) -> None:
-    talk = Conversation(stage.kv())
-    await talk.say(pb.SessionHello(client=1))
-    await talk.end()
-    assert talk.welcome is not None and talk.refused is None
+async def test_a_client_of_no_cluster_in_particular_is_welcome(cluster: InProcessCluster) -> None:
+    raw_session = RawSession(cluster.kv())
+    await raw_session.send(pb.SessionHello(client=1))
+    await raw_session.end()
+    assert raw_session.welcome is not None and raw_session.refused is None
 
 
-async def test_a_session_ends_when_its_client_has_said_all_at_whatever_moment_that_is(stage: Stage) -> None:
-    stub, group = stage.kv(), stage.group_of(b"key")
+async def test_a_session_ends_when_its_client_has_said_all_at_whatever_moment_that_is(
+    cluster: InProcessCluster,
+) -> None:
+    stub, group = cluster.kv(), cluster.group_of(b"key")
 
     async def brief(number: int) -> bool:
-        talk = Conversation(stub)
-        await talk.say(pb.SessionHello(client=77), [get(i, group, b"key") for i in range(number % 4)])
+        raw_session = RawSession(stub)
+        await raw_session.send(pb.SessionHello(client=77), [get(i, group, b"key") for i in range(number % 4)])
         for _ in range(number % 7):
             await asyncio.sleep(0)
-        await talk.end()
-        return talk.welcome is not None
+        await raw_session.end()
+        return raw_session.welcome is not None
 
     for wave in range(10):
         assert all(await asyncio.gather(*(brief(10 * wave + i) for i in range(10))))
-    await until(lambda: stage.one.node.open_requests.requests_open == 0, "a request was never answered")
+    await until(lambda: cluster.one.node.open_requests.requests_open == 0, "a request was never answered")
 
 
-async def test_answers_too_large_for_one_message_come_in_several(stage: Stage, talk: Conversation) -> None:
+async def test_answers_too_large_for_one_message_come_in_several(
+    cluster: InProcessCluster, raw_session: RawSession
+) -> None:
     """gRPC refuses a message above its limit, and the stream with it."""
-    group = stage.group_of(b"large")
-    await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
-    await talk.answers(1)
-    await talk.say(calls=[get(number, group, b"large") for number in range(10, 50)])
-    for reply in await talk.answers(*range(10, 50)):
+    group = cluster.group_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    await raw_session.answers(1)
+    await raw_session.send(calls=[get(number, group, b"large") for number in range(10, 50)])
+    for reply in await raw_session.answers(*range(10, 50)):
         assert values_of(reply) == [b"v" * MIB]
-    await talk.end()
+    await raw_session.end()
 
 
-async def test_values_that_make_more_than_a_message_are_refused_or_paged(stage: Stage, talk: Conversation) -> None:
-    group = stage.group_of(b"large")
-    keys = [key for key in (b"large%d" % i for i in range(400)) if stage.group_of(key) == group][:20]
-    await talk.say(pb.SessionHello(client=77))
+async def test_values_that_make_more_than_a_message_are_refused_or_paged(
+    cluster: InProcessCluster, raw_session: RawSession
+) -> None:
+    group = cluster.group_of(b"large")
+    keys = [key for key in (b"large%d" % i for i in range(400)) if cluster.group_of(key) == group][:20]
+    await raw_session.send(pb.SessionHello(client=77))
     for number, key in enumerate(keys):
-        await talk.say(calls=[put(number, group, key, b"v" * MIB, number + 1)])
-    await talk.answers(*range(20))
-    await talk.say(calls=[get(100, group, *keys)])
-    [reply] = await talk.answers(100)
+        await raw_session.send(calls=[put(number, group, key, b"v" * MIB, number + 1)])
+    await raw_session.answers(*range(20))
+    await raw_session.send(calls=[get(100, group, *keys)])
+    [reply] = await raw_session.answers(100)
     assert reply.failure.code == "RequestTooLarge" and "ask for fewer" in reply.failure.message
     page = pb.Call(id=101, group=group, deadline_ms=DEADLINE_MS, page=pb.Page(start=b"large", bytes_max=1 << 30))
-    await talk.say(calls=[page])
-    [reply] = await talk.answers(101)
+    await raw_session.send(calls=[page])
+    [reply] = await raw_session.answers(101)
     assert reply.page.more and 8 <= len(msgspec.msgpack.decode(reply.page.rows)) <= 16
-    await talk.end()
+    await raw_session.end()
 
 
-async def test_a_client_that_goes_away_leaves_nothing_behind(stage: Stage) -> None:
-    runtime = stage.one
+async def test_a_client_that_goes_away_leaves_nothing_behind(cluster: InProcessCluster) -> None:
+    runtime = cluster.one
     watchers = len(runtime._ring_watchers)
-    talks = [Conversation(stage.kv()) for _ in range(3)]
-    for talk in talks:
-        await talk.say(pb.SessionHello(client=77))
-        await talk.hear()
+    sessions = [RawSession(cluster.kv()) for _ in range(3)]
+    for raw_session in sessions:
+        await raw_session.send(pb.SessionHello(client=77))
+        await raw_session.receive()
     assert len(runtime._ring_watchers) == watchers + 3
-    talks[0].cancel()
-    await talks[1].end()
-    await talks[2].say(calls=[get(1, stage.group_of(b"key"), b"key")])
-    talks[2].cancel()
+    sessions[0].cancel()
+    await sessions[1].end()
+    await sessions[2].send(calls=[get(1, cluster.group_of(b"key"), b"key")])
+    sessions[2].cancel()
     await until(lambda: len(runtime._ring_watchers) == watchers, "a session outlived its client")
     await until(lambda: runtime.node.open_requests.requests_open == 0, "a request was never answered")
 
 
-async def test_a_session_hears_of_a_changed_ring(stage: Stage, talk: Conversation) -> None:
+async def test_a_session_hears_of_a_changed_ring(cluster: InProcessCluster, raw_session: RawSession) -> None:
     from kvstore.v1 import admin_pb2
 
-    await talk.say(pb.SessionHello(client=77))
-    while not talk.rings:
-        await talk.hear()
-    creation = asyncio.ensure_future(stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="carts")))
-    while len(talk.rings[-1].keyspaces) < 2:
-        await talk.hear()
+    await raw_session.send(pb.SessionHello(client=77))
+    while not raw_session.rings:
+        await raw_session.receive()
+    creation = asyncio.ensure_future(cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="carts")))
+    while len(raw_session.rings[-1].keyspaces) < 2:
+        await raw_session.receive()
     await creation
-    assert talk.rings[-1].epoch > talk.rings[0].epoch
-    await talk.end()
+    assert raw_session.rings[-1].epoch > raw_session.rings[0].epoch
+    await raw_session.end()
 
 
-def neighbour(stage: Stage, key: bytes) -> bytes:
+def neighbour(cluster: InProcessCluster, key: bytes) -> bytes:
     """Another key of the same partition."""
-    return next(other for other in (b"n%d" % i for i in range(400)) if stage.group_of(other) == stage.group_of(key))
+    return next(other for other in (b"n%d" % i for i in range(400)) if cluster.group_of(other) == cluster.group_of(key))
 
 
 async def test_who_does_not_read_gets_no_more_values_and_the_node_keeps_its_memory(
-    stage: Stage, talk: Conversation, monkeypatch: pytest.MonkeyPatch
+    cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "UNREAD_BYTES_MAX", 8 * MIB)
-    runtime, group = stage.one, stage.group_of(b"large")
-    await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
-    await talk.answers(1)
-    asked = range(10, 110)
+    runtime, group = cluster.one, cluster.group_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    await raw_session.answers(1)
+    requested = range(10, 110)
     most = 0
 
     def answered() -> bool:
         nonlocal most
         most = max(most, runtime.unread_bytes)
-        return runtime.node.operations["read"] == len(asked) and runtime.node.open_requests.requests_open == 0
+        return runtime.node.operations["read"] == len(requested) and runtime.node.open_requests.requests_open == 0
 
-    await talk.say(
-        calls=[*(get(i, group, b"large") for i in asked), put(200, group, neighbour(stage, b"large"), b"v", 2)]
+    await raw_session.send(
+        calls=[*(get(i, group, b"large") for i in requested), put(200, group, neighbour(cluster, b"large"), b"v", 2)]
     )
     await until(answered, "the calls were never answered")
     assert most < 12 * MIB
-    codes = [reply.failure.code for reply in await talk.answers(*asked)]
+    codes = [reply.failure.code for reply in await raw_session.answers(*requested)]
     assert 8 <= codes.count("") < 40 and set(codes) == {"", "Overloaded"}
-    refusals = [reply.failure for reply in talk.replies.values() if reply.failure.code]
+    refusals = [reply.failure for reply in raw_session.replies.values() if reply.failure.code]
     assert all(failure.definite and failure.retryable for failure in refusals)
-    assert (await talk.answers(200))[0].WhichOneof("body") == "results", "what a write did is always told"
-    await talk.say(calls=[get(300, group, b"large")])
-    assert values_of((await talk.answers(300))[0]) == [b"v" * MIB]
-    await talk.end()
+    assert (await raw_session.answers(200))[0].WhichOneof("body") == "results", "what a write did is always told"
+    await raw_session.send(calls=[get(300, group, b"large")])
+    assert values_of((await raw_session.answers(300))[0]) == [b"v" * MIB]
+    await raw_session.end()
     await until(lambda: runtime.unread_bytes == 0, "a session that is over still counts")
 
 
-async def test_who_does_not_read_is_not_read(stage: Stage, talk: Conversation, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_who_does_not_read_is_not_read(
+    cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(session, "UNREAD_BYTES_PAUSE", 2 * MIB)
-    runtime, group = stage.one, stage.group_of(b"large")
-    await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
-    await talk.answers(1)
+    runtime, group = cluster.one, cluster.group_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    await raw_session.answers(1)
     for i in range(10, 110):
-        await talk.say(calls=[get(i, group, b"large")])
-    small = neighbour(stage, b"large")
-    other = Conversation(stage.kv())  # once it has been answered, the node has read all that it is going to
-    await other.say(pb.SessionHello(client=78))
+        await raw_session.send(calls=[get(i, group, b"large")])
+    small = neighbour(cluster, b"large")
+    other = RawSession(cluster.kv())  # once it has been answered, the node has read all that it is going to
+    await other.send(pb.SessionHello(client=78))
     for i in range(100):
-        await other.say(calls=[get(i, group, small)])
+        await other.send(calls=[get(i, group, small)])
         await other.answers(i)
     assert runtime.node.operations["read"] < 100 + 90 and runtime.unread_bytes < 8 * MIB
-    assert all(values_of(reply) == [b"v" * MIB] for reply in await talk.answers(*range(10, 110)))
+    assert all(values_of(reply) == [b"v" * MIB] for reply in await raw_session.answers(*range(10, 110)))
     assert runtime.node.operations["read"] == 200
-    await talk.end()
+    await raw_session.end()
     await other.end()
 
 
 async def test_more_calls_than_a_message_may_hold_end_the_session(
-    stage: Stage, talk: Conversation, monkeypatch: pytest.MonkeyPatch
+    cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "CALLS_MAX", 10)
-    group = stage.group_of(b"key")
-    await talk.say(pb.SessionHello(client=77), [put(i, group, b"key", b"v", i) for i in range(1, 12)])
-    while await talk.hear():
+    group = cluster.group_of(b"key")
+    await raw_session.send(pb.SessionHello(client=77), [put(i, group, b"key", b"v", i) for i in range(1, 12)])
+    while await raw_session.receive():
         pass
-    assert type(talk.refused) is RequestTooLarge and "11 calls in a message" in str(talk.refused)
-    assert stage.one.node.operations["write"] == 0
+    assert type(raw_session.refused) is RequestTooLarge and "11 calls in a message" in str(raw_session.refused)
+    assert cluster.one.node.operations["write"] == 0
 
 
-async def test_what_waits_for_a_client_that_went_away_is_forgotten(stage: Stage, talk: Conversation) -> None:
-    runtime, group = stage.one, stage.group_of(b"large")
-    await talk.say(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
-    await talk.answers(1)
-    await talk.say(calls=[get(i, group, b"large") for i in range(10, 60)])
+async def test_what_waits_for_a_client_that_went_away_is_forgotten(
+    cluster: InProcessCluster, raw_session: RawSession
+) -> None:
+    runtime, group = cluster.one, cluster.group_of(b"large")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"large", b"v" * MIB, 1)])
+    await raw_session.answers(1)
+    await raw_session.send(calls=[get(i, group, b"large") for i in range(10, 60)])
     await until(lambda: runtime.unread_bytes > 4 * MIB, "nothing ever waited")
-    told = runtime.metrics.registry.get_sample_value("kvstore_reply_bytes_unread")
-    assert told == runtime.unread_bytes
-    talk.cancel()
+    reported = runtime.metrics.registry.get_sample_value("kvstore_reply_bytes_unread")
+    assert reported == runtime.unread_bytes
+    raw_session.cancel()
     await until(lambda: runtime.unread_bytes == 0, "a session that is over still counts")
 
 
-async def test_sessions_and_failures_are_counted(stage: Stage, talk: Conversation) -> None:
-    await talk.say(pb.SessionHello(client=77), [get(1, stage.group_of(b"key"), b"")])
-    await talk.answers(1)
-    await talk.end()
-    text = stage.one.metrics.text().decode()
+async def test_sessions_and_failures_are_counted(cluster: InProcessCluster, raw_session: RawSession) -> None:
+    await raw_session.send(pb.SessionHello(client=77), [get(1, cluster.group_of(b"key"), b"")])
+    await raw_session.answers(1)
+    await raw_session.end()
+    text = cluster.one.metrics.text().decode()
     assert "kvstore_sessions_total 1.0" in text
     assert 'kvstore_errors_total{code="EmptyKey",operation="read"} 1.0' in text
     assert 'kvstore_request_seconds_count{operation="read"} 1.0' in text

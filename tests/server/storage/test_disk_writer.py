@@ -15,180 +15,180 @@ from kvstore.core.errors import EmptyKey, KeyTooLarge, OutcomeUnknown, StorageFu
 from kvstore.server.storage import lmdb_writer
 from kvstore.storage.engine import Batch
 from kvstore.storage.lmdb_engine import LmdbEngine, WriteTransaction
-from tests.server.disk_writer_fixture import KIB, MIB, Station, batch_of, put, station_on
-from tests.sigkill import last_said
+from tests.server.disk_writer_fixture import KIB, MIB, WriterHarness, batch_of, harness_on, put
+from tests.sigkill import last_output
 
 ROOT = Path(__file__).parents[3]
 
 
 @pytest.fixture
-async def station(tmp_path: Path) -> AsyncIterator[Station]:
-    async with station_on(tmp_path) as made:
+async def harness(tmp_path: Path) -> AsyncIterator[WriterHarness]:
+    async with harness_on(tmp_path) as made:
         yield made
 
 
-async def test_a_batch_is_committed_and_readable_when_it_is_reported(station: Station) -> None:
+async def test_a_batch_is_committed_and_readable_when_it_is_reported(harness: WriterHarness) -> None:
     seen: list[bytes | None] = []
-    station.on_report = lambda it: seen.append(it.engine.get(b"a"))
-    station.writer.submit(put(b"a", b"1"), 7)
-    (done,) = await station.heard(1)
+    harness.on_report = lambda it: seen.append(it.engine.get(b"a"))
+    harness.writer.submit(put(b"a", b"1"), 7)
+    (done,) = await harness.completed(1)
     assert (done.ticket, done.error) == (7, None)
     assert done.duration_s > 0
     assert seen == [b"1"]
 
 
-async def test_what_waits_shares_one_commit_and_tickets_keep_their_order(station: Station) -> None:
+async def test_what_waits_shares_one_commit_and_tickets_keep_their_order(harness: WriterHarness) -> None:
     for ticket in range(200):
-        station.writer.submit(batch_of((b"k%03d" % ticket, b"v", None), (b"latest", b"%d" % ticket, None)), ticket)
-    assert station.writer.waiting == 199, "one is under way"
-    assert station.writer.waiting_bytes > 199
-    done = await station.heard(200)
+        harness.writer.submit(batch_of((b"k%03d" % ticket, b"v", None), (b"latest", b"%d" % ticket, None)), ticket)
+    assert harness.writer.waiting == 199, "one is under way"
+    assert harness.writer.waiting_bytes > 199
+    done = await harness.completed(200)
     assert [each.ticket for each in done] == list(range(200))
-    assert [len(report) for report in station.reports] == [1, 199]
+    assert [len(report) for report in harness.reports] == [1, 199]
     assert len({each.duration_s for each in done}) == 2, "those that shared a commit took as long as it"
-    assert station.engine.get(b"latest") == b"199"
-    assert len(list(station.engine.scan(b"k", b"l"))) == 200
-    assert station.writer.waiting == station.writer.waiting_bytes == 0
+    assert harness.engine.get(b"latest") == b"199"
+    assert len(list(harness.engine.scan(b"k", b"l"))) == 200
+    assert harness.writer.waiting == harness.writer.waiting_bytes == 0
 
 
-async def test_a_later_batch_of_the_same_commit_wins(station: Station) -> None:
-    station.writer.submit(put(b"a", b"1"), 1)
-    station.writer.submit(batch_of((b"a", None, b"b")), 2)
-    station.writer.submit(put(b"a", b"3"), 3)
-    await station.heard(3)
-    assert station.engine.get(b"a") == b"3"
+async def test_a_later_batch_of_the_same_commit_wins(harness: WriterHarness) -> None:
+    harness.writer.submit(put(b"a", b"1"), 1)
+    harness.writer.submit(batch_of((b"a", None, b"b")), 2)
+    harness.writer.submit(put(b"a", b"3"), 3)
+    await harness.completed(3)
+    assert harness.engine.get(b"a") == b"3"
 
 
-async def test_batches_submitted_from_the_report_go_on(station: Station) -> None:
-    def go_on(station: Station) -> None:
-        if len(station.completions) < 50:
-            station.writer.submit(put(b"%d" % len(station.completions)), len(station.completions))
+async def test_batches_submitted_from_the_report_go_on(harness: WriterHarness) -> None:
+    def go_on(harness: WriterHarness) -> None:
+        if len(harness.completions) < 50:
+            harness.writer.submit(put(b"%d" % len(harness.completions)), len(harness.completions))
 
-    station.on_report = go_on
-    station.writer.submit(put(b"0"), 0)
-    await station.heard(50)
-    assert len(list(station.engine.scan(b"", b"\xff"))) == 50
+    harness.on_report = go_on
+    harness.writer.submit(put(b"0"), 0)
+    await harness.completed(50)
+    assert len(list(harness.engine.scan(b"", b"\xff"))) == 50
 
 
-async def test_one_commit_takes_a_bearable_amount(station: Station) -> None:
+async def test_one_commit_takes_a_bearable_amount(harness: WriterHarness) -> None:
     for ticket in range(8):
-        station.writer.submit(put(b"%d" % ticket, b"v" * 5 * MIB), ticket)
-    await station.heard(8)
-    assert [len(report) for report in station.reports] == [1, 3, 3, 1]
+        harness.writer.submit(put(b"%d" % ticket, b"v" * 5 * MIB), ticket)
+    await harness.completed(8)
+    assert [len(report) for report in harness.reports] == [1, 3, 3, 1]
 
 
 @pytest.mark.parametrize("rows", [100, lmdb_writer.OPERATIONS_ON_LOOP_MAX + 1])
-async def test_small_and_huge_batches_arrive_whole(station: Station, rows: int) -> None:
-    station.writer.submit(batch_of(*((b"%06d" % row, b"v", None) for row in range(rows))), 1)
-    await station.heard(1)
-    assert len(list(station.engine.scan(b"", b"\xff"))) == rows
+async def test_small_and_huge_batches_arrive_whole(harness: WriterHarness, rows: int) -> None:
+    harness.writer.submit(batch_of(*((b"%06d" % row, b"v", None) for row in range(rows))), 1)
+    await harness.completed(1)
+    assert len(list(harness.engine.scan(b"", b"\xff"))) == rows
 
-    station.writer.submit(batch_of((b"", None, b"\xff")), 2)  # on the loop, or left to the thread: too many rows
-    done = await station.heard(2)
+    harness.writer.submit(batch_of((b"", None, b"\xff")), 2)  # on the loop, or left to the thread: too many rows
+    done = await harness.completed(2)
     assert [each.error for each in done] == [None, None]
-    assert list(station.engine.scan(b"", b"\xff")) == []
+    assert list(harness.engine.scan(b"", b"\xff")) == []
 
 
 async def test_the_map_grows_under_way(tmp_path: Path) -> None:
-    async with station_on(tmp_path, map_bytes_start=64 * KIB) as station:
+    async with harness_on(tmp_path, map_bytes_start=64 * KIB) as harness:
         for ticket in range(40):
-            station.writer.submit(put(b"%02d" % ticket, b"v" * 100 * KIB), ticket)
+            harness.writer.submit(put(b"%02d" % ticket, b"v" * 100 * KIB), ticket)
             if ticket % 10 == 9:
-                await station.heard(ticket + 1)
-        assert set(station.errors.values()) == {None}
-        assert len(list(station.engine.scan(b"", b"\xff"))) == 40
+                await harness.completed(ticket + 1)
+        assert set(harness.errors.values()) == {None}
+        assert len(list(harness.engine.scan(b"", b"\xff"))) == 40
 
 
 @pytest.mark.parametrize(("key", "error"), [(b"", EmptyKey), (b"k" * 600, KeyTooLarge)])
 async def test_a_batch_that_makes_no_sense_takes_along_only_what_puts_after_it(
-    station: Station, key: bytes, error: type[Exception]
+    harness: WriterHarness, key: bytes, error: type[Exception]
 ) -> None:
-    station.writer.submit(put(b"under way"), 0)
-    station.writer.submit(put(b"a"), 1)
-    station.writer.submit(put(key), 2)
-    station.writer.submit(put(b"b"), 3)
-    station.writer.submit(batch_of((b"under way", None, None)), 4)
-    await station.heard(5)
-    assert station.errors == {0: None, 1: None, 2: error, 3: Unavailable, 4: None}
-    assert [row for row, _ in station.engine.scan(b"", b"\xff")] == [b"a"]
+    harness.writer.submit(put(b"under way"), 0)
+    harness.writer.submit(put(b"a"), 1)
+    harness.writer.submit(put(key), 2)
+    harness.writer.submit(put(b"b"), 3)
+    harness.writer.submit(batch_of((b"under way", None, None)), 4)
+    await harness.completed(5)
+    assert harness.errors == {0: None, 1: None, 2: error, 3: Unavailable, 4: None}
+    assert [row for row, _ in harness.engine.scan(b"", b"\xff")] == [b"a"]
 
-    station.writer.submit(put(b"c"), 5)
-    await station.heard(6)
-    assert station.errors[5] is None
+    harness.writer.submit(put(b"c"), 5)
+    await harness.completed(6)
+    assert harness.errors[5] is None
 
 
 # ── full ──
 
 
-async def fill(station: Station) -> int:
+async def fill(harness: WriterHarness) -> int:
     """Put rows until one is refused. Returns the number of rows."""
     ticket = 0
     while True:
-        station.writer.submit(put(b"row%06d" % ticket, b"v" * 16 * KIB), ticket)
-        if (await station.heard(ticket + 1))[-1].error is not None:
-            assert station.errors[ticket] is StorageFull
+        harness.writer.submit(put(b"row%06d" % ticket, b"v" * 16 * KIB), ticket)
+        if (await harness.completed(ticket + 1))[-1].error is not None:
+            assert harness.errors[ticket] is StorageFull
             return ticket
         ticket += 1
 
 
 async def test_when_full_deletes_pass_and_make_room(tmp_path: Path) -> None:
-    async with station_on(tmp_path, map_bytes_max=2 * MIB) as station:
-        rows = await fill(station)
-        station.writer.submit(put(b"refused", b"v" * 16 * KIB), 1_000)
-        station.writer.submit(batch_of((b"row000000", None, None)), 1_001)
-        station.writer.submit(put(b"refused with it"), 1_002)
-        station.writer.submit(batch_of((b"row000001", None, b"row000020")), 1_003)
-        await station.heard(rows + 5)
-        assert station.errors[1_000] is station.errors[1_002] is StorageFull
-        assert station.errors[1_001] is station.errors[1_003] is None
-        assert "a batch before this one" in str(next(d.error for d in station.completions if d.ticket == 1_002))
-        assert station.engine.get(b"refused with it") is None
+    async with harness_on(tmp_path, map_bytes_max=2 * MIB) as harness:
+        rows = await fill(harness)
+        harness.writer.submit(put(b"refused", b"v" * 16 * KIB), 1_000)
+        harness.writer.submit(batch_of((b"row000000", None, None)), 1_001)
+        harness.writer.submit(put(b"refused with it"), 1_002)
+        harness.writer.submit(batch_of((b"row000001", None, b"row000020")), 1_003)
+        await harness.completed(rows + 5)
+        assert harness.errors[1_000] is harness.errors[1_002] is StorageFull
+        assert harness.errors[1_001] is harness.errors[1_003] is None
+        assert "a batch before this one" in str(next(d.error for d in harness.completions if d.ticket == 1_002))
+        assert harness.engine.get(b"refused with it") is None
 
-        station.writer.submit(put(b"room again", b"v" * 16 * KIB), 1_004)
-        await station.heard(rows + 6)
-        assert station.errors[1_004] is None
-        assert len(list(station.engine.scan(b"row", b"rox"))) == rows - 20
+        harness.writer.submit(put(b"room again", b"v" * 16 * KIB), 1_004)
+        await harness.completed(rows + 6)
+        assert harness.errors[1_004] is None
+        assert len(list(harness.engine.scan(b"row", b"rox"))) == rows - 20
 
 
 async def test_a_log_gets_no_hole_from_batches_that_were_submitted_too_early(tmp_path: Path) -> None:
     """Entry 1 is refused while entry 2, smaller, already waits for the next commit."""
-    async with station_on(tmp_path, map_bytes_max=2 * MIB) as station:
-        rows = await fill(station)
-        station.writer.submit(put(b"entry 1", b"v" * 64 * KIB), 1_001)
-        assert station.writer.waiting == 0, "it is under way"
-        station.writer.submit(put(b"entry 2", b"v"), 1_002)
-        station.writer.submit(batch_of((b"row000000", None, None)), 1_003)
-        assert station.writer.waiting == 2, "these wait for the next commit"
-        await station.heard(rows + 4)
-        assert station.errors[1_001] is station.errors[1_002] is StorageFull
-        assert station.errors[1_003] is None
-        assert list(station.engine.scan(b"entry", b"entrz")) == []
-        assert station.writer.waiting_bytes == 0
+    async with harness_on(tmp_path, map_bytes_max=2 * MIB) as harness:
+        rows = await fill(harness)
+        harness.writer.submit(put(b"entry 1", b"v" * 64 * KIB), 1_001)
+        assert harness.writer.waiting == 0, "it is under way"
+        harness.writer.submit(put(b"entry 2", b"v"), 1_002)
+        harness.writer.submit(batch_of((b"row000000", None, None)), 1_003)
+        assert harness.writer.waiting == 2, "these wait for the next commit"
+        await harness.completed(rows + 4)
+        assert harness.errors[1_001] is harness.errors[1_002] is StorageFull
+        assert harness.errors[1_003] is None
+        assert list(harness.engine.scan(b"entry", b"entrz")) == []
+        assert harness.writer.waiting_bytes == 0
 
 
 async def test_urgent_batches_use_the_reserve_even_in_mixed_company(tmp_path: Path) -> None:
-    async with station_on(tmp_path, map_bytes_max=2 * MIB) as station:
-        rows = await fill(station)
-        station.writer.submit(put(b"urgent", b"v" * 16 * KIB, urgent=True), 1_000)
-        station.writer.submit(put(b"ordinary", b"v" * 16 * KIB), 1_001)
-        await station.heard(rows + 3)
-        assert station.errors[1_000] is None
-        assert station.errors[1_001] is StorageFull
+    async with harness_on(tmp_path, map_bytes_max=2 * MIB) as harness:
+        rows = await fill(harness)
+        harness.writer.submit(put(b"urgent", b"v" * 16 * KIB, urgent=True), 1_000)
+        harness.writer.submit(put(b"ordinary", b"v" * 16 * KIB), 1_001)
+        await harness.completed(rows + 3)
+        assert harness.errors[1_000] is None
+        assert harness.errors[1_001] is StorageFull
 
 
 async def test_accepted_rows_wait_only_until_the_freed_pages_can_be_used(tmp_path: Path) -> None:
     sizes = {"map_bytes_start": 10 * MIB, "map_bytes_max": 8 * MIB, "reserve_bytes": 2 * MIB}
-    async with station_on(tmp_path, **sizes) as station:  # the map cannot grow, which would end the read transaction
-        station.writer.submit(batch_of(*((b"old%d" % row, b"v" * 100_000, None) for row in range(70))), 1)
-        await station.heard(1)
+    async with harness_on(tmp_path, **sizes) as harness:  # the map cannot grow, which would end the read transaction
+        harness.writer.submit(batch_of(*((b"old%d" % row, b"v" * 100_000, None) for row in range(70))), 1)
+        await harness.completed(1)
         wipe, accepted = batch_of((b"old", None, b"ole")), Batch(urgent=True)
         for row in range(60):
             accepted.put(b"new%d" % row, b"v" * 100_000)
-        station.writer.submit(wipe, 2)
-        await station.heard(2)
-        station.writer.submit(accepted, 3)
-        await station.heard(3)
-        assert set(station.errors.values()) == {None}
+        harness.writer.submit(wipe, 2)
+        await harness.completed(2)
+        harness.writer.submit(accepted, 3)
+        await harness.completed(3)
+        assert set(harness.errors.values()) == {None}
 
 
 # ── a failing disk ──
@@ -196,41 +196,41 @@ async def test_accepted_rows_wait_only_until_the_freed_pages_can_be_used(tmp_pat
 
 @pytest.mark.parametrize("on_loop", [True, False])
 async def test_after_a_failed_fsync_everything_is_refused(
-    station: Station, on_loop: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    harness: WriterHarness, on_loop: bool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     if not on_loop:
         monkeypatch.setattr(lmdb_writer, "OPERATIONS_ON_LOOP_MAX", 0)
-    station.writer.submit(put(b"before"), 1)
-    await station.heard(1)
-    station.disk.fail_next(1)
+    harness.writer.submit(put(b"before"), 1)
+    await harness.completed(1)
+    harness.disk.fail_next(1)
     with caplog.at_level(logging.ERROR):
-        station.writer.submit(put(b"during"), 2)
-        station.writer.submit(put(b"behind"), 3)
-        await station.heard(3)
-    station.writer.submit(put(b"after"), 4)
-    await station.heard(4)
-    assert station.errors == {1: None, 2: OutcomeUnknown, 3: Unavailable, 4: Unavailable}
-    assert "Input/output error" in str(station.completions[-1].error)
-    assert [key for key, _ in station.engine.scan(b"", b"\xff")] == [b"before"]
+        harness.writer.submit(put(b"during"), 2)
+        harness.writer.submit(put(b"behind"), 3)
+        await harness.completed(3)
+    harness.writer.submit(put(b"after"), 4)
+    await harness.completed(4)
+    assert harness.errors == {1: None, 2: OutcomeUnknown, 3: Unavailable, 4: Unavailable}
+    assert "Input/output error" in str(harness.completions[-1].error)
+    assert [key for key, _ in harness.engine.scan(b"", b"\xff")] == [b"before"]
 
 
-async def test_a_slow_disk_shows_in_the_duration(station: Station) -> None:
-    station.disk.set_fsync_delay(30_000, 30_000)
-    station.writer.submit(put(b"a"), 1)
-    (done,) = await station.heard(1)
+async def test_a_slow_disk_shows_in_the_duration(harness: WriterHarness) -> None:
+    harness.disk.set_fsync_delay(30_000, 30_000)
+    harness.writer.submit(put(b"a"), 1)
+    (done,) = await harness.completed(1)
     assert done.duration_s >= 0.03
     assert done.error is None
 
 
 async def test_a_mistake_of_ours_is_told_and_ends_the_writing(
-    station: Station, caplog: pytest.LogCaptureFixture
+    harness: WriterHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A value that is no bytes cannot be; if it is, no ticket may be left unanswered."""
-    station.writer.submit(batch_of((b"a", "text", None)), 1)  # type: ignore[arg-type]
-    await station.heard(1)
-    station.writer.submit(put(b"b"), 2)
-    await station.heard(2)
-    assert station.errors == {1: OutcomeUnknown, 2: Unavailable}
+    harness.writer.submit(batch_of((b"a", "text", None)), 1)  # type: ignore[arg-type]
+    await harness.completed(1)
+    harness.writer.submit(put(b"b"), 2)
+    await harness.completed(2)
+    assert harness.errors == {1: OutcomeUnknown, 2: Unavailable}
     assert "the disk writer failed" in caplog.text
 
 
@@ -238,26 +238,26 @@ async def test_a_mistake_of_ours_is_told_and_ends_the_writing(
 
 
 async def test_closing_finishes_what_is_under_way_and_refuses_the_rest(tmp_path: Path) -> None:
-    async with station_on(tmp_path) as station:
-        station.disk.set_fsync_delay(50_000, 50_000)
-        station.writer.submit(put(b"under way"), 1)
-        station.writer.submit(put(b"waiting"), 2)
-        await asyncio.get_running_loop().run_in_executor(None, station.writer.close)
-        station.writer.close()
-        await station.heard(1)
+    async with harness_on(tmp_path) as harness:
+        harness.disk.set_fsync_delay(50_000, 50_000)
+        harness.writer.submit(put(b"under way"), 1)
+        harness.writer.submit(put(b"waiting"), 2)
+        await asyncio.get_running_loop().run_in_executor(None, harness.writer.close)
+        harness.writer.close()
+        await harness.completed(1)
         with pytest.raises(Unavailable, match="closed"):
-            station.writer.submit(put(b"late"), 3)
-        assert station.errors == {1: None}
-        assert station.engine.get(b"under way") == b"v"
-        assert station.engine.get(b"waiting") is None
+            harness.writer.submit(put(b"late"), 3)
+        assert harness.errors == {1: None}
+        assert harness.engine.get(b"under way") == b"v"
+        assert harness.engine.get(b"waiting") is None
 
 
 async def test_closing_waits_until_the_event_loop_has_filled_the_transaction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """LMDB does not survive that one thread ends a transaction while another one puts rows into it."""
-    async with station_on(tmp_path) as station:
-        closer = threading.Thread(target=station.writer.close)
+    async with harness_on(tmp_path) as harness:
+        closer = threading.Thread(target=harness.writer.close)
         fill = WriteTransaction.apply
         closed_too_soon = []
 
@@ -268,11 +268,11 @@ async def test_closing_waits_until_the_event_loop_has_filled_the_transaction(
             fill(self, batch, rows_deleted_max)
 
         monkeypatch.setattr(WriteTransaction, "apply", fill_while_closing)
-        station.writer.submit(put(b"a"), 1)
+        harness.writer.submit(put(b"a"), 1)
         await asyncio.get_running_loop().run_in_executor(None, closer.join)
         assert closed_too_soon == [False]
-        await station.heard(1)
-        assert station.errors == {1: None} and station.engine.get(b"a") == b"v"
+        await harness.completed(1)
+        assert harness.errors == {1: None} and harness.engine.get(b"a") == b"v"
 
 
 LOOP_THAT_ENDS_EARLY = """
@@ -307,10 +307,10 @@ LOOP_THAT_ENDS_EARLY = """
 
 def test_an_event_loop_that_ends_first_does_no_harm(tmp_path: Path) -> None:
     command = [sys.executable, "-c", dedent(LOOP_THAT_ENDS_EARLY), str(tmp_path / "data")]
-    told = subprocess.run(command, capture_output=True, cwd=ROOT, text=True, timeout=60)
-    assert told.returncode == 0, told.stderr
-    assert told.stdout == "b'1'\n"
-    assert "event loop was closed" in told.stderr
+    reported = subprocess.run(command, capture_output=True, cwd=ROOT, text=True, timeout=60)
+    assert reported.returncode == 0, reported.stderr
+    assert reported.stdout == "b'1'\n"
+    assert "event loop was closed" in reported.stderr
 
 
 ACKNOWLEDGER = """
@@ -350,7 +350,7 @@ ACKNOWLEDGER = """
 def test_a_killed_process_loses_nothing_it_reported(tmp_path: Path) -> None:
     reported = 0
     for lines_wanted in (1, 300):
-        reported = last_said(ACKNOWLEDGER, str(tmp_path / "data"), lines=lines_wanted, before=reported)
+        reported = last_output(ACKNOWLEDGER, str(tmp_path / "data"), lines=lines_wanted, before=reported)
         engine = LmdbEngine.open(tmp_path / "data")
         rows = [int(key[3:]) for key, _ in engine.scan(b"row", b"rox")]
         assert rows == list(range(1, int(engine.get(b"latest") or b"0") + 1))

@@ -16,131 +16,131 @@ from kvstore.storage.engine import Batch
 from kvstore.storage.journal import load_position
 from kvstore.storage.keys import JOURNAL_POSITION, log_key, log_range
 from kvstore.storage.lmdb_engine import LmdbEngine
-from tests.server.data_folder import KIB, SIZE, G, Place, append, append_all, entry, hand_over
+from tests.server.data_folder import KIB, SIZE, DataFolder, G, append, append_all, entry, hand_over
 from tests.server.disk_writer_fixture import rows_in
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
-    return Place(tmp_path / "data")
+def data_folder(tmp_path: Path) -> DataFolder:
+    return DataFolder(tmp_path / "data")
 
 
 # ── making, missing, resizing ────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_fresh_journal_has_its_length_and_its_mark(place: Place) -> None:
-    with place.opened() as (engine, journal):
+def test_a_fresh_journal_has_its_length_and_its_mark(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (engine, journal):
         assert (journal.size_bytes, journal.used_bytes, bool(journal.pending)) == (SIZE, 0, False)
-        assert place.file.stat().st_size == SIZE
-        assert place.file.stat().st_blocks * 512 >= SIZE, "its room is reserved"
-        assert place.file.stat().st_mode & 0o777 == 0o600
+        assert data_folder.file.stat().st_size == SIZE
+        assert data_folder.file.stat().st_blocks * 512 >= SIZE, "its room is reserved"
+        assert data_folder.file.stat().st_mode & 0o777 == 0o600
         mark = load_position(engine)
         assert mark is not None and (mark.number, mark.size_bytes) == (0, SIZE)
 
 
-def test_what_was_appended_is_there_at_the_next_start(place: Place) -> None:
-    with place.opened() as (engine, journal):
+def test_what_was_appended_is_there_at_the_next_start(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
         assert rows_in(engine) == {}, "the data file hears of it later"
         assert journal.pending.size_bytes == 3 * (13 + 5)
-    assert place.entries() == [1, 2, 3]
-    with place.opened() as (engine, journal):
+    assert data_folder.entries() == [1, 2, 3]
+    with data_folder.opened() as (engine, journal):
         mark = load_position(engine)
         assert mark is not None and mark.number == 3
         assert journal.used_bytes == 0 and not journal.pending
         append_all(journal, 4)
-    assert place.entries() == [1, 2, 3, 4]
-    assert place.entries() == [1, 2, 3, 4]
+    assert data_folder.entries() == [1, 2, 3, 4]
+    assert data_folder.entries() == [1, 2, 3, 4]
 
 
-def test_every_journal_has_its_own_salt(place: Place, tmp_path: Path) -> None:
+def test_every_journal_has_its_own_salt(data_folder: DataFolder, tmp_path: Path) -> None:
     salts = set()
     for number in range(4):
-        with Place(tmp_path / f"{number}").opened() as (engine, _):
+        with DataFolder(tmp_path / f"{number}").opened() as (engine, _):
             mark = load_position(engine)
             assert mark is not None
             salts.add(mark.salt)
     assert len(salts) == 4
 
 
-def test_a_missing_file_is_missed(place: Place) -> None:
-    with place.opened() as (_, journal):
+def test_a_missing_file_is_missed(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (_, journal):
         append_all(journal, 1)
-    place.file.unlink()
+    data_folder.file.unlink()
     for size_bytes in (SIZE, 0):
         with pytest.raises(
             Corruption, match=r"journal is missing, and with it the last writes.*move the node's directory"
         ):
-            place.entries(size_bytes)
-    assert not place.file.exists(), "a new one would hide the loss"
+            data_folder.entries(size_bytes)
+    assert not data_folder.file.exists(), "a new one would hide the loss"
 
 
-def test_a_file_that_was_cut_off_is_missed(place: Place) -> None:
-    with place.opened():
+def test_a_file_that_was_cut_off_is_missed(data_folder: DataFolder) -> None:
+    with data_folder.opened():
         pass
-    os.truncate(place.file, SIZE - 1)
+    os.truncate(data_folder.file, SIZE - 1)
     with pytest.raises(Corruption, match=f"cut off: {SIZE - 1} of {SIZE} bytes"):
-        place.entries()
-    os.truncate(place.file, 0)
+        data_folder.entries()
+    os.truncate(data_folder.file, 0)
     with pytest.raises(Corruption, match="cut off: 0 of"):
-        place.entries()
+        data_folder.entries()
 
 
 @pytest.mark.parametrize("value", [b"", b"rubbish", b"\0" * 24])
-def test_a_damaged_mark_is_told(place: Place, value: bytes) -> None:
-    with place.opened() as (engine, _):
+def test_a_damaged_mark_is_told(data_folder: DataFolder, value: bytes) -> None:
+    with data_folder.opened() as (engine, _):
         batch = Batch()
         batch.put(JOURNAL_POSITION, value)
         engine.commit(batch)
     with pytest.raises(Corruption, match="the journal's position"):
-        place.entries()
+        data_folder.entries()
 
 
-def test_without_a_journal_what_it_held_is_in_the_data_file_and_the_file_gone(place: Place) -> None:
-    with place.opened() as (_, journal):
+def test_without_a_journal_what_it_held_is_in_the_data_file_and_the_file_gone(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (_, journal):
         append_all(journal, 1, 2)
-    assert place.entries(0) == [1, 2]
-    assert not place.file.exists()
-    with place.engine() as engine:
+    assert data_folder.entries(0) == [1, 2]
+    assert not data_folder.file.exists()
+    with data_folder.engine() as engine:
         assert load_position(engine) is None
-    assert place.entries(0) == [1, 2]
+    assert data_folder.entries(0) == [1, 2]
 
-    with place.opened() as (engine, journal):  # and later one again
+    with data_folder.opened() as (engine, journal):  # and later one again
         hand_over(engine, journal)
         append_all(journal, 3)
-    assert place.entries() == [1, 2, 3]
+    assert data_folder.entries() == [1, 2, 3]
 
 
 @pytest.mark.parametrize("left_behind", [True, False])
-def test_a_later_journal_knows_nothing_of_an_earlier_one(place: Place, left_behind: bool) -> None:
+def test_a_later_journal_knows_nothing_of_an_earlier_one(data_folder: DataFolder, left_behind: bool) -> None:
     """Its numbers begin at 1 again, and the file of the old one may still be there: killed before it was removed."""
-    with place.opened() as (_, journal):
+    with data_folder.opened() as (_, journal):
         append_all(journal, *range(1, 9))
-    old = place.file.read_bytes()
-    assert place.entries(0) == list(range(1, 9))
-    with place.engine() as engine:
+    old = data_folder.file.read_bytes()
+    assert data_folder.entries(0) == list(range(1, 9))
+    with data_folder.engine() as engine:
         batch = Batch()
         batch.delete_range(*log_range(G))
         engine.commit(batch)
     if left_behind:
-        place.file.write_bytes(old)
-    with place.opened() as (_, journal):
+        data_folder.file.write_bytes(old)
+    with data_folder.opened() as (_, journal):
         append_all(journal, 21)
-    assert place.entries() == [21]
+    assert data_folder.entries() == [21]
 
 
 @pytest.mark.parametrize("size_bytes", [SIZE // 2, SIZE * 2])
-def test_another_size_takes_over_what_is_there(place: Place, size_bytes: int) -> None:
-    with place.opened() as (_, journal):
+def test_another_size_takes_over_what_is_there(data_folder: DataFolder, size_bytes: int) -> None:
+    with data_folder.opened() as (_, journal):
         append_all(journal, *range(1, 61))
         assert journal.used_bytes > SIZE // 2
-    with place.opened(size_bytes) as (_, journal):
-        assert place.file.stat().st_size == journal.size_bytes == size_bytes
+    with data_folder.opened(size_bytes) as (_, journal):
+        assert data_folder.file.stat().st_size == journal.size_bytes == size_bytes
         append_all(journal, 61)
-    assert place.entries(size_bytes) == list(range(1, 62))
-    os.truncate(place.file, size_bytes - 1)
+    assert data_folder.entries(size_bytes) == list(range(1, 62))
+    os.truncate(data_folder.file, size_bytes - 1)
     with pytest.raises(Corruption, match=f"of {size_bytes} bytes"):
-        place.entries(size_bytes)
+        data_folder.entries(size_bytes)
 
 
 # ── dying on the way ─────────────────────────────────────────────────────────────────────────────────────────────────
@@ -175,14 +175,14 @@ def die_at(patch: pytest.MonkeyPatch, call: int, *, late: bool) -> None:
 @pytest.mark.parametrize("late", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("size_bytes", [SIZE, SIZE // 2, SIZE * 2, 0])
 def test_dying_while_it_is_opened_harms_nothing(
-    place: Place, tmp_path: Path, size_bytes: int, late: bool, monkeypatch: pytest.MonkeyPatch
+    data_folder: DataFolder, tmp_path: Path, size_bytes: int, late: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with place.opened() as (_, journal):
+    with data_folder.opened() as (_, journal):
         append_all(journal, *range(1, 41))
         append(journal, [(log_key(G, Index(30)), None, log_range(G)[1])])
     deaths = 0
     for call in range(20):
-        copy = place.copy(tmp_path / f"{call}")
+        copy = data_folder.copy(tmp_path / f"{call}")
         with monkeypatch.context() as patch:
             die_at(patch, call, late=late)
             try:
@@ -199,12 +199,12 @@ def test_dying_while_it_is_opened_harms_nothing(
 
 @pytest.mark.parametrize("late", [False, True], ids=["before", "after"])
 def test_dying_while_the_first_is_made_harms_nothing(
-    place: Place, tmp_path: Path, late: bool, monkeypatch: pytest.MonkeyPatch
+    data_folder: DataFolder, tmp_path: Path, late: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with place.engine():
+    with data_folder.engine():
         pass
     for call in range(4):
-        copy = place.copy(tmp_path / f"{call}")
+        copy = data_folder.copy(tmp_path / f"{call}")
         with monkeypatch.context() as patch:
             die_at(patch, call, late=late)
             with pytest.raises(Died):
@@ -217,9 +217,9 @@ def test_dying_while_the_first_is_made_harms_nothing(
 # ── rounds ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_full_journal_has_no_room_until_it_was_handed_over(place: Place) -> None:
+def test_a_full_journal_has_no_room_until_it_was_handed_over(data_folder: DataFolder) -> None:
     index = 0
-    with place.opened() as (engine, journal):
+    with data_folder.opened() as (engine, journal):
         for rounds in range(3):
             while (record := journal.next_record(entry(index + 1))) is not None:
                 index += 1
@@ -229,42 +229,42 @@ def test_a_full_journal_has_no_room_until_it_was_handed_over(place: Place) -> No
             if rounds < 2:
                 hand_over(engine, journal)
             assert len(rows_in(engine)) == len(range(1, index + 1)) - len(journal.pending.as_batch().operations)
-        assert place.file.stat().st_size == SIZE
+        assert data_folder.file.stat().st_size == SIZE
     assert index > 150
-    assert place.entries() == list(range(1, index + 1))
+    assert data_folder.entries() == list(range(1, index + 1))
 
 
-def test_a_record_may_fill_the_file_to_the_last_byte_and_not_more(place: Place) -> None:
-    with place.opened() as (_, journal):
+def test_a_record_may_fill_the_file_to_the_last_byte_and_not_more(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (_, journal):
         overhead = len(journal.next_record(entry(1, b"v" * 1_000)) or b"") - 1_000
         assert journal.next_record(entry(1, b"v" * (SIZE - overhead + 1))) is None
         append(journal, entry(1, b"v" * (SIZE - overhead)))
         assert journal.used_bytes == SIZE
         assert journal.next_record([]) is None
-    assert place.entries() == [1]
+    assert data_folder.entries() == [1]
 
 
-def test_killed_after_the_hand_over_the_old_round_stays_over(place: Place) -> None:
+def test_killed_after_the_hand_over_the_old_round_stays_over(data_folder: DataFolder) -> None:
     """What was deleted since does not come back from records that are still in the file."""
-    with place.opened() as (engine, journal):
+    with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
         hand_over(engine, journal)
         append(journal, [(log_key(G, Index(2)), None, log_range(G)[1])])
-    assert place.entries() == [1]
+    assert data_folder.entries() == [1]
 
 
-def test_killed_between_the_hand_over_and_the_next_record(place: Place) -> None:
-    with place.opened() as (engine, journal):
+def test_killed_between_the_hand_over_and_the_next_record(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
         engine.commit(journal.take_over_batch())
         batch = Batch()
         batch.delete_range(*log_range(G))
         engine.commit(batch)
-    assert place.entries() == []
+    assert data_folder.entries() == []
 
 
-def test_the_batch_it_is_handed_over_with_comes_after_it(place: Place) -> None:
-    with place.opened() as (engine, journal):
+def test_the_batch_it_is_handed_over_with_comes_after_it(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
         batch = Batch()
         batch.delete_range(log_range(G)[0], log_key(G, Index(3)))
@@ -283,34 +283,38 @@ def test_the_batch_it_is_handed_over_with_comes_after_it(place: Place) -> None:
 
 
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
-def test_a_failed_write_leaves_the_outcome_unknown(place: Place, call: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    with place.opened() as (_, journal):
+def test_a_failed_write_leaves_the_outcome_unknown(
+    data_folder: DataFolder, call: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with data_folder.opened() as (_, journal):
         append_all(journal, 1)
         with monkeypatch.context() as patch:
             patch.setattr(os, call, failing(EIO))
             with pytest.raises(OutcomeUnknown, match="Input/output error"):
                 append_all(journal, 2)
         assert journal.pending.size_bytes == 13 + 5
-    assert place.entries() == ([1] if call == "pwrite" else [1, 2])
+    assert data_folder.entries() == ([1] if call == "pwrite" else [1, 2])
 
 
-def test_a_record_is_written_whole_in_however_many_pieces(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_record_is_written_whole_in_however_many_pieces(
+    data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch
+) -> None:
     real = os.pwrite
-    with place.opened() as (_, journal):
+    with data_folder.opened() as (_, journal):
         monkeypatch.setattr(os, "pwrite", lambda file, data, position: real(file, data[:7], position))
         append_all(journal, 1, 2)
-    assert place.entries() == [1, 2]
+    assert data_folder.entries() == [1, 2]
 
 
-def test_every_append_waits_for_the_disk(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_append_waits_for_the_disk(data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[bytes] = []
     real = os.fdatasync
 
     def fdatasync(descriptor: int) -> None:
         real(descriptor)
-        synced.append(place.file.read_bytes())
+        synced.append(data_folder.file.read_bytes())
 
-    with place.opened() as (_, journal):
+    with data_folder.opened() as (_, journal):
         monkeypatch.setattr(os, "fdatasync", fdatasync)
         for index in (1, 2):
             record = journal.next_record(entry(index))
@@ -319,8 +323,8 @@ def test_every_append_waits_for_the_disk(place: Place, monkeypatch: pytest.Monke
             assert len(synced) == index and record in synced[-1]
 
 
-def test_a_closed_journal_takes_nothing(place: Place) -> None:
-    with place.opened() as (_, journal):
+def test_a_closed_journal_takes_nothing(data_folder: DataFolder) -> None:
+    with data_folder.opened() as (_, journal):
         journal.close()
         journal.close()
         with pytest.raises(OutcomeUnknown, match="closed"):
@@ -329,45 +333,45 @@ def test_a_closed_journal_takes_nothing(place: Place) -> None:
 
 @pytest.mark.parametrize("code", [EOPNOTSUPP, EINVAL])
 def test_a_file_system_that_cannot_reserve_room_will_do(
-    place: Place, code: int, monkeypatch: pytest.MonkeyPatch
+    data_folder: DataFolder, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "posix_fallocate", failing(code))
-    with place.opened() as (_, journal):
+    with data_folder.opened() as (_, journal):
         append_all(journal, 1)
-    assert place.file.stat().st_size == SIZE
-    assert place.entries() == [1]
+    assert data_folder.file.stat().st_size == SIZE
+    assert data_folder.entries() == [1]
 
 
-def test_no_room_for_the_file(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_room_for_the_file(data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(os, "posix_fallocate", failing(ENOSPC))
         with pytest.raises(StorageFull, match=rf"no space for .*journal, {SIZE} bytes \(storage\.journal_bytes\)"):
-            place.entries()
-        assert place.file.stat().st_size == 0, "on a full disk nobody needs half of it"
-    with place.opened() as (_, journal):
+            data_folder.entries()
+        assert data_folder.file.stat().st_size == 0, "on a full disk nobody needs half of it"
+    with data_folder.opened() as (_, journal):
         append_all(journal, 1)
     with monkeypatch.context() as patch:
         patch.setattr(os, "posix_fallocate", failing(ENOSPC))
         with pytest.raises(StorageFull):
-            place.entries(2 * SIZE)
-    assert place.file.stat().st_size == SIZE
-    assert place.entries() == [1]
+            data_folder.entries(2 * SIZE)
+    assert data_folder.file.stat().st_size == SIZE
+    assert data_folder.entries() == [1]
 
 
-def test_another_error_is_handed_on(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_error_is_handed_on(data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "posix_fallocate", failing(EIO))
     with pytest.raises(OSError, match="Input/output"):
-        place.entries()
+        data_folder.entries()
 
 
-def test_a_data_file_without_room_for_what_the_journal_holds(place: Place) -> None:
-    with place.opened(1 << 20) as (_, journal):
+def test_a_data_file_without_room_for_what_the_journal_holds(data_folder: DataFolder) -> None:
+    with data_folder.opened(1 << 20) as (_, journal):
         for index in range(1, 21):
             append(journal, entry(index, b"v" * 40_000))
-    told = pytest.raises(StorageFull, match=r"no space for the content of .*journal.*storage\.map_bytes_max")
-    with place.engine(map_bytes_max=100 * KIB, reserve_bytes=200 * KIB) as engine, told:
-        Journal.open(place.file, engine, 1 << 20)
-    assert place.entries(1 << 20) == list(range(1, 21)), "with more room it goes on"
+    reported = pytest.raises(StorageFull, match=r"no space for the content of .*journal.*storage\.map_bytes_max")
+    with data_folder.engine(map_bytes_max=100 * KIB, reserve_bytes=200 * KIB) as engine, reported:
+        Journal.open(data_folder.file, engine, 1 << 20)
+    assert data_folder.entries(1 << 20) == list(range(1, 21)), "with more room it goes on"
 
 
 def failing(code: int) -> Callable[..., Any]:

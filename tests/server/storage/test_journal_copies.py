@@ -19,15 +19,15 @@ from tests.server.disk_writer_fixture import (
     GROUP,
     KIB,
     MIB,
-    Station,
+    WriterHarness,
     batch_of,
     copied,
     entry,
+    harness_on,
     journal_of,
     put,
     rows_after_a_crash,
     rows_in,
-    station_on,
 )
 from tests.server.real_nodes import until
 
@@ -37,60 +37,60 @@ FIRST, SECOND = log_key(GROUP, Index(1)), log_key(GROUP, Index(2))
 
 
 @pytest.fixture
-async def station(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Station]:
+async def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[WriterHarness]:
     monkeypatch.setattr(disk_writer, "COPY_BYTES_MIN", len(LARGE))
-    async with station_on(tmp_path, map_bytes_max=1024 * MIB, journal_bytes=64 * KIB) as made:
+    async with harness_on(tmp_path, map_bytes_max=1024 * MIB, journal_bytes=64 * KIB) as made:
         yield made
 
 
-async def test_entries_do_not_wait_for_a_copy(station: Station, tmp_path: Path) -> None:
-    may_commit, commit = threading.Event(), station.engine.commit_transaction
-    station.engine.commit_transaction = lambda transaction: (may_commit.wait(20), commit(transaction))
+async def test_entries_do_not_wait_for_a_copy(harness: WriterHarness, tmp_path: Path) -> None:
+    may_commit, commit = threading.Event(), harness.engine.commit_transaction
+    harness.engine.commit_transaction = lambda transaction: (may_commit.wait(20), commit(transaction))
     for index, value in enumerate((LARGE, b"small"), 1):
-        station.writer.submit(entry(index, value), index)
-        await station.heard(index)
-    assert rows_in(station.engine) == {} and station.engine.deferred_bytes > len(LARGE)
+        harness.writer.submit(entry(index, value), index)
+        await harness.completed(index)
+    assert rows_in(harness.engine) == {} and harness.engine.deferred_bytes > len(LARGE)
     may_commit.set()
-    await until(lambda: station.engine.deferred_bytes < len(LARGE), "the copy does not end")
-    assert rows_in(station.engine) == {FIRST: LARGE}
+    await until(lambda: harness.engine.deferred_bytes < len(LARGE), "the copy does not end")
+    assert rows_in(harness.engine) == {FIRST: LARGE}
     assert rows_after_a_crash(copied(tmp_path, tmp_path / "copy")) == {FIRST: LARGE, SECOND: b"small"}
 
 
-async def test_no_copy_begins_while_the_journal_is_being_written(station: Station) -> None:
+async def test_no_copy_begins_while_the_journal_is_being_written(harness: WriterHarness) -> None:
     """The journal's thread adds to the pending rows then."""
-    journal, may_commit, may_sync = journal_of(station), threading.Event(), threading.Event()
-    commit = station.engine.commit_transaction
-    station.engine.commit_transaction = lambda transaction: (may_commit.wait(20), commit(transaction))
-    station.writer.submit_rows(put(meta_key(1)), 0)
-    station.writer.submit(entry(1, LARGE), 1)
-    await station.heard(1)
+    journal, may_commit, may_sync = journal_of(harness), threading.Event(), threading.Event()
+    commit = harness.engine.commit_transaction
+    harness.engine.commit_transaction = lambda transaction: (may_commit.wait(20), commit(transaction))
+    harness.writer.submit_rows(put(meta_key(1)), 0)
+    harness.writer.submit(entry(1, LARGE), 1)
+    await harness.completed(1)
     journal.sync = lambda _: may_sync.wait(20)
-    station.writer.submit(entry(2), 2)
+    harness.writer.submit(entry(2), 2)
     may_commit.set()
-    await station.heard(2)
+    await harness.completed(2)
     is_copying = bool(journal.copying)
     may_sync.set()
     assert not is_copying
-    await until(lambda: station.engine.get(SECOND) is not None, "the copy does not end")
+    await until(lambda: harness.engine.get(SECOND) is not None, "the copy does not end")
 
 
-async def test_an_orderly_end_records_that_the_copied_rows_are_in_the_data_file(station: Station) -> None:
-    station.writer.submit(entry(1, LARGE), 1)
-    await until(lambda: station.engine.get(FIRST) is not None and not journal_of(station).copying, "no copy")
-    station.writer.close()
-    assert load_position(station.engine).number == 1
+async def test_an_orderly_end_records_that_the_copied_rows_are_in_the_data_file(harness: WriterHarness) -> None:
+    harness.writer.submit(entry(1, LARGE), 1)
+    await until(lambda: harness.engine.get(FIRST) is not None and not journal_of(harness).copying, "no copy")
+    harness.writer.close()
+    assert load_position(harness.engine).number == 1
 
 
-async def test_a_full_journal_restarts_although_all_its_rows_were_copied(station: Station) -> None:
+async def test_a_full_journal_restarts_although_all_its_rows_were_copied(harness: WriterHarness) -> None:
     for index in (1, 2):
-        station.writer.submit(entry(index, b"v" * 40 * KIB), index)
-        await station.heard(index)
-        await until(lambda: station.engine.deferred_bytes == 0, "the copy does not end")
-    assert journal_of(station).used_bytes == 0 and len(rows_in(station.engine)) == 2
+        harness.writer.submit(entry(index, b"v" * 40 * KIB), index)
+        await harness.completed(index)
+        await until(lambda: harness.engine.deferred_bytes == 0, "the copy does not end")
+    assert journal_of(harness).used_bytes == 0 and len(rows_in(harness.engine)) == 2
 
 
 async def test_the_rows_of_a_refused_copy_are_taken_over_later(
-    station: Station, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    harness: WriterHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: Any) -> None:
         raise StorageFull("the disk is full")
@@ -98,16 +98,16 @@ async def test_the_rows_of_a_refused_copy_are_taken_over_later(
     with monkeypatch.context() as patch:
         patch.setattr(WriteTransaction, "commit", full)
         for index in (1, 2):
-            station.writer.submit(entry(index, LARGE), index)
-            await station.heard(index)
-            await until(lambda: station.writer._copy_job is None, "the copy does not end")
-    station.writer.submit(put(group_metadata_key(GROUP)), 3)
-    await station.heard(3)
-    assert set(station.errors.values()) == {None} and journal_of(station).used_bytes == 0
+            harness.writer.submit(entry(index, LARGE), index)
+            await harness.completed(index)
+            await until(lambda: harness.writer._copy_job is None, "the copy does not end")
+    harness.writer.submit(put(group_metadata_key(GROUP)), 3)
+    await harness.completed(3)
+    assert set(harness.errors.values()) == {None} and journal_of(harness).used_bytes == 0
     assert list(rows_after_a_crash(copied(tmp_path, tmp_path / "copy"))) == [group_metadata_key(GROUP), FIRST, SECOND]
 
 
-async def test_truncated_and_compacted_entries_do_not_come_back(station: Station, tmp_path: Path) -> None:
+async def test_truncated_and_compacted_entries_do_not_come_back(harness: WriterHarness, tmp_path: Path) -> None:
     rng, model, submitted = Random(1), MemoryEngine(), 0
     start, end = log_range(GROUP)
     for number in range(30):
@@ -118,8 +118,8 @@ async def test_truncated_and_compacted_entries_do_not_come_back(station: Station
             (batch,) = rng.choices([append, batch_of((key, None, end)), compact], weights=[20, 2, 1])
             submitted += 1
             model.commit(batch)
-            station.writer.submit(batch, submitted)
-        await station.heard(submitted)
+            harness.writer.submit(batch, submitted)
+        await harness.completed(submitted)
         if number % 5 == 4:
-            await until(lambda: station.writer._copy_job is None, "the copy does not end")
+            await until(lambda: harness.writer._copy_job is None, "the copy does not end")
             assert rows_after_a_crash(copied(tmp_path, tmp_path / f"copy{number}")) == rows_in(model)

@@ -76,13 +76,13 @@ def path(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def told(report: Report) -> list[str]:
+def reported(report: Report) -> list[str]:
     return [str(finding) for finding in report.findings]
 
 
 def test_a_sound_directory(path: Path) -> None:
     report = verify_directory(path)
-    assert told(report) == []
+    assert reported(report) == []
     assert report.is_sound
     assert report.manifest is not None and report.manifest.node == "n1"
     assert report.size_bytes > 4096
@@ -116,7 +116,7 @@ def test_a_sound_directory(path: Path) -> None:
 def test_a_bad_row_of_every_table(path: Path, key: bytes, finding: str) -> None:
     change(path, put(key, b"\x00\x00\x00\x00not what was sealed"))
     report = verify_directory(path)
-    (only,) = told(report)
+    (only,) = reported(report)
     assert only.startswith(finding)
     assert not report.is_sound
 
@@ -135,7 +135,7 @@ def test_a_bad_row_of_every_table(path: Path, key: bytes, finding: str) -> None:
 )
 def test_keys_that_fit_no_table(path: Path, key: bytes, finding: str) -> None:
     change(path, put(key, seal(b"sound")))
-    assert finding in told(verify_directory(path))[0]
+    assert finding in reported(verify_directory(path))[0]
 
 
 def test_a_body_that_makes_no_sense_below_a_good_checksum(path: Path) -> None:
@@ -148,7 +148,7 @@ def test_a_body_that_makes_no_sense_below_a_good_checksum(path: Path) -> None:
 
 def test_holes_in_a_log(path: Path) -> None:
     change(path, delete(log_key(GROUP, Index(14))), *(delete(log_key(GROUP, Index(index))) for index in (20, 21, 22)))
-    assert told(verify_directory(path)) == [
+    assert reported(verify_directory(path)) == [
         "group 3: log entry 14 is missing",
         "group 3: log entry 20 to 22 are missing",
     ]
@@ -156,7 +156,7 @@ def test_holes_in_a_log(path: Path) -> None:
 
 def test_a_log_that_begins_too_late(path: Path) -> None:
     change(path, delete(log_key(GROUP, Index(11))))
-    assert told(verify_directory(path)) == ["group 3: log entry 11 is missing"]
+    assert reported(verify_directory(path)) == ["group 3: log entry 11 is missing"]
 
 
 def test_rows_of_a_compacted_log_that_are_still_there_are_no_finding(path: Path) -> None:
@@ -170,7 +170,7 @@ def test_a_flipped_byte_in_the_file(path: Path) -> None:
     data = file.read_bytes()
     assert value in data
     file.write_bytes(data.replace(value, value.replace(b"v", b"w")))  # also where a page was before
-    (only,) = told(verify_directory(path))
+    (only,) = reported(verify_directory(path))
     assert only == "values of data 1, key 'key042': the row fails its checksum (45 bytes)"
 
 
@@ -182,7 +182,7 @@ def test_a_damaged_tree_is_told_and_not_walked_into(path: Path, pages: bool) -> 
         data[page * 4096 : page * 4096 + 16] = b"\xaa" * 16
     file.write_bytes(data)
     report = verify_directory(path, pages=pages)
-    assert ("the rows were not checked" if pages else "reading stopped") in told(report)[-1]
+    assert ("the rows were not checked" if pages else "reading stopped") in reported(report)[-1]
     assert not report.rows
 
 
@@ -198,11 +198,11 @@ def test_manifests_that_are_missing_half_or_newer(path: Path) -> None:
     content = manifest.read_bytes()
     for wrong, finding in ((content[:50], "half-written"), (b'{"format": 99}', "newer version")):
         manifest.write_bytes(wrong)
-        (only,) = told(verify_directory(path))
+        (only,) = reported(verify_directory(path))
         assert only.startswith("manifest.json: ") and finding in only
     manifest.unlink()
     report = verify_directory(path)
-    assert told(report) == ["manifest.json: is missing, so the node of this data is unknown"]
+    assert reported(report) == ["manifest.json: is missing, so the node of this data is unknown"]
     assert report.rows["values"] == 100, "the rows are looked at all the same"
 
 
@@ -210,7 +210,7 @@ def test_rows_that_are_gone(path: Path) -> None:
     with DataDirectory.open_or_create(path, ClusterId("c1"), NodeId("n1")) as directory:
         directory.record_founding({"n1": 1})
     (path / ENGINE_FOLDER / DATA_FILE).unlink()
-    assert told(verify_directory(path)) == ["data: data.mdb is missing, though this node took part in a cluster"]
+    assert reported(verify_directory(path)) == ["data: data.mdb is missing, though this node took part in a cluster"]
 
 
 def test_a_directory_in_use_is_refused(path: Path) -> None:
@@ -267,7 +267,7 @@ def killed(path: Path) -> Path:
 def test_rows_in_the_journal_are_looked_at_like_all_others(killed: Path) -> None:
     before = (killed / ENGINE_FOLDER / JOURNAL_FILE).read_bytes()
     report = verify_directory(killed)
-    assert told(report) == []
+    assert reported(report) == []
     assert report.rows["journaled"] == 11, "a ballot and ten entries"
     assert report.rows["log entries"] == 30
     assert report.rows["journal positions"] == 1
@@ -282,7 +282,7 @@ def test_what_was_taken_over_is_not_counted_again(killed: Path) -> None:
         journal.close()
         engine.close()
     report = verify_directory(killed)
-    assert told(report) == [] and report.rows["journaled"] == 0 and report.rows["log entries"] == 28
+    assert reported(report) == [] and report.rows["journaled"] == 0 and report.rows["log entries"] == 28
 
 
 def test_a_damaged_journal(killed: Path) -> None:
@@ -290,16 +290,16 @@ def test_a_damaged_journal(killed: Path) -> None:
     data = bytearray(file.read_bytes())
     data[data.index(b"later")] ^= 1
     file.write_bytes(data)
-    (only,) = told(verify_directory(killed))
+    (only,) = reported(verify_directory(killed))
     assert only.startswith("journal: record 1 of the journal is damaged, and records after it are whole")
 
 
 def test_a_journal_that_is_missing_or_was_cut_off(killed: Path) -> None:
     file = killed / ENGINE_FOLDER / JOURNAL_FILE
     file.write_bytes(file.read_bytes()[:1_000])
-    assert told(verify_directory(killed))[0].startswith("journal: the journal was cut off: 1000 of 65536 bytes")
+    assert reported(verify_directory(killed))[0].startswith("journal: the journal was cut off: 1000 of 65536 bytes")
     file.unlink()
-    assert told(verify_directory(killed)) == [
+    assert reported(verify_directory(killed)) == [
         "journal: is missing, and with it the rows that were not yet in the data file"
     ]
 
@@ -311,7 +311,7 @@ def test_a_damaged_mark(killed: Path) -> None:
         batch.put(JOURNAL_POSITION, b"rubbish")
         engine.commit(batch)
         engine.close()
-    assert [finding.split(": ")[0] for finding in told(verify_directory(killed))] == [
+    assert [finding.split(": ")[0] for finding in reported(verify_directory(killed))] == [
         "journal positions of data 0, key ''",
         "journal",
     ]
@@ -319,7 +319,7 @@ def test_a_damaged_mark(killed: Path) -> None:
 
 def test_a_hole_between_the_data_file_and_the_journal(killed: Path) -> None:
     change(killed, delete(log_key(GROUP, Index(28))))
-    assert told(verify_directory(killed)) == ["group 3: log entry 28 is missing"]
+    assert reported(verify_directory(killed)) == ["group 3: log entry 28 is missing"]
 
 
 def test_a_bad_row_in_the_journal(killed: Path) -> None:
@@ -334,5 +334,5 @@ def test_a_bad_row_in_the_journal(killed: Path) -> None:
         journal.append(record, batch.operations)
         journal.close()
         engine.close()
-    (only,) = told(verify_directory(killed))
+    (only,) = reported(verify_directory(killed))
     assert only.startswith("log entries of group 3, index 39: group 3: log entry 39 fails its checksum")

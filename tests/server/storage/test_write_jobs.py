@@ -31,15 +31,15 @@ from kvstore.storage.memory_engine import MemoryEngine
 from tests.server.disk_writer_fixture import (
     KIB,
     MIB,
-    Station,
+    WriterHarness,
     batch_of,
     copied,
     entry,
+    harness_on,
     journal_of,
     put,
     rows_after_a_crash,
     rows_in,
-    station_on,
 )
 from tests.server.real_nodes import until
 
@@ -49,61 +49,61 @@ Rows = dict[bytes, bytes]
 
 
 @pytest.fixture
-async def station(tmp_path: Path) -> AsyncIterator[Station]:
-    async with station_on(tmp_path, journal_bytes=64 * KIB) as made:
+async def harness(tmp_path: Path) -> AsyncIterator[WriterHarness]:
+    async with harness_on(tmp_path, journal_bytes=64 * KIB) as made:
         yield made
 
 
 # ── which way ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-async def test_log_entries_wait_for_the_journal_alone(station: Station, tmp_path: Path) -> None:
+async def test_log_entries_wait_for_the_journal_alone(harness: WriterHarness, tmp_path: Path) -> None:
     for index in range(1, 4):
-        station.writer.submit(entry(index), index)
-    done = await station.heard(3)
+        harness.writer.submit(entry(index), index)
+    done = await harness.completed(3)
     assert [each.error for each in done] == [None] * 3 and done[0].duration_s > 0
-    assert rows_in(station.engine) == {}
-    assert station.engine.deferred_bytes == journal_of(station).pending.size_bytes == 3 * (13 + 5)
+    assert rows_in(harness.engine) == {}
+    assert harness.engine.deferred_bytes == journal_of(harness).pending.size_bytes == 3 * (13 + 5)
     assert list(rows_after_a_crash(copied(tmp_path, tmp_path / "copy"))) == [log_key(G, Index(i)) for i in (1, 2, 3)]
 
 
-async def test_rows_of_a_state_go_to_the_data_file_without_a_word_in_the_journal(station: Station) -> None:
+async def test_rows_of_a_state_go_to_the_data_file_without_a_word_in_the_journal(harness: WriterHarness) -> None:
     """An empty record would be a second wait for the disk, and fill the journal with nothing to hand over."""
-    station.writer.submit(put(meta_key(1), urgent=True), 1)
-    await station.heard(1)
-    assert rows_in(station.engine) == {meta_key(1): b"v"}
-    assert journal_of(station).used_bytes == 0
+    harness.writer.submit(put(meta_key(1), urgent=True), 1)
+    await harness.completed(1)
+    assert rows_in(harness.engine) == {meta_key(1): b"v"}
+    assert journal_of(harness).used_bytes == 0
 
 
-async def test_entries_beside_a_slice_of_a_flush_go_both_ways(station: Station) -> None:
+async def test_entries_beside_a_slice_of_a_flush_go_both_ways(harness: WriterHarness) -> None:
     batch = entry(1)
     batch.extend(put(meta_key(1), urgent=True))
-    station.writer.submit(batch, 1)
-    await station.heard(1)
-    assert rows_in(station.engine) == {meta_key(1): b"v"}
-    assert journal_of(station).pending.as_batch().operations == entry(1).operations
+    harness.writer.submit(batch, 1)
+    await harness.completed(1)
+    assert rows_in(harness.engine) == {meta_key(1): b"v"}
+    assert journal_of(harness).pending.as_batch().operations == entry(1).operations
 
 
-async def test_everything_else_takes_the_journals_rows_along(station: Station) -> None:
-    station.writer.submit(entry(1), 1)
-    station.writer.submit(entry(2), 2)
-    await station.heard(2)
+async def test_everything_else_takes_the_journals_rows_along(harness: WriterHarness) -> None:
+    harness.writer.submit(entry(1), 1)
+    harness.writer.submit(entry(2), 2)
+    await harness.completed(2)
     compaction = batch_of(
         (log_range(G)[0], None, log_key(G, Index(2))), (group_metadata_key(G), b"cut at 1", None), urgent=True
     )
-    station.writer.submit(compaction, 3)
-    await station.heard(3)
-    assert rows_in(station.engine) == {log_key(G, Index(2)): b"entry", group_metadata_key(G): b"cut at 1"}
-    assert station.engine.deferred_bytes == journal_of(station).used_bytes == 0 and not journal_of(station).pending
+    harness.writer.submit(compaction, 3)
+    await harness.completed(3)
+    assert rows_in(harness.engine) == {log_key(G, Index(2)): b"entry", group_metadata_key(G): b"cut at 1"}
+    assert harness.engine.deferred_bytes == journal_of(harness).used_bytes == 0 and not journal_of(harness).pending
 
 
 async def test_a_full_journal_begins_a_new_round(tmp_path: Path) -> None:
-    async with station_on(tmp_path, journal_bytes=4 * KIB) as station:
+    async with harness_on(tmp_path, journal_bytes=4 * KIB) as harness:
         used = []
         for index in range(1, 400):
-            station.writer.submit(entry(index), index)
-            await station.heard(index)
-            used.append(journal_of(station).used_bytes)
+            harness.writer.submit(entry(index), index)
+            await harness.completed(index)
+            used.append(journal_of(harness).used_bytes)
         rounds = used.count(0)
         assert 2 <= rounds <= 8 and max(used) <= 4 * KIB
         crashed = rows_after_a_crash(copied(tmp_path, tmp_path / "copy"), 4 * KIB)
@@ -112,26 +112,26 @@ async def test_a_full_journal_begins_a_new_round(tmp_path: Path) -> None:
 
 
 async def test_a_batch_larger_than_the_journal_goes_to_the_data_file(tmp_path: Path) -> None:
-    async with station_on(tmp_path, journal_bytes=4 * KIB) as station:
-        station.writer.submit(entry(1), 1)
-        station.writer.submit(entry(2, b"v" * 5 * KIB), 2)
-        await station.heard(2)
-        assert len(rows_in(station.engine)) == 2
+    async with harness_on(tmp_path, journal_bytes=4 * KIB) as harness:
+        harness.writer.submit(entry(1), 1)
+        harness.writer.submit(entry(2, b"v" * 5 * KIB), 2)
+        await harness.completed(2)
+        assert len(rows_in(harness.engine)) == 2
 
 
 async def test_what_the_data_file_may_have_no_room_for_is_not_promised(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A node that was full would find at its start that it cannot take over what its journal holds."""
-    async with station_on(tmp_path, MIB, reserve_bytes=MIB, journal_bytes=16 * MIB) as station:
+    async with harness_on(tmp_path, MIB, reserve_bytes=MIB, journal_bytes=16 * MIB) as harness:
         index = 0
         while not is_waiting(caplog):
             index += 1
-            station.writer.submit(entry(index, b"v" * 16 * KIB), index)
+            harness.writer.submit(entry(index, b"v" * 16 * KIB), index)
             await until(
-                lambda index=index: index in station.errors or is_waiting(caplog), "it does not say that it waits"
+                lambda index=index: index in harness.errors or is_waiting(caplog), "it does not say that it waits"
             )
-        assert set(station.errors.values()) == {None} and index > 50
+        assert set(harness.errors.values()) == {None} and index > 50
         copied(tmp_path, tmp_path / "copy")
     assert len(rows_after_a_crash(tmp_path)) == index - 1
     engine = LmdbEngine.open(tmp_path / "copy" / "data", map_bytes_max=MIB, reserve_bytes=MIB)
@@ -145,15 +145,15 @@ async def test_what_was_accepted_waits_for_room_and_what_follows_waits_with_it(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The state in memory has it already: neither may it be refused, nor may a later entry get to disk before it."""
-    async with station_on(tmp_path, MIB, reserve_bytes=0) as station:
-        station.writer.submit(entry(1, b"v" * 2 * MIB), 1)
-        station.writer.submit(entry(2), 2)
+    async with harness_on(tmp_path, MIB, reserve_bytes=0) as harness:
+        harness.writer.submit(entry(1, b"v" * 2 * MIB), 1)
+        harness.writer.submit(entry(2), 2)
         await until(lambda: is_waiting(caplog), "it does not say that it waits")
-        assert station.errors == {}
-        assert rows_in(station.engine) == {}, "reads go on"
-        station.engine.map_bytes_max = 8 * MIB
-        await station.heard(2)
-        assert station.errors == {1: None, 2: None} and len(rows_in(station.engine)) == 2
+        assert harness.errors == {}
+        assert rows_in(harness.engine) == {}, "reads go on"
+        harness.engine.map_bytes_max = 8 * MIB
+        await harness.completed(2)
+        assert harness.errors == {1: None, 2: None} and len(rows_in(harness.engine)) == 2
         assert "writes continue" in caplog.text
 
 
@@ -162,28 +162,28 @@ def is_waiting(caplog: pytest.LogCaptureFixture) -> bool:
 
 
 @pytest.mark.parametrize("key", [HARD_STATE + b"k" * 600, LOG + b"k" * 511])
-async def test_what_makes_no_sense_is_refused_before_it_reaches_the_journal(station: Station, key: bytes) -> None:
-    station.writer.submit(entry(1), 1)
-    await station.heard(1)
-    station.writer.submit(put(key, urgent=True), 2)
-    station.writer.submit(entry(2), 3)
-    await station.heard(3)
-    station.writer.submit(entry(3), 4)
-    await station.heard(4)
-    assert station.errors == {1: None, 2: KeyTooLarge, 3: Unavailable, 4: None}
-    assert [*rows_in(station.engine), *journal_of(station).pending.as_batch().operations] == [
+async def test_what_makes_no_sense_is_refused_before_it_reaches_the_journal(harness: WriterHarness, key: bytes) -> None:
+    harness.writer.submit(entry(1), 1)
+    await harness.completed(1)
+    harness.writer.submit(put(key, urgent=True), 2)
+    harness.writer.submit(entry(2), 3)
+    await harness.completed(3)
+    harness.writer.submit(entry(3), 4)
+    await harness.completed(4)
+    assert harness.errors == {1: None, 2: KeyTooLarge, 3: Unavailable, 4: None}
+    assert [*rows_in(harness.engine), *journal_of(harness).pending.as_batch().operations] == [
         log_key(G, Index(1)),
         *entry(3).operations,
     ]
 
 
 async def test_a_value_that_is_no_bytes_never_reaches_the_journal(
-    station: Station, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    harness: WriterHarness, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    station.writer.submit(entry(1), 1)
-    station.writer.submit(batch_of((log_key(G, Index(2)), "text", None), urgent=True), 2)  # type: ignore[arg-type]
-    await station.heard(2)
-    assert station.errors == {1: None, 2: OutcomeUnknown}
+    harness.writer.submit(entry(1), 1)
+    harness.writer.submit(batch_of((log_key(G, Index(2)), "text", None), urgent=True), 2)  # type: ignore[arg-type]
+    await harness.completed(2)
+    assert harness.errors == {1: None, 2: OutcomeUnknown}
     assert rows_after_a_crash(copied(tmp_path, tmp_path / "copy")) == {log_key(G, Index(1)): b"entry"}
     assert "the disk writer failed" in caplog.text
 
@@ -196,17 +196,17 @@ async def test_what_is_refused_takes_nothing_of_the_journal_along(tmp_path: Path
     """Accepted rows stay, refused ones never come, deleted ones never come back: at once and after a crash."""
     rng, model = Random(seed), MemoryEngine()
     refused = 0
-    async with station_on(tmp_path, 200 * KIB, reserve_bytes=4 * MIB, journal_bytes=128 * KIB) as station:
+    async with harness_on(tmp_path, 200 * KIB, reserve_bytes=4 * MIB, journal_bytes=128 * KIB) as harness:
         batches: list[Batch] = []
         while len(batches) < 300:
             for _ in range(rng.choice((1, 1, 1, 4))):
                 batches.append(some_batch(rng))
-                station.writer.submit(batches[-1], len(batches) - 1)
-            await station.heard(len(batches))
-        for error in station.errors.values():
+                harness.writer.submit(batches[-1], len(batches) - 1)
+            await harness.completed(len(batches))
+        for error in harness.errors.values():
             assert error in (None, StorageFull)
             refused += error is not None
-        for done in station.completions:
+        for done in harness.completions:
             if done.error is None:
                 model.commit(batches[done.ticket])
         copied(tmp_path, tmp_path / "copy")
@@ -218,22 +218,22 @@ async def test_what_is_refused_takes_nothing_of_the_journal_along(tmp_path: Path
 
 async def test_what_the_journal_holds_counts_as_data(tmp_path: Path) -> None:
     """The gate in front of the clients must close before the data file is asked to take it over."""
-    async with station_on(tmp_path, MIB, journal_bytes=16 * MIB) as station:
+    async with harness_on(tmp_path, MIB, journal_bytes=16 * MIB) as harness:
         for index in range(1, 61):
-            station.writer.submit(entry(index, b"v" * 20 * KIB), index)
-        await station.heard(60)
-        assert set(station.errors.values()) == {None} and rows_in(station.engine) == {}
-        assert station.engine.is_full()
-        station.writer.submit(put(log_key(G, Index(61)), b"v" * 20 * KIB), 61)
-        station.writer.submit(batch_of((log_range(G)[0], None, log_key(G, Index(60)))), 62)
-        await station.heard(62)
-        assert station.errors[61] is StorageFull and station.errors[62] is None
-        assert not station.engine.is_full()
+            harness.writer.submit(entry(index, b"v" * 20 * KIB), index)
+        await harness.completed(60)
+        assert set(harness.errors.values()) == {None} and rows_in(harness.engine) == {}
+        assert harness.engine.is_full()
+        harness.writer.submit(put(log_key(G, Index(61)), b"v" * 20 * KIB), 61)
+        harness.writer.submit(batch_of((log_range(G)[0], None, log_key(G, Index(60)))), 62)
+        await harness.completed(62)
+        assert harness.errors[61] is StorageFull and harness.errors[62] is None
+        assert not harness.engine.is_full()
     assert list(rows_after_a_crash(tmp_path, 16 * MIB)) == [log_key(G, Index(60))]
 
 
 async def test_while_the_journal_cannot_be_handed_over_nothing_passes_it_by(
-    station: Station, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    harness: WriterHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A delete would pass on its own, and the journal would bring back at the next start what it deleted."""
     real = WriteTransaction.apply
@@ -244,18 +244,18 @@ async def test_while_the_journal_cannot_be_handed_over_nothing_passes_it_by(
         real(transaction, batch, *more)
 
     deleting = batch_of((log_key(G, Index(1)), None, None), (group_metadata_key(G), None, None))
-    station.writer.submit(entry(1), 1)
-    await station.heard(1)
+    harness.writer.submit(entry(1), 1)
+    await harness.completed(1)
     with monkeypatch.context() as patch:
         patch.setattr(WriteTransaction, "apply", apply)
-        station.writer.submit(deleting, 2)
-        await station.heard(2)
+        harness.writer.submit(deleting, 2)
+        await harness.completed(2)
         copied(tmp_path, tmp_path / "copy")
     assert list(rows_after_a_crash(tmp_path / "copy")) == [log_key(G, Index(1))]
-    station.writer.submit(deleting, 3)
-    await station.heard(3)
-    assert station.errors == {1: None, 2: StorageFull, 3: None}
-    assert rows_in(station.engine) == {} and not journal_of(station).pending
+    harness.writer.submit(deleting, 3)
+    await harness.completed(3)
+    assert harness.errors == {1: None, 2: StorageFull, 3: None}
+    assert rows_in(harness.engine) == {} and not journal_of(harness).pending
 
 
 def some_batch(rng: Random) -> Batch:
@@ -284,11 +284,11 @@ def some_batch(rng: Random) -> Batch:
 @pytest.mark.parametrize("with_rows", [False, True], ids=["journal", "both"])
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
 async def test_after_a_failed_append_nothing_is_written_any_more(
-    station: Station, tmp_path: Path, call: str, with_rows: bool, monkeypatch: pytest.MonkeyPatch
+    harness: WriterHarness, tmp_path: Path, call: str, with_rows: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not through the transaction either that was open, and perhaps filled, when it failed."""
-    station.writer.submit(entry(1), 1)
-    await station.heard(1)
+    harness.writer.submit(entry(1), 1)
+    await harness.completed(1)
 
     def failing(*_: Any) -> None:
         raise OSError(EIO, "Input/output error")
@@ -298,40 +298,42 @@ async def test_after_a_failed_append_nothing_is_written_any_more(
         batch.extend(put(meta_key(1), urgent=True))
     with monkeypatch.context() as patch:
         patch.setattr(f"kvstore.server.storage.journal.os.{call}", failing)
-        station.writer.submit(batch, 2)
-        await station.heard(2)
+        harness.writer.submit(batch, 2)
+        await harness.completed(2)
     for ticket, later in enumerate(
         (entry(3), put(group_metadata_key(G), urgent=True), put(meta_key(1), urgent=True)), 3
     ):
-        station.writer.submit(later, ticket)
-        await station.heard(ticket)
-    assert station.errors == {1: None, 2: OutcomeUnknown, 3: Unavailable, 4: Unavailable, 5: Unavailable}
-    assert "Input/output error" in str(station.completions[1].error)
-    assert rows_in(station.engine) == {}
+        harness.writer.submit(later, ticket)
+        await harness.completed(ticket)
+    assert harness.errors == {1: None, 2: OutcomeUnknown, 3: Unavailable, 4: Unavailable, 5: Unavailable}
+    assert "Input/output error" in str(harness.completions[1].error)
+    assert rows_in(harness.engine) == {}
     entries = [log_key(G, Index(1)), log_key(G, Index(2))]
     assert list(rows_after_a_crash(copied(tmp_path, tmp_path / "copy"))) in (entries[:1], entries)
 
 
-async def test_an_injected_fault_stops_the_journal_too(station: Station, caplog: pytest.LogCaptureFixture) -> None:
-    station.disk.fail_next(1)
-    station.writer.submit(entry(1), 1)
-    await station.heard(1)
-    station.writer.submit(entry(2), 2)
-    station.writer.submit(put(group_metadata_key(G)), 3)
-    await station.heard(3)
-    assert station.errors == {1: OutcomeUnknown, 2: Unavailable, 3: Unavailable}
-    assert not journal_of(station).pending and rows_in(station.engine) == {}
+async def test_an_injected_fault_stops_the_journal_too(
+    harness: WriterHarness, caplog: pytest.LogCaptureFixture
+) -> None:
+    harness.disk.fail_next(1)
+    harness.writer.submit(entry(1), 1)
+    await harness.completed(1)
+    harness.writer.submit(entry(2), 2)
+    harness.writer.submit(put(group_metadata_key(G)), 3)
+    await harness.completed(3)
+    assert harness.errors == {1: OutcomeUnknown, 2: Unavailable, 3: Unavailable}
+    assert not journal_of(harness).pending and rows_in(harness.engine) == {}
 
 
-async def test_a_slow_disk_shows_in_the_duration(station: Station) -> None:
-    station.disk.set_fsync_delay(30_000, 30_000)
-    station.writer.submit(entry(1), 1)
-    (done,) = await station.heard(1)
+async def test_a_slow_disk_shows_in_the_duration(harness: WriterHarness) -> None:
+    harness.disk.set_fsync_delay(30_000, 30_000)
+    harness.writer.submit(entry(1), 1)
+    (done,) = await harness.completed(1)
     assert done.duration_s >= 0.03 and done.error is None
 
 
 async def test_half_a_batch_waits_for_room_when_the_other_half_is_in_the_journal(
-    station: Station, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    harness: WriterHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
 
     def full(*_: Any) -> None:
@@ -341,22 +343,22 @@ async def test_half_a_batch_waits_for_room_when_the_other_half_is_in_the_journal
     batch.extend(put(meta_key(1), urgent=True))
     with monkeypatch.context() as patch:
         patch.setattr(WriteTransaction, "commit", full)
-        station.writer.submit(batch, 1)
+        harness.writer.submit(batch, 1)
         await until(lambda: is_waiting(caplog), "it does not say that it waits")
-    station.writer.submit(entry(2), 2)
-    await station.heard(2)
-    assert station.errors == {1: None, 2: None}
-    assert station.engine.get(meta_key(1)) == b"v"
+    harness.writer.submit(entry(2), 2)
+    await harness.completed(2)
+    assert harness.errors == {1: None, 2: None}
+    assert harness.engine.get(meta_key(1)) == b"v"
 
 
 async def test_a_writer_that_ends_in_order_leaves_an_empty_journal(tmp_path: Path) -> None:
-    async with station_on(tmp_path, journal_bytes=64 * KIB) as station:
+    async with harness_on(tmp_path, journal_bytes=64 * KIB) as harness:
         for index in range(1, 4):
-            station.writer.submit(entry(index), index)
-        await station.heard(3)
-        await asyncio.get_running_loop().run_in_executor(None, station.writer.close)
-        assert len(rows_in(station.engine)) == 3
-        assert not journal_of(station).pending
+            harness.writer.submit(entry(index), index)
+        await harness.completed(3)
+        await asyncio.get_running_loop().run_in_executor(None, harness.writer.close)
+        assert len(rows_in(harness.engine)) == 3
+        assert not journal_of(harness).pending
         (tmp_path / "data" / "journal").write_bytes(bytes(64 * KIB))  # nothing in it is needed any more
     assert len(rows_after_a_crash(tmp_path)) == 3
 
@@ -367,12 +369,12 @@ async def test_a_writer_that_cannot_hand_over_at_the_end_leaves_it_to_the_next_s
     def full(*_: Any) -> None:
         raise StorageFull("the disk is full")
 
-    async with station_on(tmp_path, journal_bytes=64 * KIB) as station:
-        station.writer.submit(entry(1), 1)
-        await station.heard(1)
+    async with harness_on(tmp_path, journal_bytes=64 * KIB) as harness:
+        harness.writer.submit(entry(1), 1)
+        await harness.completed(1)
         with monkeypatch.context() as patch:
             patch.setattr(LmdbEngine, "commit", full)
-            await asyncio.get_running_loop().run_in_executor(None, station.writer.close)
+            await asyncio.get_running_loop().run_in_executor(None, harness.writer.close)
         assert "keeps its rows until the next start" in caplog.text
     assert list(rows_after_a_crash(tmp_path)) == [log_key(G, Index(1))]
 

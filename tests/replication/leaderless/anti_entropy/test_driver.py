@@ -78,9 +78,9 @@ def test_replicas_that_are_equal_repair_nothing(carts: Carts) -> None:
     for number in range(30):
         carts.write(N1, b"k%d" % number, b"v")
     carts.run(LATER_MS)
-    told = counts(carts, N1)
-    assert told.exchanges == told.equal >= 2
-    assert (told.differing, told.given_up, told.phantom) == (0, 0, 0)
+    reported = counts(carts, N1)
+    assert reported.exchanges == reported.equal >= 2
+    assert (reported.differing, reported.given_up, reported.phantom) == (0, 0, 0)
 
 
 def test_a_tree_is_the_same_after_a_restart_with_rows_and_log(carts: Carts) -> None:
@@ -120,9 +120,9 @@ def test_writing_all_the_time_makes_nothing_to_repair(carts: Carts) -> None:
     for number in range(1_500):
         carts.write(carts.names[number % 3], b"k%d" % (number % 7 if number % 2 else number), b"v%d" % number)
         carts.run(10)
-    told = [counts(carts, name) for name in carts.names]
-    assert sum(each.exchanges for each in told) >= 10
-    assert sum(each.false_repairs + each.pulled + each.pushed for each in told) == 0
+    reported = [counts(carts, name) for name in carts.names]
+    assert sum(each.exchanges for each in reported) >= 10
+    assert sum(each.false_repairs + each.pulled + each.pushed for each in reported) == 0
 
 
 def recount(carts: Carts, name: NodeId) -> Tree:
@@ -135,32 +135,32 @@ def recount(carts: Carts, name: NodeId) -> Tree:
     return made
 
 
-def disturb(carts: Carts, dice: Random) -> None:
+def disturb(carts: Carts, rng: Random) -> None:
     """Some writes, or a crash, or starts; now and then one node is cut off, or not any more."""
     up = [name for name in carts.names if name in carts.nodes]
-    chance = dice.random()
+    chance = rng.random()
     if chance < 0.8:
-        for _ in range(dice.randrange(1, 6)):
-            value = None if dice.random() < 0.15 else b"v%d" % dice.randrange(1_000)
+        for _ in range(rng.randrange(1, 6)):
+            value = None if rng.random() < 0.15 else b"v%d" % rng.randrange(1_000)
             with contextlib.suppress(KeyError):  # no answer in time
-                carts.try_to_write(dice.choice(up), b"k%d" % dice.randrange(30), value)
+                carts.try_to_write(rng.choice(up), b"k%d" % rng.randrange(30), value)
     elif chance < 0.9 and len(up) > 1:
-        carts.crash(dice.choice(up))
+        carts.crash(rng.choice(up))
     else:
         for name in carts.names:
             if name not in carts.nodes:
                 carts.start(name)
-    if dice.random() < 0.1:
-        carts.cut = set() if carts.cut else {dice.choice(carts.names)}
-    carts.run(dice.choice([10, 50, 300, 1_500]))
+    if rng.random() < 0.1:
+        carts.cut = set() if carts.cut else {rng.choice(carts.names)}
+    carts.run(rng.choice([10, 50, 300, 1_500]))
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_whatever_happened_all_become_equal_and_trees_are_as_if_made_anew(seed: int) -> None:
-    dice = Random(seed)
-    carts = Carts(write_quorum=dice.choice([1, 2]), read_quorum=1, conflicts=dice.choice(["siblings", "lww"]))
+    rng = Random(seed)
+    carts = Carts(write_quorum=rng.choice([1, 2]), read_quorum=1, conflicts=rng.choice(["siblings", "lww"]))
     for _ in range(60):
-        disturb(carts, dice)
+        disturb(carts, rng)
     carts.cut = set()
     for name in carts.names:
         if name not in carts.nodes:
@@ -169,6 +169,6 @@ def test_whatever_happened_all_become_equal_and_trees_are_as_if_made_anew(seed: 
     for name in carts.names:
         assert tree(carts, name).is_complete
         assert tree(carts, name).tree.root == recount(carts, name).root != 0
-        told = counts(carts, name)
-        assert (told.false_repairs, told.phantom, told.refused) == (0, 0, 0)
+        reported = counts(carts, name)
+        assert (reported.false_repairs, reported.phantom, reported.refused) == (0, 0, 0)
     assert len({tree(carts, name).tree.root for name in carts.names}) == 1

@@ -33,10 +33,10 @@ NONSENSE = [
 
 @pytest.mark.parametrize("question", NONSENSE)
 def test_a_question_that_makes_no_sense_is_counted_and_not_answered(question: FetchHashes) -> None:
-    lab = filled(10)
-    out = lab.exchangers[N2].on_message(lab.instant, N1, question)
+    cluster = filled(10)
+    out = cluster.exchangers[N2].on_message(cluster.instant, N1, question)
     assert out.send == []
-    assert lab.exchangers[N2].counts.refused == 1
+    assert cluster.exchangers[N2].counts.refused == 1
 
 
 def answer(known: Map, question: Question, **changed: int) -> Answer:

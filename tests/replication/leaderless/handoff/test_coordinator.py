@@ -8,23 +8,23 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.leaderless.effects import Refused, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.handoff.coordinator import fallback_nodes_of
 from kvstore.replication.leaderless.messages import NotStored, Store
-from tests.replication.leaderless.cluster import Lab
+from tests.replication.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
 
 
-def five(**more: object) -> Lab:
+def five(**more: object) -> LeaderlessCluster:
     """n1 to n3 are the replicas, n4 and n5 have none."""
-    return Lab(3, guests=2, **more)  # type: ignore[arg-type]
+    return LeaderlessCluster(3, fallback_nodes=2, **more)  # type: ignore[arg-type]
 
 
-def stores(lab: Lab) -> list[tuple[NodeId, NodeId]]:
+def stores(cluster: LeaderlessCluster) -> list[tuple[NodeId, NodeId]]:
     """Who is asked to keep what for whom."""
-    return [(to, message.owner) for _, to, message in lab.wire if isinstance(message, Store)]
+    return [(to, message.owner) for _, to, message in cluster.in_flight if isinstance(message, Store)]
 
 
-def error_of(lab: Lab, handle: int) -> KvError:
-    answer = lab.answers[handle]
+def error_of(cluster: LeaderlessCluster, handle: int) -> KvError:
+    answer = cluster.answers[handle]
     assert isinstance(answer, Refused), answer
     return answer.error
 
@@ -38,155 +38,155 @@ def test_the_order_begins_after_the_last_replica() -> None:
 
 
 def test_each_missing_replica_has_one_stand_in_and_nobody_two() -> None:
-    lab = five()
-    lab.crash(N2)
-    lab.crash(N3)
-    handle = lab.write(N1, b"k", b"v", needed=3, sloppy=True)
-    assert stores(lab) == [(N4, N2), (N5, N3)]
-    lab.settle()
-    wrote = lab.wrote(handle)
+    cluster = five()
+    cluster.crash(N2)
+    cluster.crash(N3)
+    handle = cluster.write(N1, b"k", b"v", needed=3, sloppy=True)
+    assert stores(cluster) == [(N4, N2), (N5, N3)]
+    cluster.settle()
+    wrote = cluster.wrote(handle)
     assert wrote.on_disk == 3 and wrote.sloppy
-    assert lab.guests[N4].count(N2) == lab.guests[N5].count(N3) == 1
+    assert cluster.fallback_nodes[N4].count(N2) == cluster.fallback_nodes[N5].count(N3) == 1
 
 
 def test_replicas_that_are_enough_are_not_sloppy() -> None:
-    lab = five()
-    lab.crash(N3)
-    handle = lab.write(N1, b"k", b"v", needed=2, sloppy=True)
-    assert stores(lab) == [(N2, ""), (N4, N3)]
-    lab.deliver(0)
-    lab.sync(N1)
-    lab.sync(N2)
-    lab.deliver(1)
-    assert not lab.wrote(handle).sloppy
-    lab.settle()
-    assert lab.guests[N4].count(N3) == 1, "the hint is kept all the same"
+    cluster = five()
+    cluster.crash(N3)
+    handle = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
+    assert stores(cluster) == [(N2, ""), (N4, N3)]
+    cluster.deliver(0)
+    cluster.sync(N1)
+    cluster.sync(N2)
+    cluster.deliver(1)
+    assert not cluster.wrote(handle).sloppy
+    cluster.settle()
+    assert cluster.fallback_nodes[N4].count(N3) == 1, "the hint is kept all the same"
 
 
 @pytest.mark.parametrize("needed", [2, 3])
 def test_a_strict_write_never_counts_a_stand_in(needed: int) -> None:
-    lab = five()
-    lab.crash(N2)
-    lab.crash(N3)
-    refused = lab.write(N1, b"k", b"v", needed=needed)
-    error = error_of(lab, refused)
+    cluster = five()
+    cluster.crash(N2)
+    cluster.crash(N3)
+    refused = cluster.write(N1, b"k", b"v", needed=needed)
+    error = error_of(cluster, refused)
     assert isinstance(error, QuorumUnreachable) and error.definite
-    assert not lab.wire, "nobody was asked"
+    assert not cluster.in_flight, "nobody was asked"
 
 
 def test_a_strict_write_under_way_does_not_count_hints_for_those_that_die() -> None:
-    lab = five()
-    handle = lab.write(N1, b"k", b"v", needed=2)
-    lab.crash(N2)
-    lab.crash(N3)
-    lab.settle()
-    error = error_of(lab, handle)
+    cluster = five()
+    handle = cluster.write(N1, b"k", b"v", needed=2)
+    cluster.crash(N2)
+    cluster.crash(N3)
+    cluster.settle()
+    error = error_of(cluster, handle)
     assert isinstance(error, QuorumNotMet) and not error.definite
-    assert not any(guest.count(owner) for guest in lab.guests.values() for owner in lab.names)
-    assert lab.replicas[N1].hints.count(N2) == lab.replicas[N1].hints.count(N3) == 1
+    assert not any(hint_store.count(owner) for hint_store in cluster.fallback_nodes.values() for owner in cluster.names)
+    assert cluster.replicas[N1].hints.count(N2) == cluster.replicas[N1].hints.count(N3) == 1
 
 
 def test_a_strict_write_that_travels_with_a_sloppy_one_counts_replicas_only() -> None:
-    lab = five()
+    cluster = five()
     strict, sloppy = (
         WriteRequested(
             handle, 7, [Command(handle, Kind.PUT.value, b"k%d" % handle, b"v")], 2, Millis(9_000), handle == 92
         )
         for handle in (91, 92)
     )
-    lab.hear(N1, WritesRequested([strict, sloppy]))
-    lab.sync(N1)
-    lab.crash(N2)
-    lab.crash(N3)
-    lab.settle()
-    assert lab.wrote(92).sloppy and lab.wrote(92).on_disk == 2
-    error = error_of(lab, 91)
+    cluster.handle_event(N1, WritesRequested([strict, sloppy]))
+    cluster.sync(N1)
+    cluster.crash(N2)
+    cluster.crash(N3)
+    cluster.settle()
+    assert cluster.wrote(92).sloppy and cluster.wrote(92).on_disk == 2
+    error = error_of(cluster, 91)
     assert isinstance(error, QuorumNotMet) and (error.facts["got"], error.facts["replicas"]) == (1, "n1")
 
 
 def test_a_sloppy_write_under_way_finds_stand_ins_for_those_that_die() -> None:
-    lab = five()
-    handle = lab.write(N1, b"k", b"v", needed=2, sloppy=True)
-    lab.crash(N2)
-    lab.crash(N3)
-    lab.settle()
-    assert lab.wrote(handle).sloppy and lab.wrote(handle).on_disk >= 2
+    cluster = five()
+    handle = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
+    cluster.crash(N2)
+    cluster.crash(N3)
+    cluster.settle()
+    assert cluster.wrote(handle).sloppy and cluster.wrote(handle).on_disk >= 2
 
 
 def test_another_one_stands_in_for_a_stand_in_that_dies() -> None:
-    lab = five()
-    lab.crash(N2)
-    lab.crash(N3)
-    lab.crash(N5)
-    handle = lab.write(N1, b"k", b"v", needed=2, sloppy=True)
-    assert stores(lab) == [(N4, N2)]
-    lab.start(N5)
-    lab.crash(N4)
-    assert (N5, N2) in stores(lab)
-    lab.settle()
-    assert lab.wrote(handle).sloppy and lab.guests[N5].count(N2) == 1
+    cluster = five()
+    cluster.crash(N2)
+    cluster.crash(N3)
+    cluster.crash(N5)
+    handle = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
+    assert stores(cluster) == [(N4, N2)]
+    cluster.start(N5)
+    cluster.crash(N4)
+    assert (N5, N2) in stores(cluster)
+    cluster.settle()
+    assert cluster.wrote(handle).sloppy and cluster.fallback_nodes[N5].count(N2) == 1
 
 
 def test_with_too_few_nodes_left_it_is_said_who_is_there() -> None:
-    lab = five()
+    cluster = five()
     for name in (N2, N3, N4):
-        lab.crash(name)
-    error = error_of(lab, lab.write(N1, b"k", b"v", needed=3, sloppy=True))
+        cluster.crash(name)
+    error = error_of(cluster, cluster.write(N1, b"k", b"v", needed=3, sloppy=True))
     assert isinstance(error, QuorumUnreachable) and error.definite
     assert error.facts["got"] == 2 and "n5" in str(error)
 
 
 def test_a_lost_hint_is_sent_again() -> None:
-    lab = five()
-    lab.crash(N2)
-    lab.crash(N3)
-    handle = lab.write(N1, b"k", b"v", sloppy=True)
-    lab.drop(to=N4)
-    lab.drop(to=N5)
-    lab.run(500)
-    assert lab.wrote(handle).sloppy
+    cluster = five()
+    cluster.crash(N2)
+    cluster.crash(N3)
+    handle = cluster.write(N1, b"k", b"v", sloppy=True)
+    cluster.drop(to=N4)
+    cluster.drop(to=N5)
+    cluster.run(500)
+    assert cluster.wrote(handle).sloppy
 
 
 def test_a_full_stand_in_refuses_and_another_one_is_asked() -> None:
-    lab = five(guest_hints_max=1)
-    lab.crash(N3)
-    lab.write(N1, b"a", b"v", needed=3, sloppy=True)
-    lab.settle()
-    second = lab.write(N1, b"b", b"v", needed=3, sloppy=True)
-    lab.settle()
-    assert lab.wrote(second).sloppy and lab.guests[N5].count(N3) == 1
-    assert lab.replicas[N1].hints.refused == 1
-    third = lab.write(N1, b"c", b"v", needed=2, sloppy=True)
-    lab.settle()
-    assert not lab.wrote(third).sloppy, "a write that has its quorum succeeds, whatever becomes of the hint"
-    fourth = lab.write(N1, b"d", b"v", needed=3, sloppy=True)
-    lab.settle()
-    assert isinstance(error_of(lab, fourth), QuorumNotMet)
+    cluster = five(guest_hints_max=1)
+    cluster.crash(N3)
+    cluster.write(N1, b"a", b"v", needed=3, sloppy=True)
+    cluster.settle()
+    second = cluster.write(N1, b"b", b"v", needed=3, sloppy=True)
+    cluster.settle()
+    assert cluster.wrote(second).sloppy and cluster.fallback_nodes[N5].count(N3) == 1
+    assert cluster.replicas[N1].hints.refused == 1
+    third = cluster.write(N1, b"c", b"v", needed=2, sloppy=True)
+    cluster.settle()
+    assert not cluster.wrote(third).sloppy, "a write that has its quorum succeeds, whatever becomes of the hint"
+    fourth = cluster.write(N1, b"d", b"v", needed=3, sloppy=True)
+    cluster.settle()
+    assert isinstance(error_of(cluster, fourth), QuorumNotMet)
 
 
 def test_a_replica_keeps_no_hints_for_others_and_says_why() -> None:
-    lab = five()
-    lab.write(N1, b"k", b"v")
-    (store,) = [message for _, to, message in lab.wire if to == N2 and isinstance(message, Store)]
-    lab.wire = [(N1, N2, Store(store.id + 1, store.records, N3))]
-    lab.deliver()
-    (refusal,) = [message for _, _, message in lab.wire if isinstance(message, NotStored)]
+    cluster = five()
+    cluster.write(N1, b"k", b"v")
+    (store,) = [message for _, to, message in cluster.in_flight if to == N2 and isinstance(message, Store)]
+    cluster.in_flight = [(N1, N2, Store(store.id + 1, store.records, N3))]
+    cluster.deliver()
+    (refusal,) = [message for _, _, message in cluster.in_flight if isinstance(message, NotStored)]
     assert refusal.id == store.id + 1 and "n2 is a replica of these keys itself" in refusal.why
-    assert lab.replicas[N2].hints.refused == 1
-    assert not lab.tables[N2].rows
+    assert cluster.replicas[N2].hints.refused == 1
+    assert not cluster.tables[N2].rows
 
 
 def test_hints_are_returned_by_whoever_keeps_them() -> None:
     """Also when the coordinator that had them in mind is gone."""
-    lab = five()
-    lab.crash(N3)
+    cluster = five()
+    cluster.crash(N3)
     for number in range(30):
-        lab.write(N1, b"k%d" % number, b"v", needed=3, sloppy=True)
-    lab.settle()
-    lab.crash(N1)
-    lab.crash(N2)
-    lab.start(N3)
-    lab.run(500)
-    assert len(lab.tables[N3].rows) == 30
-    assert lab.tables[N3].rows == lab.tables[N1].rows
-    assert lab.guests[N4].count(N3) == 0 and lab.guests[N4].is_done
+        cluster.write(N1, b"k%d" % number, b"v", needed=3, sloppy=True)
+    cluster.settle()
+    cluster.crash(N1)
+    cluster.crash(N2)
+    cluster.start(N3)
+    cluster.run(500)
+    assert len(cluster.tables[N3].rows) == 30
+    assert cluster.tables[N3].rows == cluster.tables[N1].rows
+    assert cluster.fallback_nodes[N4].count(N3) == 0 and cluster.fallback_nodes[N4].is_done

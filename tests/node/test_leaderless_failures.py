@@ -77,12 +77,12 @@ def test_a_repair_goes_on_while_other_keyspaces_come_and_go() -> None:
     carts = Carts(exchange_ms=3_600_000)
     for number in range(200):
         carts.write(N1, b"k%d" % number, b"v")
-    handle = carts.ask(N2, RepairRequest(carts.group(), N1, [N2, N3]))
-    made = carts.ask(N3, CreateKeyspaceRequest(Settings("other", "leaderless", 3, 4)))
+    handle = carts.request(N2, RepairRequest(carts.group(), N1, [N2, N3]))
+    made = carts.request(N3, CreateKeyspaceRequest(Settings("other", "leaderless", 3, 4)))
     carts.run(1_000)
-    told, other = carts.answers[handle], carts.answers[made]
-    assert isinstance(told, AdminResult) and isinstance(other, AdminResult)
-    assert [one.failed for one in msgspec.json.decode(told.json, type=list[ComparedPeer])] == ["", ""]
+    reported, other = carts.answers[handle], carts.answers[made]
+    assert isinstance(reported, AdminResult) and isinstance(other, AdminResult)
+    assert [one.failed for one in msgspec.json.decode(reported.json, type=list[ComparedPeer])] == ["", ""]
 
 
 def test_a_repair_of_a_keyspace_that_is_dropped_meanwhile_says_so() -> None:
@@ -90,7 +90,7 @@ def test_a_repair_of_a_keyspace_that_is_dropped_meanwhile_says_so() -> None:
     carts.write(N1, b"k", b"v")
     carts.run(1_000)
     carts.cut = {N3}  # whose answer is waited for
-    handle = carts.ask(N1, RepairRequest(carts.group(), N1, [N3]), 4_000)
+    handle = carts.request(N1, RepairRequest(carts.group(), N1, [N3]), 4_000)
     assert isinstance(carts.answer(N2, DropKeyspaceRequest("carts")), AdminResult)
     carts.run(300)
     failure = carts.answers[handle]
@@ -100,7 +100,7 @@ def test_a_repair_of_a_keyspace_that_is_dropped_meanwhile_says_so() -> None:
     assert not carts.failures
 
 
-class Hurried(Carts):
+class CartsWithFastClock(Carts):
     """N1's wall clock is ahead."""
 
     ahead_ms = 0
@@ -108,12 +108,12 @@ class Hurried(Carts):
     def step(self, name: NodeId, events: list[Event]) -> None:
         now = self.instant()
         ahead = self.ahead_ms if name == N1 else 0
-        self._carry_out(name, self.nodes[name].step(Instant(now.monotonic, Millis(now.wall + ahead)), events))
+        self._execute_effects(name, self.nodes[name].step(Instant(now.monotonic, Millis(now.wall + ahead)), events))
 
 
 @pytest.mark.parametrize("conflicts", ("siblings", "lww"))
 def test_a_node_whose_clock_is_far_ahead_takes_no_writes_and_the_others_do(conflicts: str) -> None:
-    carts = Hurried(conflicts=conflicts)
+    carts = CartsWithFastClock(conflicts=conflicts)
     carts.ahead_ms = 60_000
     carts.run(500)
     refused = carts.try_to_write(N1, b"k", b"v")
@@ -127,7 +127,7 @@ def test_a_node_whose_clock_is_far_ahead_takes_no_writes_and_the_others_do(confl
 
 def test_who_was_alone_with_a_wrong_clock_is_not_the_last_writer_for_ever() -> None:
     """Alone it cannot know that it is ahead. Whoever knows its write has larger stamps from then on."""
-    carts = Hurried(conflicts="lww", exchange_ms=500)
+    carts = CartsWithFastClock(conflicts="lww", exchange_ms=500)
     carts.cut, carts.ahead_ms = {N1}, 86_400_000
     carts.run(3_000)
     assert isinstance(carts.try_to_write(N1, b"k", b"tomorrow", write_quorum=1), Written)

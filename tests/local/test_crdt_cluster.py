@@ -14,9 +14,9 @@ from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 1_000}}
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 @pytest.fixture
@@ -29,21 +29,21 @@ def beside(cluster: LocalCluster, node: str) -> Client:
     """A client that reaches this node alone, although the ring names others."""
     address = cluster.node(node).client
 
-    def link(asked: str) -> Transport:
-        return create_transport(asked if asked == address else NOBODY)
+    def link(requested: str) -> Transport:
+        return create_transport(requested if requested == address else UNREACHABLE)
 
-    return Client(f"kv://{address}", timeout=PATIENCE_S, link=link, keyspace="baskets", write=1, read=1)
+    return Client(f"kv://{address}", timeout=TIMEOUT_S, link=link, keyspace="baskets", write=1, read=1)
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_both_sides_of_a_cut_network_count_and_shop(cluster: LocalCluster, mode: str) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as db:
+    with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("baskets", mode=mode, conflicts="crdt", partitions=2)
         baskets = db.keyspace("baskets")
         baskets.set("42").add("milk", "tea")
         with beside(cluster, "n1") as left, beside(cluster, "n2") as right:
             for side in (left, right):
-                assert wait_until(lambda side=side: side.set("42").value() == {"milk", "tea"}, PATIENCE_S)
+                assert wait_until(lambda side=side: side.set("42").value() == {"milk", "tea"}, TIMEOUT_S)
             cluster.partition([1], [2, 3])
             for _ in range(50):
                 left.counter("visits").add(1)
@@ -53,8 +53,8 @@ def test_both_sides_of_a_cut_network_count_and_shop(cluster: LocalCluster, mode:
             right.set("42").add("tea", "salt")
             cluster.heal()
             for side in (left, right):
-                assert wait_until(lambda side=side: side.counter("visits").value() == 5050, PATIENCE_S)
-                assert wait_until(lambda side=side: side.set("42").value() == {"tea", "salt"}, PATIENCE_S)
+                assert wait_until(lambda side=side: side.counter("visits").value() == 5050, TIMEOUT_S)
+                assert wait_until(lambda side=side: side.set("42").value() == {"tea", "salt"}, TIMEOUT_S)
         cluster.kill("n1")
         cluster.start("n1")
         assert baskets.counter("visits").value() == 5050 and baskets.get("42") == b'["salt","tea"]'

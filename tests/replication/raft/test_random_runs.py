@@ -1,6 +1,6 @@
 """Random events in a random order under the eyes of the laws, and afterwards everything heals.
 
-python -m tests.replication.raft.test_storm 0 1000 5000     seeds from, to; steps
+python -m tests.replication.raft.test_random_runs 0 1000 5000     seeds from, to; steps
 """
 
 import subprocess
@@ -16,16 +16,16 @@ from hypothesis import strategies as st
 from kvstore.replication.raft.effects import Effects, Event
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
 from kvstore.replication.raft.settings import RaftSettings
-from tests.raft_cluster import Lab, Node
-from tests.replication.raft.invariants import Laws
-from tests.replication.raft.random_events import Storm
+from tests.raft_cluster import Node, RaftCluster
+from tests.replication.raft.invariants import Invariants
+from tests.replication.raft.random_events import RandomRun
 
 SEEDS, STEPS = 200, 4_000
 ROOT = Path(__file__).parents[3]
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, 25))
-def test_storms(first: int) -> None:
+def test_random_runs(first: int) -> None:
     """No law is broken, and in the calm afterwards there is a leader, progress, and equal logs."""
     for seed in range(first, first + 25):
         live_through(seed, STEPS)
@@ -35,8 +35,8 @@ def test_storms(first: int) -> None:
 @given(st.randoms(use_true_random=False), st.integers(1, 250))
 def test_small_storms(rng: Random, steps: int) -> None:
     """The same with hypothesis drawing each event, so that a failure shrinks to a short story."""
-    storm = Storm(0, rng)
-    storm.live(steps)
+    run = RandomRun(0, rng)
+    run.live(steps)
 
 
 @pytest.mark.parametrize("first", range(0, 1_000, 200))
@@ -50,29 +50,29 @@ def test_palace_revolutions(first: int) -> None:
 
 
 def revolution(rng: Random) -> None:
-    lab = Lab(settings=RaftSettings(append_bytes_max=1), watch=Laws())
+    cluster = RaftCluster(settings=RaftSettings(append_bytes_max=1), watch=Invariants())
     for _ in range(20):
-        for name in lab.names:
-            if lab.nodes[name].replica is None and rng.random() < 0.6:
-                lab.start(name)
-        node = rng.choice([node for node in lab.nodes.values() if node.replica is not None])
-        lab.now += lab.settings.election_timeout_ms_max
-        lab.pass_time_of(node)
-        while votes := [m for m in lab.mail if isinstance(m.message, (VoteRequest, VoteReply))]:
-            lab.deliver(votes[0])
+        for name in cluster.names:
+            if cluster.nodes[name].replica is None and rng.random() < 0.6:
+                cluster.start(name)
+        node = rng.choice([node for node in cluster.nodes.values() if node.replica is not None])
+        cluster.now += cluster.settings.election_timeout_ms_max
+        cluster.pass_time_of(node)
+        while votes := [m for m in cluster.in_flight if isinstance(m.message, (VoteRequest, VoteReply))]:
+            cluster.deliver(votes[0])
         if rng.random() < 0.5:
-            lab.propose(node.name, "x")
+            cluster.propose(node.name, "x")
         for _ in range(rng.randrange(7)):
-            if lab.mail:
-                lab.deliver(lab.mail[0])
-        lab.mail.clear()
-        if rng.random() < 0.7 and sum(other.replica is not None for other in lab.nodes.values()) > 1:
-            lab.crash(node.name)
+            if cluster.in_flight:
+                cluster.deliver(cluster.in_flight[0])
+        cluster.in_flight.clear()
+        if rng.random() < 0.7 and sum(other.replica is not None for other in cluster.nodes.values()) > 1:
+            cluster.crash(node.name)
 
 
 def test_a_storm_is_a_storm() -> None:
     """If they stopped electing, committing, installing images and recovering, the laws would watch nothing."""
-    told = "".join(story_of(seed, STEPS) for seed in range(20))
+    reported = "".join(trace_of(seed, STEPS) for seed in range(20))
     for sign in (
         "committed=[Entry",
         "voter_status=<VoterStatus.VOTER",
@@ -80,7 +80,7 @@ def test_a_storm_is_a_storm() -> None:
         "truncate_from=",
         "TimeoutNow(",
     ):
-        assert sign in told, sign
+        assert sign in reported, sign
     for sign in (
         "reads_ready=[(",
         "reads_failed=[",
@@ -89,12 +89,12 @@ def test_a_storm_is_a_storm() -> None:
         "needs_snapshot=",
         "transfer=True",
     ):
-        assert sign in told, sign
+        assert sign in reported, sign
 
 
 def test_a_seed_tells_the_same_story_in_every_interpreter() -> None:
     """Whatever the hash seed: nothing may depend on the order of a set."""
-    code = "from tests.replication.raft.test_storm import print_digest; print_digest()"
+    code = "from tests.replication.raft.test_random_runs import print_digest; print_digest()"
     digests = {
         subprocess.run(
             [sys.executable, "-c", code],
@@ -109,34 +109,34 @@ def test_a_seed_tells_the_same_story_in_every_interpreter() -> None:
     assert len(digests) == 1 and digests.pop().strip()
 
 
-def live_through(seed: int, steps: int) -> Storm:
-    storm = Storm(seed)
+def live_through(seed: int, steps: int) -> RandomRun:
+    run = RandomRun(seed)
     try:
-        storm.live(steps)
-        storm.calm_down()
+        run.live(steps)
+        run.stop_faults()
     except AssertionError as broken:
-        broken.add_note(f"python -m tests.replication.raft.test_storm {seed} {seed + 1} {steps}")
+        broken.add_note(f"python -m tests.replication.raft.test_random_runs {seed} {seed + 1} {steps}")
         raise
-    return storm
+    return run
 
 
-def story_of(seed: int, steps: int) -> str:
+def trace_of(seed: int, steps: int) -> str:
     """Every event and every effect of one storm."""
-    storm = Storm(seed)
+    run = RandomRun(seed)
     lines: list[str] = []
-    watch = storm.laws.stepped
+    watch = run.laws.stepped
 
-    def stepped(lab: Lab, node: Node, event: Event, effects: Effects) -> None:
-        lines.append(f"{lab.now} {node.name} {event} {effects}")
-        watch(lab, node, event, effects)
+    def stepped(cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
+        lines.append(f"{cluster.now} {node.name} {event} {effects}")
+        watch(cluster, node, event, effects)
 
-    storm.laws.stepped = stepped  # type: ignore[method-assign]
-    storm.live(steps)
+    run.laws.stepped = stepped  # type: ignore[method-assign]
+    run.live(steps)
     return "\n".join(lines)
 
 
 def print_digest() -> None:
-    print(sha256("".join(story_of(seed, 1_500) for seed in range(12)).encode()).hexdigest())
+    print(sha256("".join(trace_of(seed, 1_500) for seed in range(12)).encode()).hexdigest())
 
 
 if __name__ == "__main__":

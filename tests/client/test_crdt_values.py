@@ -18,8 +18,8 @@ from tests.client.virtual_time import now
 KEY = b"k"
 
 
-def played(scene: Callable[[Any, AsyncClient], Any]) -> None:
-    play(scene, LeaderlessCluster("crdt"))
+def played(scenario: Callable[[Any, AsyncClient], Any]) -> None:
+    play(scenario, LeaderlessCluster("crdt"))
 
 
 def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[pb.Call], Answer | bool]:
@@ -36,7 +36,7 @@ def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[
 
 
 def test_a_count_that_may_have_happened_is_not_tried_again() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         visits = db.counter(KEY)
         await visits.add(1)
         node = cluster.coordinator_of(KEY)
@@ -46,12 +46,12 @@ def test_a_count_that_may_have_happened_is_not_tried_again() -> None:
         assert caught.value.maybe_applied and (await db.outcome(caught.value)).written
         assert await visits.value() == 11 and len(cluster.group(KEY).executed) == 2
 
-    played(scene)
+    played(scenario)
 
 
 @pytest.mark.parametrize(("error", "again"), [(NotReady(), True), (QuorumNotMet(needed=2, got=1), False)])
 def test_a_count_is_tried_again_only_if_it_certainly_did_not_happen(error: KvError, again: bool) -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).add(1)
         cluster.coordinator_of(KEY).before = [lambda call: error]
         if again:
@@ -61,22 +61,22 @@ def test_a_count_is_tried_again_only_if_it_certainly_did_not_happen(error: KvErr
                 await db.counter(KEY).add(10)
         assert len(cluster.group(KEY).executed) == 1 + again
 
-    played(scene)
+    played(scenario)
 
 
 def test_a_count_waits_for_a_silent_node_that_others_would_leave() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).add(1)
         cluster.coordinator_of(KEY).latency_s = 1.7
         began = now()
         await db.counter(KEY).add(1)
         assert now() - began > 3 and await db.counter(KEY).value() == 2
 
-    played(scene)
+    played(scenario)
 
 
 def test_all_other_updates_are_tried_again() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.set(KEY).add("a")
         node = cluster.coordinator_of(KEY)
         node.before = [lost(cluster, node.name, happens=False)]
@@ -84,20 +84,20 @@ def test_all_other_updates_are_tried_again() -> None:
         assert not (await db.set(KEY).add_in_full("c")).receipt.repeated
         assert await db.set(KEY).value() == {"a", "b", "c"}
 
-    played(scene)
+    played(scenario)
 
 
 def test_an_add_in_full_says_what_add_says_and_how_it_went() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         written = await db.space("carts:").set(KEY).add_in_full("milk", "tea")
         assert written.found and written.key == KEY and (await db.outcome(written.operation)).written
         assert written.receipt.node == cluster.coordinator_of(b"carts:" + KEY).name
 
-    played(scene)
+    played(scenario)
 
 
 def test_a_removal_says_what_it_has_seen_and_asks_nothing_where_nothing_is() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         cart = db.set(KEY)
         await cart.add("milk", "tea")
         assert not await cart.remove("salt")
@@ -108,29 +108,29 @@ def test_a_removal_says_what_it_has_seen_and_asks_nothing_where_nothing_is() -> 
         assert {command.kind for command in written} == {Kind.UPDATE}
         assert await db.delete(KEY) and not await db.delete(KEY) and not await db.exists(KEY)
 
-    played(scene)
+    played(scenario)
 
 
 def test_several_siblings_are_one_value() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.set(KEY).add("milk")
         group, lone = cluster.group(KEY), dict(cluster.group(KEY).known)
         await db.set(KEY).add("tea")
-        heard, group.known = group.known, lone
-        cluster.lives += 1  # somebody who has not heard of the tea
+        received, group.known = group.known, lone
+        cluster.starts += 1  # somebody who has not heard of the tea
         await db.set(KEY).add("salt")
-        group.known = {KEY: merged(heard[KEY], group.known[KEY])}
+        group.known = {KEY: merged(received[KEY], group.known[KEY])}
         assert len(group.known[KEY].siblings) == 2
         record = await db.read(KEY)
         assert record.value == b'["milk","salt","tea"]' == await db.get(KEY) and len(record.siblings) == 1
         assert [pair async for pair in db.scan()] == [(KEY, b'["milk","salt","tea"]')]
         assert await db.get_many([KEY]) == {KEY: b'["milk","salt","tea"]'}
 
-    played(scene)
+    played(scenario)
 
 
 def test_nonsense_is_refused_before_anything_is_sent() -> None:
-    async def scene(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).value()
         before = sum(len(node.requests) for node in cluster.nodes.values())
         for nonsense in (
@@ -146,4 +146,4 @@ def test_nonsense_is_refused_before_anything_is_sent() -> None:
             db.map(KEY)[7]  # type: ignore[index]
         assert sum(len(node.requests) for node in cluster.nodes.values()) == before
 
-    played(scene)
+    played(scenario)

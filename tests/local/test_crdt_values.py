@@ -94,14 +94,14 @@ def test_maps_of_all(db: Space[bytes]) -> None:
 
 
 def test_the_asynchronous_face(tmp_path: Any) -> None:
-    async def scene() -> None:
+    async def scenario() -> None:
         async with await kvstore.open_async(tmp_path / "node") as db:
             await asyncio.gather(*(db.counter("n").add(i) for i in range(100)))
             assert await db.counter("n").value() == 4950
             await db.map("m")["tags"].add("x")
             assert await db.map("m").value() == {"tags": {"x"}}
 
-    asyncio.run(scene())
+    asyncio.run(scenario())
 
 
 def test_another_type_is_refused(db: Space[bytes]) -> None:

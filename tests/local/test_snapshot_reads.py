@@ -14,7 +14,7 @@ from kvstore.core.errors import HistoryGone, InvalidRequest, KvError
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.topology import Topology
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 LETTERS = "abcdefgh"
 
 
@@ -109,11 +109,11 @@ def test_a_history_is_there_when_the_database_is_opened_again(tmp_path: Path) ->
         for value in (b"1", b"2", b"3"):
             db.put("key", value)
         db.delete("key")
-        told = db.history("key")
-        assert [record.value for record in told] == [None, b"3", b"2", b"1"]
+        reported = db.history("key")
+        assert [record.value for record in reported] == [None, b"3", b"2", b"1"]
     with kvstore.open(tmp_path / "notes") as db:
-        assert db.history("key") == told
-        assert db.get("key", as_of=told[2]) == b"2"
+        assert db.history("key") == reported
+        assert db.get("key", as_of=reported[2]) == b"2"
 
 
 @pytest.fixture
@@ -124,7 +124,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 @pytest.mark.cluster
 def test_the_same_on_a_cluster_whose_leaders_move(cluster: LocalCluster) -> None:
-    with Client(cluster.url, timeout=PATIENCE_S) as writer, Client(cluster.url, timeout=PATIENCE_S) as reader:
+    with Client(cluster.url, timeout=TIMEOUT_S) as writer, Client(cluster.url, timeout=TIMEOUT_S) as reader:
         writer.create_keyspace("letters", history_versions=100_000)
         db = reader.keyspace("letters")
         with writing(writer.keyspace("letters")):

@@ -13,7 +13,7 @@ from google.protobuf.message import Message
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import PATIENCE_S, Stage, staged
+from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
 
 BORDERS = {
     FieldDescriptor.TYPE_UINT32: [1, (1 << 31) - 1, 1 << 31, (1 << 32) - 1],
@@ -42,9 +42,9 @@ ANSWERED = {"OK", "INVALID_ARGUMENT", "FAILED_PRECONDITION", "OUT_OF_RANGE", "NO
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    async with staged(tmp_path, 1) as stage:
-        yield stage
+async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
+    async with running_cluster(tmp_path, 1) as cluster:
+        yield cluster
 
 
 def variants(request: Message) -> Iterator[tuple[str, Message]]:
@@ -72,9 +72,9 @@ def variants(request: Message) -> Iterator[tuple[str, Message]]:
             yield f"{'.'.join(map(str, path))}.{field.name}={border}", changed
 
 
-async def status_of(stage: Stage, name: str, request: Any) -> str:
+async def status_of(cluster: InProcessCluster, name: str, request: Any) -> str:
     """How the call ends; of a stream, after its first reply."""
-    call = getattr(stage.kv(), name)(request, timeout=PATIENCE_S)
+    call = getattr(cluster.kv(), name)(request, timeout=TIMEOUT_S)
     try:
         await (call.read() if hasattr(call, "read") else call)
     except grpc.aio.AioRpcError as error:
@@ -85,31 +85,33 @@ async def status_of(stage: Stage, name: str, request: Any) -> str:
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
-async def test_integers_at_their_borders_end_in_an_answer_or_a_typed_error(stage: Stage, mode: str) -> None:
-    await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
-    asked = []
+async def test_integers_at_their_borders_end_in_an_answer_or_a_typed_error(
+    cluster: InProcessCluster, mode: str
+) -> None:
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
+    requested = []
     for name, request in REQUESTS.items():
         for what, changed in variants(request):
             if name == "Transact":
                 changed.puts[0].keyspace = mode  # type: ignore[attr-defined]
             else:
                 changed.keyspace = mode  # type: ignore[attr-defined]
-            asked.append((f"{name} {what}", status_of(stage, name, changed)))
-    ends = await asyncio.gather(*(status for _, status in asked))
-    wrong = {what: status for (what, _), status in zip(asked, ends, strict=True) if status not in ANSWERED}
+            requested.append((f"{name} {what}", status_of(cluster, name, changed)))
+    ends = await asyncio.gather(*(status for _, status in requested))
+    wrong = {what: status for (what, _), status in zip(requested, ends, strict=True) if status not in ANSWERED}
     assert not wrong
-    assert not stage.one.ended.done(), "the node must not end"
+    assert not cluster.one.ended.done(), "the node must not end"
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 @pytest.mark.parametrize("client", [1 << 63, CLIENT_ID_MAX])
-async def test_operation_ids_may_use_all_their_bits(stage: Stage, mode: str, client: int) -> None:
+async def test_operation_ids_may_use_all_their_bits(cluster: InProcessCluster, mode: str, client: int) -> None:
     """A client draws them as unsigned numbers of 64 bits."""
-    kv = stage.kv()
-    await stage.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
+    kv = cluster.kv()
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
     operation = pb.OperationId(client=client, sequence=(1 << 64) - 1)
     put = pb.PutRequest(keyspace=mode, key=b"k", value=b"v", operation=operation)
     written = await kv.Put(put)
     assert (await kv.Put(put)).version == written.version, "a retry gets the first answer"
-    told = await kv.Outcome(pb.OutcomeRequest(keyspace=mode, key=b"k", operation=operation))
-    assert told.outcome == pb.OutcomeReply.OUTCOME_WRITTEN
+    reported = await kv.Outcome(pb.OutcomeRequest(keyspace=mode, key=b"k", operation=operation))
+    assert reported.outcome == pb.OutcomeReply.OUTCOME_WRITTEN

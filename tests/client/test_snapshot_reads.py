@@ -11,7 +11,7 @@ from tests.client.virtual_client import play
 
 
 def test_every_way_to_read_shows_one_instant() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put_many({"a": b"1", "b": b"1", "gone": b"1"})
         stamp = max(group.stamp for group in cluster.groups.values())
         for group in cluster.groups.values():
@@ -36,11 +36,11 @@ def test_every_way_to_read_shows_one_instant() -> None:
         with pytest.raises(InvalidRequest, match="is read-only"):
             await past.put("a", b"3")
 
-    play(scene)
+    play(scenario)
 
 
 def test_reads_of_many_instants_leave_nothing_behind() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         await db.get("a")
         kept = len(db._dispatcher.batchers._reads)
@@ -48,11 +48,11 @@ def test_reads_of_many_instants_leave_nothing_behind() -> None:
             await db.get("a", as_of=1_700_000_000 + seconds)
         assert len(db._dispatcher.batchers._reads) == kept
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_past_that_is_gone_is_told_at_once() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         def gone(call: pb.Call) -> HistoryGone | bool:
             return HistoryGone("too long ago") if call.read.level == pb.READ_LEVEL_SNAPSHOT else False
 
@@ -61,11 +61,11 @@ def test_a_past_that_is_gone_is_told_at_once() -> None:
         with pytest.raises(HistoryGone, match="too long ago"):
             await db.get("a", as_of="1h")
 
-    play(scene)
+    play(scenario)
 
 
 def test_a_history_is_told_newest_first_with_its_deletions() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         space = db.space("visits:", codec=codecs.json)
         assert await space.history("ada") == []
         versions = [await space.put("ada", number) for number in (1, 2)]
@@ -82,24 +82,24 @@ def test_a_history_is_told_newest_first_with_its_deletions() -> None:
         with pytest.raises(InvalidRequest, match="negative"):
             await space.history("ada", limit=-1)
 
-    play(scene)
+    play(scenario)
 
 
 def test_no_more_is_told_than_the_keyspace_keeps() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for number in range(20):
             await db.put("a", b"%d" % number)
         kept = (await db.info()).history_versions
         assert len(await db.history("a")) == len(await db.history("a", limit=99)) == kept == 16
 
-    play(scene)
+    play(scenario)
 
 
 def test_an_error_of_the_node_reaches_who_asked_for_a_history() -> None:
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.always = lambda call: WrongMode("no leader here")
         with pytest.raises(WrongMode, match="no leader here"):
             await db.history("a")
 
-    play(scene)
+    play(scenario)
