@@ -5,11 +5,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
 from kvstore.core.group_entries import AdoptPartition, Seal
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId
-from kvstore.node.leader import state_machine
+from kvstore.node.leader import partition, state_machine
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.sealed_rows import SealedRows
@@ -62,6 +62,11 @@ RULES = (
         replace_with(PartitionGroup, "accepts_writes", _write_while_sealing),
     ),
     Rule(
+        "spanning-writes-are-checked",
+        "A leader proposes a write that spans partitions only if all of them are open in its group.",
+        replace_with(partition, "check_spanning_write", do_nothing),
+    ),
+    Rule(
         "no-reads-after-the-seal",
         "A replica that has applied a seal serves no reads of the partition.",
         replace_with(LeaderPartitionReads, "state", property(lambda self: _ignore_seal(self.carrier, self.group))),
@@ -74,7 +79,7 @@ RULES = (
     Rule(
         "adopt-what-is-flushed",
         "A partition is handed over only after its rows are complete on disk.",
-        replace_with(PartitionGroup, "flushed_seal", _unflushed_seal),
+        combine(*(replace_with(kind, "flushed_seal", _unflushed_seal) for kind in (PartitionGroup, SharedGroup))),
     ),
     Rule(
         "unseal-only-what-is-cancelled",

@@ -121,7 +121,8 @@ class Registers(Workload):
             case "pair":
                 await self._write_pair(me)
             case "many":
-                await self._write_many(me, key)
+                keys = me.rng.sample(self.keys, min(len(self.keys), BATCH_MAX))  # their calls may span partitions
+                await (self._write_many(me, keys) if me.rng.random() < 0.7 else self._get_many(me, keys))
             case _:
                 change = self._change(me, kind, key)
                 await me.call(*change.request, self._send(me, change))
@@ -137,15 +138,17 @@ class Registers(Workload):
 
     async def _get_pair(self, me: RecordingClient) -> None:
         pair = me.rng.choice(self.pairs)
-
-        async def read() -> Sequence[Answer]:
-            records = await me.db.read_many(pair)
-            return [Answer(self._remember(me, key, records[key]).value) for key in pair]
-
-        answers = await me.call_many([Request("get", key, None) for key in pair], read())
+        answers = await self._get_many(me, pair)
         values = [answer.output for answer in answers if answer is not None]
         if len(set(values)) > 1:
             self._torn_pairs.append(f"{me.name} found {values} under {pair}")
+
+    async def _get_many(self, me: RecordingClient, keys: Sequence[str]) -> Sequence[Answer | None]:
+        async def read() -> Sequence[Answer]:
+            records = await me.db.read_many(keys)
+            return [Answer(self._remember(me, key, records[key]).value) for key in keys]
+
+        return await me.call_many([Request("get", key, None) for key in keys], read())
 
     async def _read_stale(self, me: RecordingClient, kind: str, key: str) -> None:
         if kind == "follower read":
@@ -212,11 +215,9 @@ class Registers(Workload):
         changes = [self._change(me, kind, key, value, ttl_ms) for key in pair]
         await me.call_many([change.request for change in changes], self._send_batch(me, changes, atomic=True))
 
-    async def _write_many(self, me: RecordingClient, first: str) -> None:
-        """Write several keys of one partition in a batch that is not atomic."""
-        keys = [key for key in self.keys if self._partition_of(key) == self._partition_of(first)]
-        picked = me.rng.sample(keys, min(len(keys), BATCH_MAX))
-        changes = [self._change(me, me.rng.choice(("put", "delete", "cas")), key) for key in picked]
+    async def _write_many(self, me: RecordingClient, keys: Sequence[str]) -> None:
+        """Write several keys in a batch that is not atomic."""
+        changes = [self._change(me, me.rng.choice(("put", "delete", "cas")), key) for key in keys]
         await me.call_many([change.request for change in changes], self._send_batch(me, changes, atomic=False))
 
     async def _send_batch(

@@ -65,7 +65,7 @@ class Status(IntEnum):
     ABORTED = 9  # a transaction whose coordinator was lost before it was decided
 
 
-_PUT: Final = int(Kind.PUT)
+_PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
 _WRITTEN: Final = int(Status.WRITTEN)
 
 
@@ -118,12 +118,12 @@ class CommandBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0
     @property
     def is_unconditional_write(self) -> bool:
         """Whether all commands are unconditional puts, which succeed whatever the keys hold."""
-        return not any(command.condition != Condition.NONE or command.kind != Kind.PUT for command in self.commands)
+        return not any(command.condition or command.kind != _PUT for command in self.commands)
 
     @property
     def frees_space(self) -> bool:
         """Whether it needs no disk space."""
-        return all(command.kind == Kind.DELETE for command in self.commands)
+        return all(command.kind == _DELETE for command in self.commands)
 
     def part(self, start: int, end: int) -> "CommandBatch":
         """Return the commands from `start` to before `end`."""
@@ -350,9 +350,9 @@ def check_command(command: Command, value_bytes_max: int) -> None:
     check_key(command.key)
     if len(command.value) > value_bytes_max:
         raise ValueTooLarge(key=command.key, size=len(command.value), limit=value_bytes_max)
-    if not 0 <= command.kind <= Kind.UPDATE or command.condition not in (0, 1, 2):
+    if not 0 <= command.kind <= _UPDATE or command.condition not in (0, 1, 2):
         raise InvalidRequest(f"command kind {command.kind} with condition {command.condition} does not exist")
-    if command.kind == Kind.UPDATE:
+    if command.kind == _UPDATE:
         updates.decode(command.value)
     if not 0 <= command.ttl_ms <= TTL_MS_MAX or (command.ttl_ms and command.kind != Kind.PUT):
         raise InvalidRequest(f"a ttl of {command.ttl_ms} ms: only puts have one, of 1 to {TTL_MS_MAX} ms (ten years)")

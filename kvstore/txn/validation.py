@@ -20,6 +20,7 @@ SHARE_BYTES_MAX: Final = 2 * REQUEST_BYTES_MAX
 """Limit of the bytes that the writes of one share may have together: small updates can produce large values, and the
 decision is one log entry that contains all of them.
 """
+_DELETE, _UPDATE = int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
 
 
 class Rows(Protocol):
@@ -53,20 +54,24 @@ class ValidationFailure(NamedTuple):
 
 def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Rows) -> ValidationFailure | None:
     """Return the first precondition that does not hold, or None."""
-    place = 0
+    place, has_prepared = 0, bool(prepared_locks.prepared)
     for check in share.checks:
-        if prepared_locks.writer_of(check.key) is not None or rows.stamp_of(check.key) != check.stamp:
+        if (has_prepared and prepared_locks.writer_of(check.key) is not None) or rows.stamp_of(
+            check.key
+        ) != check.stamp:
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     for each in share.ranges:
         if prepared_locks.writes_in(each.start, each.end) or rows.digest(each.start, each.end) != each.digest:
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
+    if not has_prepared and not share.snapshot:
+        return None
     unchanged = {check.key for check in share.checks if 0 < check.stamp <= share.snapshot}
     for command in share.commands:
-        if prepared_locks and prepared_locks.blocks_write(command.key):
+        if has_prepared and prepared_locks.blocks_write(command.key):
             return ValidationFailure(Status.CONFLICT.value, place)
-        is_unchanged = not share.snapshot or command.kind == Kind.UPDATE or command.key in unchanged
+        is_unchanged = not share.snapshot or command.kind == _UPDATE or command.key in unchanged
         if not is_unchanged and rows.changed_after(command.key, share.snapshot):
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
@@ -86,14 +91,14 @@ def writes_of(
     for place in places:
         command = share.commands[place]
         kind, value = command.kind, command.value
-        if kind == Kind.UPDATE:
+        if kind == _UPDATE:
             updated = rows.value_after(command.key, value, stamp + place)
             if isinstance(updated, Refusal):
                 if updated.status == Status.NOT_FOUND:
                     continue
                 return ValidationFailure(updated.status, len(share.checks) + len(share.ranges) + place)
             kind, value = (Kind.DELETE.value, b"") if updated is None else (Kind.PUT.value, updated)
-        elif kind == Kind.DELETE and not rows.stamp_of(command.key):
+        elif kind == _DELETE and not rows.stamp_of(command.key):
             continue
         size += len(value)
         if share.anchor and size > SHARE_BYTES_MAX:

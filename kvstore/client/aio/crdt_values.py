@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from kvstore.client.aio.view import View, check_size
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.method_hints import takes_no_value
-from kvstore.client.options import ReadMode, Ttl, ttl_ms_of
+from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.records import Written
 from kvstore.client.rpc.bulk import acquire_capacity
 from kvstore.client.rpc.read_requests import Row
@@ -36,7 +36,6 @@ from kvstore.core.errors import Corruption, InvalidRequest, KvError, Preconditio
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX
 from kvstore.core.versions import Version
-from kvstore.v1 import kv_pb2 as pb
 
 # ── crdt updates ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -108,7 +107,7 @@ class AsyncCrdtMixin(View[V]):
                 "counter has no sum at the time of one, and no ttl; use `add` without one and `value`"
             )
         writes = self._dispatcher.batchers.writes(route, self._options.write_mode(route.info))
-        reads = self._dispatcher.batchers.reads(route, ReadMode(pb.READ_LEVEL_SNAPSHOT), full=True)
+        reads = self._dispatcher.batchers.snapshot_reads(route, 0)
         weight = len(stored) + OPERATION_BYTES + route.value_bytes
         for tries in count(1):
             await acquire_capacity(self._dispatcher, route, 1, weight, deadline)

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 
 LATEST = ReadMode(pb.READ_LEVEL_LINEARIZABLE)
+SNAPSHOT_BATCHERS_MAX = 32
 
 
 class Batcher:
@@ -132,8 +133,10 @@ class ReadBatcher(Batcher):
 
     __slots__ = ("_mode", "reads_latest")
 
-    def __init__(self, dispatcher: "RequestDispatcher", route: Route, mode: ReadMode, full: bool) -> None:
-        super().__init__(dispatcher, route, full, not full and reads_may_span(route, mode))
+    def __init__(
+        self, dispatcher: "RequestDispatcher", route: Route, mode: ReadMode, full: bool, may_span: bool
+    ) -> None:
+        super().__init__(dispatcher, route, full, may_span and reads_may_span(route, mode))
         self._mode = mode
         self.reads_latest = not route.is_leaderless and mode == LATEST
         """Whether its reads are linearizable and have no other options."""
@@ -173,6 +176,7 @@ class Batchers:
         self._dispatcher = dispatcher
         self._writes: dict[tuple[Route, WriteMode, bool, type[Writes]], WriteBatcher] = {}
         self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher] = {}
+        self._snapshot_reads: dict[tuple[Route, int], ReadBatcher] = {}
 
     def writes(
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[Writes] = Writes
@@ -189,15 +193,27 @@ class Batchers:
 
     def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher:
         if mode.session is not None:
-            make = partial(ReadBatcher, self._dispatcher, route, mode, full)
+            make = partial(ReadBatcher, self._dispatcher, route, mode, full, False)
             return mode.session.batcher((route, mode, full), make)
         if mode.as_of:  # not kept: there would be one for each instant
-            return ReadBatcher(self._dispatcher, route, mode, full)
+            return ReadBatcher(self._dispatcher, route, mode, full, not full)
         batcher = self._reads.get((route, mode, full))
         if batcher is None:
             self._reads = {key: batcher for key, batcher in self._reads.items() if key[0].is_valid}
-            batcher = ReadBatcher(self._dispatcher, route, mode, full)
+            batcher = ReadBatcher(self._dispatcher, route, mode, full, not full)
             self._reads[route, mode, full] = batcher
+        return batcher
+
+    def snapshot_reads(self, route: Route, as_of: int) -> ReadBatcher:
+        """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only the stamp applies to
+        every key. Transactions that began with the same response have the same snapshot, and share batches.
+        """
+        batcher = self._snapshot_reads.get((route, as_of))
+        if batcher is None:
+            if len(self._snapshot_reads) >= SNAPSHOT_BATCHERS_MAX:
+                del self._snapshot_reads[next(iter(self._snapshot_reads))]
+            mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
+            batcher = self._snapshot_reads[route, as_of] = ReadBatcher(self._dispatcher, route, mode, True, True)
         return batcher
 
 

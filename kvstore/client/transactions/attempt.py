@@ -5,7 +5,7 @@ from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, Final
 
-from kvstore.client.options import Acks, ReadMode, WriteMode
+from kvstore.client.options import Acks, WriteMode
 from kvstore.client.rpc.bulk import acquire_capacity
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import OPERATION_BYTES, copy_error
@@ -59,8 +59,6 @@ class Isolation(StrEnum):
 
 
 _SERIALIZABLE, _PESSIMISTIC = Isolation.SERIALIZABLE, Strategy.PESSIMISTIC
-_FIRST_READ: Final = ReadMode(pb.READ_LEVEL_SNAPSHOT)
-"""The mode of a read whose response determines the snapshot."""
 _MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS_UNSPECIFIED)
 
 
@@ -151,7 +149,7 @@ class Attempt:
         until the end.
         """
         self.check(route)
-        own = self.read_write_set.part(route.group_of(key)).writes.get(key)
+        own = self.read_write_set.part(route.group_of(key)).writes.get(key) if self.read_write_set.writes else None
         if own is not None and own.kind != Kind.UPDATE:
             return apply_own_write(key, None, own)
         return apply_own_write(key, await self._read_committed(route, key, deadline, exclusive), own)
@@ -209,10 +207,10 @@ class Attempt:
         self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool
     ) -> tuple[Stored | None, int]:
         deadline, weight = min(deadline, self.expires_at), len(key) + OPERATION_BYTES + route.value_bytes
-        await acquire_capacity(self.dispatcher, route, 1, weight, deadline)
+        if not (route.is_valid and self.dispatcher.in_flight_limit.try_acquire(1, weight)):
+            await acquire_capacity(self.dispatcher, route, 1, weight, deadline)
         if not locks:  # batched with all other reads of the same snapshot
-            mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=self.as_of) if self.as_of else _FIRST_READ
-            batcher = self.dispatcher.batchers.reads(route, mode, full=True)
+            batcher = self.dispatcher.batchers.snapshot_reads(route, self.as_of)
             found, receipt = await batcher.add_in_full(key, deadline, weight)
             assert not isinstance(found, Versions), "there is a leader"
             return found, receipt.stamp

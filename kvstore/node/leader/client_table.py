@@ -25,8 +25,8 @@ from bisect import bisect
 from collections.abc import Iterator
 from heapq import merge
 from itertools import islice
+from operator import itemgetter
 from struct import Struct
-from typing import NamedTuple
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import SEQUENCE_MAX, StampRun, Status
@@ -63,17 +63,11 @@ _RUN = Struct(">BBBQQ")
 _WRITTEN = Status.WRITTEN.value
 
 
-class Part(NamedTuple):
-    """A run of answers, or one answer, inside one row."""
-
-    first: int
-    """Sequence of the first operation."""
-    more: int
-    """Number of operations after the first."""
-    status: int
-    stamp: int
-    """Stamp of the last operation; `decided` belongs to it, too."""
-    decided: int
+Part = tuple[int, int, int, int, int]
+"""A run of answers, or one answer, inside one row: the sequence of the first operation, the number of operations after
+it, their status, and `stamp` and `decided` of the last one.
+"""
+_decided = itemgetter(4)
 
 
 class Recent:
@@ -127,25 +121,24 @@ class Recent:
 
     def _parts_of_runs(self) -> Iterator[Part]:
         for first, count, stamp in self._runs:
+            if count == 1:
+                yield first, 0, _WRITTEN, stamp, stamp
+                continue
             shift, end = stamp - first, first + count
             while first < end:
                 last = min(end - 1, first | ROW_SEQUENCES - 1)
-                yield Part(first, last - first, _WRITTEN, last + shift, last + shift)
+                yield first, last - first, _WRITTEN, last + shift, last + shift
                 first = last + 1
 
     def _parts_of_single(self) -> Iterator[Part]:
         for sequence, answer in self.single.items():
-            yield Part(sequence, 0, answer[0], answer[1], answer[-1])
+            yield sequence, 0, answer[0], answer[1], answer[-1]
 
     def free_memory(self, deferred_free: DeferredFree) -> None:
         """Hand the memory over to be freed. The object must not be used afterwards."""
         deferred_free.add(self.single)
         deferred_free.add(self._runs)
         deferred_free.add(self._firsts)
-
-
-def _decided(part: Part) -> int:
-    return part.decided
 
 
 class Window:
@@ -307,17 +300,19 @@ class ClientTable:
         self._flushing, self._rows_read = {}, {}
 
     def _put_rows(self, batch: Batch, client: int, parts: list[Part]) -> None:
-        rows: dict[int, list[bytes]] = {}
+        rows: dict[int, bytes] = {}
         for first, more, status, stamp, decided in parts:
             offset = first % ROW_SEQUENCES
-            rows.setdefault(first - offset, []).append(_RUN.pack(offset, more, status, stamp, decided))
-        for start, runs in rows.items():
-            key = outcome_key(self._data, client, start)
-            before = self._slice_rows.get(key) or self._engine.get(key)
+            rows[first - offset] = rows.get(first - offset, b"") + _RUN.pack(offset, more, status, stamp, decided)
+        prefix = outcome_key(self._data, client, 0)[:-8]
+        keys, bodies = [prefix + start.to_bytes(8, "big") for start in rows], list(rows.values())
+        for place, stored in enumerate(self._engine.get_many(keys)):
+            before = self._slice_rows.get(keys[place], stored)
             if before is not None:
-                runs.insert(0, self._unsealed(before))
-            self._slice_rows[key] = sealed = seal(b"".join(runs))
-            batch.put(key, sealed)
+                bodies[place] = self._unsealed(before) + bodies[place]
+        records = list(map(seal, bodies))
+        self._slice_rows.update(zip(keys, records, strict=True))
+        batch.put_all(keys, records)
 
     def _unsealed(self, row: bytes) -> bytes:
         """Return the content of a row; nothing if it is damaged beyond repair. Raises Corruption."""

@@ -31,6 +31,7 @@ have this cost.
 """
 
 from array import array
+from itertools import compress
 from struct import Struct
 from typing import NamedTuple
 
@@ -44,6 +45,7 @@ from kvstore.node.leader.row_format import (
     DROPPED,
     behind_of,
     expiry_of,
+    pack_all_superseded,
     pack_current,
     pack_currents,
     pack_superseded,
@@ -63,6 +65,7 @@ SCARCE_BYTES = 8 << 20
 """While the disk has less than this left, older versions are not written."""
 
 _APPLIED = Struct(">QQ")
+_STAMP = Struct(">Q")
 _META = Struct(">QQQQQQ")
 
 
@@ -177,14 +180,16 @@ class Flush:
             for place, (key, number) in enumerate(zip(keys, table.numbers[begin:end], strict=True)):
                 if self._exceeds_count(key, number):
                     records[place] = None
-        deleted = [value is None for value in table.values[begin:end]] if table.deletes else [False] * len(keys)
-        if self._drops_history:  # the same that `PartitionRows.collect` leaves of them
-            records = [DROPPED if record and by else None for record, by in zip(records, deleted, strict=True)]
-        columns = zip(keys, records, deleted, strict=True)
-        rows = [pack_superseded(key, record, by) for key, record, by in columns if record is not None]
-        kept = [stamp for stamp, record in zip(stamps, records, strict=True) if record is not None]
+        if table.deletes or self._drops_history:
+            deleted = [value is None for value in table.values[begin:end]]
+            if self._drops_history:  # the same that `PartitionRows.collect` leaves of them
+                records = [DROPPED if record and by else None for record, by in zip(records, deleted, strict=True)]
+            columns = zip(keys, records, deleted, strict=True)
+            rows = [pack_superseded(key, record, by) for key, record, by in columns if record]
+        else:
+            rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
         history = history_prefix(self._data)
-        batch.put_all([history + stamp.to_bytes(8, "big") for stamp in kept], rows)
+        batch.put_all(list(map(history.__add__, map(_STAMP.pack, compress(stamps, records)))), rows)
         return end - begin
 
     def _superseded(self, keys: list[bytes], older: "array[int]") -> list[bytes | None]:

@@ -163,15 +163,21 @@ class PartitionGroup(RaftGroup):
 
     def state_of(self, partition: GroupId) -> PartitionState | None:
         """Return the state of a partition; None while it is not open, or sealed."""
-        state = self._state
-        found = state.partition(partition) if isinstance(state, SharedState) else state
-        return None if found is None or found.seal is not None else found
+        state = self._single_state
+        return None if state is None or state.seal is not None else state
+
+    @property
+    def _single_state(self) -> PartitionState | None:
+        assert not isinstance(self._state, SharedState), "a shared group finds the states of its partitions itself"
+        return self._state
 
     def with_open_transactions(self) -> list[GroupId]:
         """Return the partitions that have open transactions and are not sealed."""
-        state = self._state
-        found = state.with_open_transactions() if isinstance(state, SharedState) else [self.group]
-        return [each for each in found if (own := self.state_of(each)) is not None and own.open]
+        states = {each: self.state_of(each) for each in self._may_have_transactions()}
+        return [each for each, state in states.items() if state is not None and state.open]
+
+    def _may_have_transactions(self) -> list[GroupId]:
+        return [self.group]
 
     def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
         """Whether this leader, which has applied its log, may propose writes for a partition with this `state_of`."""
@@ -373,16 +379,12 @@ class PartitionGroup(RaftGroup):
 
     def seals(self) -> dict[GroupId, Seal]:
         """Return the sealed partitions."""
-        state = self._state
-        if isinstance(state, SharedState):
-            return state.seals()
+        state = self._single_state
         return {} if state is None or state.seal is None else {self.group: state.seal}
 
     def flushed_seal(self, partition: GroupId) -> Seal | None:
         """Return the seal of a partition if its rows are complete, so that another group can take them over."""
-        state = self._state
-        if isinstance(state, SharedState):
-            return state.flushed_seal(partition)
+        state = self._single_state
         return state.seal if state is not None and state.is_frozen else None
 
     # ── committed entries ────────────────────────────────────────────────────────────────────────────────────────

@@ -124,6 +124,12 @@ def pack_superseded(key: bytes, record: bytes, by_tombstone: bool) -> bytes:
     return _SUPERSEDED.pack(by_tombstone, len(key)) + key + record
 
 
+def pack_all_superseded(keys: list[bytes], records: list[bytes]) -> list[bytes]:
+    """Pack many versions whose successors are no tombstones."""
+    heads = map(_SUPERSEDED.pack, repeat(0), map(len, keys))
+    return list(map(b"".join, zip(heads, keys, records, strict=True)))
+
+
 def unpack_superseded(row: bytes) -> Superseded:
     """Split a row. Raises Corruption if that is impossible; the record inside is verified when it is read."""
     if len(row) < _SUPERSEDED.size:

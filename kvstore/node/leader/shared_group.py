@@ -15,6 +15,7 @@ from kvstore.core.group_entries import (
     OpenPartitions,
     PartitionChange,
     PartitionSettings,
+    Seal,
     Share,
     encode_entry,
 )
@@ -98,6 +99,19 @@ class SharedGroup(PartitionGroup):
     def waits_for_first_partition(self) -> bool:
         """Whether the metadata assigns partitions to the group, and its log has not opened any yet."""
         return bool(self.size) and not self._rows and self._metadata.hand_over is None
+
+    def state_of(self, partition: GroupId) -> PartitionState | None:
+        state = self._state.partition(partition) if isinstance(self._state, SharedState) else None
+        return None if state is None or state.seal is not None else state
+
+    def _may_have_transactions(self) -> list[GroupId]:
+        return [] if self.shared_state is None else self.shared_state.with_open_transactions()
+
+    def seals(self) -> dict[GroupId, Seal]:
+        return {} if self.shared_state is None else self.shared_state.seals()
+
+    def flushed_seal(self, partition: GroupId) -> Seal | None:
+        return None if self.shared_state is None else self.shared_state.flushed_seal(partition)
 
     def has_row(self, partition: GroupId) -> bool:
         return partition in self._rows

@@ -55,6 +55,9 @@ from kvstore.storage.partition_rows import NO_DATA, PartitionRow, load_seal
 
 RECLAIMED_AT_ONCE = 8
 """Partitions whose outdated rows one call of `reclaim` removes."""
+SPARSE_PARTITIONS_MIN = 256
+SPARSE_ROWS_MAX = 32
+"""The flush of a partition takes as long as that of this many rows, before it has written any."""
 _META = Struct(">QQQQQQ")
 
 
@@ -126,8 +129,10 @@ class SharedState:
         """Why the state of a partition could not be opened. The caller has to handle it at the end of the step."""
         self._sealed: dict[GroupId, PartitionState] = {}
         self.deferred_free = DeferredFree()
-        self.dirty_rows = 0
-        """Writes that are in no flush yet."""
+        self.dirty_rows = self.dirty_bytes = 0
+        """Number and approximate size of the writes that are in no flush yet."""
+        self.flushing_bytes = 0
+        """Approximate size of the writes of those partitions whose flush is in progress."""
         self._states: dict[GroupId, PartitionState] = {}
         self._dirty: dict[GroupId, PartitionState] = {}
         self._expiring: dict[GroupId, PartitionState] = {}
@@ -135,7 +140,6 @@ class SharedState:
         self._with_transactions: dict[GroupId, PartitionState] = {}
         self._redo_until = Index(0)
         self._flush_end: GroupMeta | None = None
-        self._flushing: list[PartitionState] = []
         self._unfinished: list[PartitionState] = []
         self._in_slice: list[PartitionState] = []
         self.has_slices = False
@@ -324,10 +328,11 @@ class SharedState:
                 state is not None
                 and type(batch) is PutBatch
                 and state.applied.index < index + state.offset
-                and state.apply_new_puts(index, stamp + start, batch, start, end)
+                and (size_bytes := state.apply_new_puts(index, stamp + start, batch, start, end))
             ):
                 dirty[partition] = state
                 self.dirty_rows += count
+                self.dirty_bytes += size_bytes
             else:
                 (found,) = self._apply_batches(index, partition, stamp + start, [batch.part(start, end)], touched)
                 others.append((start, end, found))
@@ -351,11 +356,18 @@ class SharedState:
         state = self._partition(partition)
         if state is None or state.has_applied(index):
             return [None] * len(batches)
-        rows = state.dirty_rows
+        before = state.dirty_size
         answers = state.apply_batches(index, stamp, batches)
-        self.dirty_rows += state.dirty_rows - rows
-        touched[partition] = self._dirty[partition] = state
+        self._add_dirty(partition, state, before)
+        touched[partition] = state
         return answers
+
+    def _add_dirty(self, partition: GroupId, state: PartitionState, before: tuple[int, int]) -> None:
+        """Count what a partition has applied since its `dirty_size` was `before`."""
+        rows, size_bytes = state.dirty_size
+        self._dirty[partition] = state
+        self.dirty_rows += rows - before[0]
+        self.dirty_bytes += size_bytes - before[1]
 
     def _count(self, share: Share) -> None:
         """Count a share for its keyspace."""
@@ -375,25 +387,27 @@ class SharedState:
     ) -> list[Answers | None]:
         """Apply the shares of a transaction, all or none."""
         parts: list[JointShare] = []
-        rows: list[int] = []
-        for share, batch in zip(shares, list(islice(known, len(shares))), strict=True):
+        sizes: list[tuple[int, int]] = []
+        for share in shares:
             self._count(share)
-            state = self._partition(share.partition)
+            state, batch = self._partition(share.partition), next(known)
             assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
-            if state is None:  # the group was never sent this partition, because it was dropped before
-                return [None] * len(shares)
-            is_ahead = state.has_applied(index) and share.partition not in touched
-            if not is_ahead:
-                state.begin_entry(index, share.first_stamp)
-            parts.append(JointShare(state, batch, share.first_stamp, is_ahead))
-            rows.append(state.dirty_rows)
-        answers = apply_together(parts)
-        for share, part, before in zip(shares, parts, rows, strict=True):
+            if state is not None:
+                parts.append(JointShare(state, batch, share.first_stamp, state.has_applied(index)))
+                sizes.append(state.dirty_size)
+        if len(parts) < len(shares):  # the group was never sent a partition, because it was dropped before
+            return [None] * len(shares)
+        for part in parts:
             if not part.is_ahead:
-                part.state.end_entry(share.first_stamp + len(part.share))
-                self.dirty_rows += part.state.dirty_rows - before
-                touched[share.partition] = self._dirty[share.partition] = part.state
-        return [None if answer is None else [answer] for answer in answers]
+                part.state.begin_entry(index, part.stamp)
+        answers: list[Answers | None] = []
+        for share, part, before, answer in zip(shares, parts, sizes, apply_together(parts), strict=True):
+            answers.append(None if answer is None else [answer])
+            if not part.is_ahead:
+                part.state.end_entry(part.stamp + len(part.share))
+                self._add_dirty(share.partition, part.state, before)
+                touched[share.partition] = part.state
+        return answers
 
     def _apply_change(
         self, position: LogPosition, entry: GroupEntry, change: PartitionChange, touched: dict[GroupId, PartitionState]
@@ -482,25 +496,21 @@ class SharedState:
         return self._flush_end.applied
 
     @property
-    def dirty_bytes(self) -> int:
-        """Approximate size of everything that was applied and is in no flush yet."""
-        return sum(state.dirty_bytes for state in self._dirty.values())
-
-    @property
-    def flushing_bytes(self) -> int:
-        """Approximate size of what the flush in progress writes."""
-        return sum(state.flushing_bytes for state in self._flushing)
+    def is_sparse(self) -> bool:
+        """Whether so many partitions have so few writes each that their flush would be mostly overhead."""
+        return SPARSE_PARTITIONS_MIN <= len(self._dirty) > self.dirty_rows // SPARSE_ROWS_MAX
 
     def begin_flush(self) -> None:
-        """Begin a flush of everything applied so far."""
+        """Begin a flush of everything applied so far. Each partition takes its writes now."""
         assert not self.is_flushing, "one flush at a time"
         self._flush_end = GroupMeta(self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted)
-        self._flushing, self._dirty, self.dirty_rows = list(self._dirty.values()), {}, 0
-        for state in self._flushing:
+        self._unfinished, self._dirty = list(self._dirty.values()), {}
+        self.dirty_rows = self.dirty_bytes = self.flushing_bytes = 0
+        for state in self._unfinished:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
             state.advance_flushed(*self._flushed[:3])
             state.begin_flush()
-        self._unfinished = list(self._flushing)
+            self.flushing_bytes += state.flushing_bytes
         self.has_slices = True
 
     def flush_slice(self, batch: Batch, rows_max: int) -> int:
@@ -513,7 +523,7 @@ class SharedState:
         while self._unfinished and rows < rows_max:
             state = self._unfinished[-1]
             rows += state.flush_slice(batch, rows_max - rows)
-            if state not in self._in_slice:
+            if not self._in_slice or self._in_slice[-1] is not state:
                 self._in_slice.append(state)
             if not state.has_slices:
                 self._unfinished.pop()
@@ -526,11 +536,13 @@ class SharedState:
         """Handle that a slice is on disk. Return whether it was the last one."""
         assert self._flush_end is not None, "no flush is in progress"
         for state in self._in_slice:
-            state.end_slice()
+            size_bytes = state.flushing_bytes
+            if state.end_slice():
+                self.flushing_bytes -= size_bytes
         self._in_slice = []
         if self.has_slices:
             return False
-        self._flushed, self._flush_end, self._flushing = self._flush_end, None, []
+        self._flushed, self._flush_end = self._flush_end, None
         return True
 
     # ── outdated rows ────────────────────────────────────────────────────────────────────────────────────────────

@@ -28,7 +28,7 @@ from kvstore.core.commands import (
 from kvstore.core.crdt.apply import Refusal
 from kvstore.core.errors import Corruption
 from kvstore.core.group_entries import Seal, SealPartition, UnsealPartition, decode_entry, is_group_entry
-from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
+from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry, LogPosition
@@ -75,6 +75,8 @@ AGE_MARGIN_STAMPS = WINDOW_STAMPS // 15
 """A minute. A retry that is accepted must still find its first answer when it gets its stamp, a little later."""
 RUN_WRITES = 2_048
 """Keys are sorted for the flush in runs of this length, as they come."""
+_PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
+_ABSENT = int(Condition.ABSENT)
 
 
 class PartitionState(PartitionRows):
@@ -155,15 +157,17 @@ class PartitionState(PartitionRows):
         self.end_entry(stamp)
         return answers
 
-    def apply_new_puts(self, index: Index, stamp: int, batch: PutBatch, start: int, end: int) -> bool:
+    def apply_new_puts(self, index: Index, stamp: int, batch: PutBatch, start: int, end: int) -> int:
         """Do what `apply_batches` does for the usual part of a batch: puts that are neither retried, redone nor locked.
 
-        Return False, without any effect, for other puts. The caller has to `advance` the state before it is used.
+        Return the bytes that this adds to `dirty_bytes`; 0, without any effect, for other puts. The caller has to
+        `advance` the state before it is used.
         """
         position, window, first = index + self.offset, self._client_table.window(batch.client), batch.first + start
         if first <= window.sequence_max or position <= self._meta.redo_until or self.open.locks.prepared:
-            return False
+            return 0
         table = self._dirty
+        size_bytes = table.size_bytes
         if end - start == 1:
             table.put(batch.keys[start], stamp, batch.values[start])
         else:
@@ -172,17 +176,17 @@ class PartitionState(PartitionRows):
         self.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this method
         if len(table.keys) - self._sorted_keys.count >= RUN_WRITES:
             self._sorted_keys.add(table.keys[self._sorted_keys.count :])
-        return True
+        return table.size_bytes - size_bytes
 
     def begin_entry(self, index: Index, stamp: int) -> None:
         """Prepare for what the entry at `index` has for this partition, from this stamp on."""
-        self.log_time, self.last_change = wall_of(Stamp(stamp)), Index(index + self.offset)
+        self.log_time, self.last_change = stamp >> COUNTER_BITS, index + self.offset  # type: ignore[assignment]
         self.is_redoing = self.last_change <= self._meta.redo_until
 
     def end_entry(self, stamp: int) -> None:
         """Handle that this was applied. `stamp` is the next one."""
-        self.stamp, self.log_time = stamp, wall_of(Stamp(stamp))
-        if len(self._dirty) - self._sorted_keys.count >= RUN_WRITES:
+        self.stamp, self.log_time = stamp, Millis(stamp >> COUNTER_BITS)
+        if len(self._dirty.keys) - self._sorted_keys.count >= RUN_WRITES:
             self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
 
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
@@ -281,7 +285,10 @@ class PartitionState(PartitionRows):
             answer = None if is_new else self._find_answer(batch.client, command.sequence, stamp)
             if answer is None:
                 answer = self._apply_command(command, stamp)
-                window.record_answer(command.sequence, answer)
+                if is_new and not answer[0]:
+                    window.written(command.sequence, 1, stamp)
+                else:
+                    window.record_answer(command.sequence, answer)
             answers.append(answer)
             stamp += 1
         return answers
@@ -321,13 +328,13 @@ class PartitionState(PartitionRows):
         if not command.condition:
             return None
         found = self.stamp_of(command.key)
-        held = found == 0 if command.condition == Condition.ABSENT else found == command.stamp != 0
+        held = found == 0 if command.condition == _ABSENT else found == command.stamp != 0
         return None if held else (Status.FAILED_CONDITION.value, found, stamp)
 
     def _write(self, command: Command, stamp: int, committed: int = 0) -> Answer:
-        if command.kind == Kind.UPDATE:
+        if command.kind == _UPDATE:
             return self._update(command, stamp)
-        if command.kind == Kind.DELETE and not self.stamp_of(command.key):
+        if command.kind == _DELETE and not self.stamp_of(command.key):
             return (Status.NOT_FOUND.value, 0, stamp)
         self.put(command, stamp, committed)
         return (0, stamp)
@@ -356,7 +363,7 @@ class PartitionState(PartitionRows):
         """Write a put or a delete at a stamp. `committed` is when its whole batch or transaction took effect (0:
         `stamp`).
         """
-        if command.kind != Kind.PUT:
+        if command.kind != _PUT:
             self._dirty.put(command.key, stamp, None, 0, committed)
             return
         expires = 0
@@ -470,6 +477,11 @@ class PartitionState(PartitionRows):
     @property
     def dirty_rows(self) -> int:
         return len(self._dirty)
+
+    @property
+    def dirty_size(self) -> tuple[int, int]:
+        """`dirty_rows` and `dirty_bytes`."""
+        return len(self._dirty.keys), self._dirty.size_bytes
 
     @property
     def dirty_bytes(self) -> int:

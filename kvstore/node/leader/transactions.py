@@ -28,7 +28,8 @@ meantime. A share of a larger transaction must not wait, for then two could wait
 another transaction has locked what it writes. (What is prepared refuses it, too, when the log validates it.)
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import repeat
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -174,7 +175,7 @@ def apply_decision_forgotten(state: "PartitionState", forgotten: DecisionForgott
 # ── transactions over several partitions of one group ─────────────────────────────────────────────────────────────────
 
 
-class JointShare(NamedTuple):
+class JointShare(msgspec.Struct, frozen=True, gc=False):
     """The share of one partition. Its writes get stamps from `stamp` on."""
 
     state: "PartitionState"
@@ -191,11 +192,22 @@ def apply_together(shares: list[JointShare]) -> list[Answer | None]:
     partition records the outcome. So when an entry is applied again and one of them was flushed before the crash, its
     record decides for those that were not.
     """
-    first = shares[0]
-    transaction = TransactionId(first.share.client, first.share.sequence)
-    decided = next((each for each in shares if each.is_ahead or each.state.is_redoing), None)
-    if decided is not None:
-        return _redo_together(shares, decided)
+    is_usual = True
+    for each in shares:
+        if each.is_ahead or each.state.is_redoing:
+            return _redo_together(shares, each)
+        is_usual = is_usual and each.state.takes_at_once(each.share)
+    earlier = None if is_usual else _without_validation(shares)
+    if earlier is not None:
+        return earlier
+    writes = list(map(_validated_writes, shares))
+    committed = 0 if ValidationFailure in map(type, writes) else shares[0].stamp
+    return list(map(_finish_share, shares, writes, repeat(committed)))
+
+
+def _without_validation(shares: list[JointShare]) -> list[Answer | None] | None:
+    """Return the answers if the transaction was decided before, or has to wait; None if it is validated now."""
+    transaction = _id_of(shares[0].share)
     locks = [(each.state.open.locks, each.share) for each in shares]
     if any(transaction in held.prepared for held, _ in locks):
         return [None] * len(shares)
@@ -205,9 +217,7 @@ def apply_together(shares: list[JointShare]) -> list[Answer | None]:
         return [earlier if answer is None else answer for answer in known]
     if any(held and held.conflicts_with(share) for held, share in locks):
         return [None] * len(shares)
-    writes = [_validated_writes(each) for each in shares]
-    committed = 0 if any(isinstance(each, ValidationFailure) for each in writes) else first.stamp
-    return [_finish_share(each, made, committed) for each, made in zip(shares, writes, strict=True)]
+    return None
 
 
 def _validated_writes(each: JointShare) -> list[Command] | ValidationFailure:
@@ -321,6 +331,8 @@ class Admission:
         to wait.
         """
         self.is_transactional = True
+        if not self.locks.may_expire:
+            return  # the usual case: no transaction has taken a lock
         me = _id_of(share)
         if self.locks.is_wounded(me) or (not share.is_single_partition and self.is_locked_by_others(share)):
             raise TransactionConflict(KEY_IS_LOCKED)
@@ -342,7 +354,7 @@ class Admission:
 
     def on_validated(self, share: PrepareRequest, answers: Answers, now: Millis, *, is_counted: bool = True) -> None:
         """Release the locks of a validated share: its transaction is finished here, or prepared in the log."""
-        if self.locks.has(_id_of(share)):
+        if self.locks.owners and self.locks.has(_id_of(share)):
             self.locks.end(_id_of(share), now)
         if not is_counted:
             return

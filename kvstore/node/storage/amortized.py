@@ -12,19 +12,23 @@ from bisect import bisect_left
 from collections import deque
 from typing import Any
 
+DEFERRED_ENTRIES_MIN = 200
+
 
 class DeferredFree:
     """Containers to be freed. The caller must not use a container after passing it to this object."""
 
-    __slots__ = ("_containers",)
+    __slots__ = ("_containers", "_entries")
 
     def __init__(self) -> None:
         self._containers: deque[dict[Any, Any] | list[Any]] = deque()
+        self._entries = 0
 
     def add(self, container: dict[Any, Any] | list[Any]) -> None:
-        """Take over a container."""
-        if container:
+        """Take over a container. A small one is freed with its last reference, which costs less."""
+        if len(container) >= DEFERRED_ENTRIES_MIN:
             self._containers.append(container)
+            self._entries += len(container)
 
     def free(self, entries_max: int) -> None:
         """Free about this many entries."""
@@ -32,6 +36,7 @@ class DeferredFree:
             container = self._containers[0]
             count = min(entries_max, len(container))
             entries_max -= count
+            self._entries -= count
             if isinstance(container, list):
                 del container[len(container) - count :]
             else:
@@ -41,7 +46,7 @@ class DeferredFree:
                 self._containers.popleft()
 
     def __len__(self) -> int:
-        return sum(len(container) for container in self._containers)
+        return self._entries
 
 
 class SortedRuns:

@@ -4,6 +4,7 @@ from typing import Final
 
 from kvstore.core.ids import GroupId, Millis
 from kvstore.node.config import StorageConfig
+from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.replica_factory import DataHost, Host
 from kvstore.node.replicas import Replicas
 from kvstore.node.step_output import StepOutput
@@ -28,6 +29,8 @@ EXTRA_ROWS_MAX: Final = 5_000
 """… up to this number, which takes some 10 ms."""
 SLICE_BYTES_MAX: Final = 2 << 20
 """A slice of this size gets no more pieces: a commit needs space for all of it before it frees any."""
+SPARSE_INTERVALS_MAX: Final = 4
+"""A flush that would be mostly overhead waits for up to this many times `flush_interval_ms`."""
 PAUSE_FACTOR: Final = 3
 """The pause after a slice, as a multiple of the time that the slice took."""
 PAUSE_MS_MAX: Final = 100
@@ -139,7 +142,10 @@ class FlushScheduler:
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):
             group = next(iter(self._waiting))
             del self._waiting[group]
-            self._due[group] = None
+            if self._may_wait_longer(groups.host(group), out.now.monotonic):
+                self._waiting[group] = Millis(out.now.monotonic + self._config.flush_interval_ms)
+            else:
+                self._due[group] = None
         if self._being_written:
             return
         if not self._slice_groups:
@@ -154,6 +160,13 @@ class FlushScheduler:
         self._pauses.begin_slice(out.now.monotonic)
         if self._has_replaced_state(groups) or self._build_piece(out, groups):
             self._write_slice(out)
+
+    def _may_wait_longer(self, host: Host | None, now: Millis) -> bool:
+        """Whether a group has only a few writes in each of many partitions, so that it should collect more."""
+        if self._is_short_of_space or host is None or host.dirty_since is None:
+            return False
+        is_sparse = isinstance(host.state, SharedState) and host.state.is_sparse
+        return is_sparse and now - host.dirty_since < SPARSE_INTERVALS_MAX * self._config.flush_interval_ms
 
     def _is_urgent(self, groups: Replicas) -> bool:
         """Whether so many rows are due that they would accumulate during a pause."""

@@ -34,7 +34,7 @@ def test_every_version_is_found_however_it_came(batches: list[list[tuple[bytes, 
 
 def test_given_away_it_is_taken_apart_a_little_at_a_time() -> None:
     table, waste = MemoryTable(), DeferredFree()
-    table.put_all([b"%d" % i for i in range(100)], [b""] * 100, 1)
+    table.put_all([b"%d" % i for i in range(1_000)], [b""] * 1_000, 1)
     table.free_memory(waste)
     before = len(waste)
     waste.free(10)

@@ -8,6 +8,7 @@ from kvstore.core.commands import Command, Condition, Kind, Status, batch_of, de
 from kvstore.core.transaction_messages import Decision, LockRequest, PrepareRequest
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
+from kvstore.node.leader.memtable import ROW_OVERHEAD_BYTES
 from kvstore.node.requests import (
     Acks,
     AdminResult,
@@ -219,3 +220,23 @@ def test_other_kinds_of_requests_cannot_span(cluster):
         ReadRequest(group, KEYS, lock=encode(LockRequest(9, 1, 0, True, 5_000)), spans=True),
     ):
         assert cluster.answer(cluster.leader, request).code == "InvalidRequest"
+
+
+@pytest.mark.parametrize(("partitions", "waits"), [(64, False), (512, True)])
+def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(partitions, waits):
+    cluster = SteppedCluster(1, storage=StorageConfig(flush_interval_ms=300))
+    cluster.run(1_000)
+    assert (
+        cluster.answer("n1", CreateKeyspaceRequest(Settings("wide", replicas=1, partitions=partitions)))
+        == AdminResult()
+    )
+    cluster.run(1_000)
+    keys, anchor = [b"%04d" % i for i in range(1_000)], cluster.group_of(b"0", "wide")
+    batch = encode(batch_of(77, 0, puts(cluster, b"v", keys)))
+    assert isinstance(cluster.answer("n1", WriteRequest(anchor, batch, spans=True)), Written)
+    state = cluster.nodes["n1"].groups.partition(anchor).carrier.state
+    assert (state.dirty_rows, state.dirty_bytes) == (1_000, 1_000 * (5 + ROW_OVERHEAD_BYTES))
+    cluster.run(1_000)
+    assert state.dirty_rows == 1_000 * waits
+    cluster.run(1_500)
+    assert (state.dirty_rows, state.dirty_bytes, state.flushing_bytes, state.flushed) == (0, 0, 0, state.applied)
