@@ -83,9 +83,9 @@ class AsyncSpace(
 
             found = await db.get_many(["user:1", "user:2"])
 
-        The keys are read with one request per partition, concurrently. `consistency` or `read` applies to each key, but
-        the keys are not read at the same time, unless `as_of` is given. Raises the errors of `get`, for example if one
-        of the keys has siblings.
+        The keys are read with few requests, concurrently. `consistency` or `read` applies to each key, but the keys are
+        not read at the same time, unless `as_of` is given. Raises the errors of `get`, for example if one of the keys
+        has siblings.
         """
         given = list(dict.fromkeys(keys))
         options = self._options.changed(

@@ -26,6 +26,7 @@ from kvstore.core.versions import Version
 
 T = TypeVar("T")
 SLICE: Final = 1_000
+TOO_MANY_KEYS: Final = "not sent before the deadline: the call has too many keys for its timeout"
 ATOMIC_OPERATIONS_MAX: Final = 10_000
 """A node accepts no more operations in one message."""
 
@@ -92,7 +93,7 @@ async def in_slices(dispatcher: RequestDispatcher, items: Sequence[T], deadline:
         if start:
             await sleep(0)
             if dispatcher.clock() >= deadline:
-                raise DeadlineExceeded("not sent before the deadline: the call has too many keys for its timeout")
+                raise DeadlineExceeded(TOO_MANY_KEYS)
         yield items[start : start + SLICE]
 
 
@@ -235,12 +236,8 @@ class Bulk:
                 by_target[targets[partition]].append(position)
         left = list(by_target.values())
         while left:
-            weight = self._route.value_bytes + OPERATION_BYTES
-            at_once = max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))
-            calls = [part[start : start + at_once] for part in left for start in range(0, len(part), at_once)]
-            answers = await self._read_calls([[keys[position] for position in call] for call in calls], weight, mode)
-            left = []
-            for call, answer in zip(calls, answers, strict=True):
+            answered, left = await self._read_calls(keys, left, mode), []
+            for call, answer in answered:
                 if isinstance(answer, RequestTooLarge) and len(call) > 1:
                     left += [call[: len(call) // 2], call[len(call) // 2 :]]
                 elif isinstance(answer, BaseException):
@@ -251,23 +248,34 @@ class Bulk:
         return rows
 
     async def _read_calls(
-        self, calls: list[list[bytes]], weight: int, mode: ReadMode
-    ) -> list[list[Row | None] | BaseException]:
-        """Read the keys of all calls concurrently."""
-        in_flight: list[Future[Any]] = []
-        may_span = reads_may_span(self._route, mode)
+        self, keys: Sequence[bytes], parts: list[list[int]], mode: ReadMode
+    ) -> list[tuple[list[int], list[Row | None] | BaseException]]:
+        """Read the keys at the positions of each part, in concurrent calls. Return their positions and results.
+
+        Each call is sized by the values that were read so far. Raises DeadlineExceeded.
+        """
+        dispatcher, route, may_span = self._dispatcher, self._route, reads_may_span(self._route, mode)
+        in_flight: list[tuple[list[int], Future[Any]]] = []
         try:
-            for keys in calls:
-                batch = MultiGetRequest(self._route, self._target_of(keys[0], may_span), self._deadline, mode)
-                batch.keys, batch.size, batch.may_span = keys, len(keys) * weight, may_span
-                await acquire_capacity(self._dispatcher, self._route, batch.count, batch.size, self._deadline)
-                in_flight.append(batch.create_future(self._dispatcher.loop))
-                self._dispatcher.enqueue(batch)
-            answers: list[list[Row | None] | BaseException] = await gather(*in_flight, return_exceptions=True)
-            return answers
+            for part in parts:
+                start = 0
+                while start < len(part):
+                    if in_flight and dispatcher.clock() >= self._deadline:
+                        raise DeadlineExceeded(TOO_MANY_KEYS)
+                    weight = route.value_bytes + OPERATION_BYTES
+                    call = part[start : start + max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))]
+                    start += len(call)
+                    batch = MultiGetRequest(route, self._target_of(keys[call[0]], may_span), self._deadline, mode)
+                    batch.keys, batch.size = [keys[position] for position in call], len(call) * weight
+                    batch.may_span = may_span
+                    await acquire_capacity(dispatcher, route, batch.count, batch.size, self._deadline)
+                    in_flight.append((call, batch.create_future(dispatcher.loop)))
+                    dispatcher.enqueue(batch)
+            answers = await gather(*(future for _, future in in_flight), return_exceptions=True)
         except BaseException:
-            _cancel_all(in_flight)
+            _cancel_all(future for _, future in in_flight)
             raise
+        return [(call, answer) for (call, _), answer in zip(in_flight, answers, strict=True)]
 
 
 def check_atomic_size(operations: int, size: int) -> None:

@@ -64,9 +64,9 @@ class Space(Keys[V], CrdtMixin[V], TransactionMixin[V], ValueContainer, SpaceMap
 
             found = db.get_many(["user:1", "user:2"])
 
-        The keys are read with one request per partition, concurrently. `consistency` or `read` applies to each key, but
-        the keys are not read at the same time, unless `as_of` is given. Raises the errors of `get`, for example if one
-        of the keys has siblings.
+        The keys are read with few requests, concurrently. `consistency` or `read` applies to each key, but the keys are
+        not read at the same time, unless `as_of` is given. Raises the errors of `get`, for example if one of the keys
+        has siblings.
         """
         return self._thread.run(
             self._inner.get_many(

@@ -165,3 +165,19 @@ async def test_injected_faults_reach_the_framed_connection(cluster: InProcessClu
     transport.send(pb.SessionRequest(calls=[get(3, group, b"a")]))
     assert isinstance(await received.lost, NotConnected) and received.replies.empty()
     await transport.close()
+
+
+async def test_writes_survive_the_loss_of_only_the_framed_connection(cluster: InProcessCluster) -> None:
+    db, transports = client_of(cluster.members[0].client)
+    async with db:
+        await db.put("first", b"")
+        for _ in range(5):
+            await until(lambda: transports[-1].is_framed, "the session did not move")
+            adding = asyncio.gather(*(db.counter("sum").add(1) for _ in range(50)))
+            await asyncio.sleep(0.001)
+            for connection in list(cluster.listeners["n1"].framed.connections):
+                connection.abort()
+            await adding
+            await db.get("first")
+            await until(lambda: len(cluster.listeners["n1"].framed.connections) == 1, "no new session")
+        assert await db.counter("sum").value() == 250 and len(transports) > 1

@@ -105,3 +105,9 @@ def test_each_write_keeps_its_condition_and_its_place_among_those_of_its_key():
 
     with SimCluster(seed=4) as cluster:
         cluster.run(work(cluster.async_client()))
+
+
+def test_a_large_read_sizes_its_calls_by_the_first_values(calls):
+    with SimCluster(seed=5) as cluster:
+        assert cluster.client().get_many(b"%d" % i for i in range(20_000)) == {}
+        assert len(calls) < 60, "with the first estimate, 16 keys fit into a call"

@@ -569,7 +569,7 @@ def test_what_waits_is_counted(replica: Replica) -> None:
     assert (replica.state.needs_flush, replica.state.is_flushing, replica.state.has_slices) == (False, True, True)
     replica.flush()
     assert replica.state.flushed == replica.state.applied == LogPosition(Term(1), Index(1))
-    assert len(replica.state.deferred_free) == 4
+    assert not replica.state.deferred_free, "small tables are freed at once"
     assert decode(rows_of(replica.engine)[b"a"]) == one(b"2", 2)
 
 
