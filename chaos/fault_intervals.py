@@ -6,8 +6,8 @@ from itertools import count
 
 from chaos.recording import FaultInterval
 from chaos.schedules import NO_NETWORK_FAULTS, Planned, counterpart
-from kvstore.sim import faults as words
 from kvstore.sim.cluster import name_of
+from kvstore.sim.faults import ClientWeather, Fault, Heal, Partition, Weather
 
 NETWORK_FAULT_NAMES = {
     "delay_us_max": "delay",
@@ -27,8 +27,8 @@ class _Open:
 
     number: int
     began: float
-    fault: words.Fault
-    undo: words.Fault
+    fault: Fault
+    undo: Fault
 
 
 def intervals_of(injected: Iterable[Planned]) -> tuple[FaultInterval, ...]:
@@ -41,7 +41,7 @@ def intervals_of(injected: Iterable[Planned]) -> tuple[FaultInterval, ...]:
         found[each.number] = _interval(each.fault, each.began, at)
 
     for at, fault in injected:
-        if isinstance(fault, words.Heal):
+        if isinstance(fault, Heal):
             for each in active:
                 end(each, at)
             active.clear()
@@ -61,15 +61,15 @@ def intervals_of(injected: Iterable[Planned]) -> tuple[FaultInterval, ...]:
     return tuple(found[number] for number in sorted(found))
 
 
-def _interval(fault: words.Fault, began: float, ended: float | None) -> FaultInterval:
+def _interval(fault: Fault, began: float, ended: float | None) -> FaultInterval:
     return FaultInterval(
         what=display_name(fault), nodes=_affected_nodes(fault), began=began, ended=ended, detail=str(fault)
     )
 
 
-def display_name(fault: words.Fault) -> str:
+def display_name(fault: Fault) -> str:
     """Return the name under which the fault is counted. For network faults it lists their kinds: `Weather loss`."""
-    if not isinstance(fault, words.Weather | words.ClientWeather):
+    if not isinstance(fault, Weather | ClientWeather):
         return name_of(fault)
     bad = (
         name
@@ -79,11 +79,11 @@ def display_name(fault: words.Fault) -> str:
     return " ".join((name_of(fault), *bad))
 
 
-def _affected_nodes(fault: words.Fault) -> tuple[str, ...]:
+def _affected_nodes(fault: Fault) -> tuple[str, ...]:
     """Return the nodes that a fault affects. Of a partition these are the nodes that lost the most links; none if
     all lost as many.
     """
-    if isinstance(fault, words.Partition):
+    if isinstance(fault, Partition):
         ends = [node for link in fault.links for node in link]
         most = max(map(ends.count, ends), default=0)
         struck = sorted({node for node in ends if ends.count(node) == most})

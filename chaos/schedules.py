@@ -29,11 +29,33 @@ import msgspec
 
 from kvstore.core.errors import ConfigError
 from kvstore.server.config_file import read_text
-from kvstore.sim import faults as words
+from kvstore.sim.faults import (
+    ClientWeather,
+    ClockDrift,
+    ClockJump,
+    Crash,
+    CrashAt,
+    FailingDisk,
+    Fault,
+    FullDisk,
+    Mend,
+    NetworkFaults,
+    Partition,
+    Pause,
+    Restart,
+    RestoreDisk,
+    Resume,
+    RoomyDisk,
+    SlowDisk,
+    Stop,
+    Suspend,
+    Weather,
+    WipeDisk,
+)
 from kvstore.sim.scheduler import TRUE_RATE
 
-FAULT_TYPES: dict[str, type] = {word.__name__: word for word in get_args(words.Fault)}
-NO_NETWORK_FAULTS = words.NetworkFaults()
+FAULT_TYPES: dict[str, type] = {word.__name__: word for word in get_args(Fault)}
+NO_NETWORK_FAULTS = NetworkFaults()
 FSYNC_US = (200, 3_000)
 """Shortest and longest time of an fsync on a healthy disk, in microseconds."""
 _COMMON_FIELDS = ("at", "until", "do")
@@ -45,7 +67,7 @@ class Planned(NamedTuple):
 
     at: float
     """Seconds since the clients began."""
-    fault: words.Fault
+    fault: Fault
 
 
 class Schedule(NamedTuple):
@@ -59,8 +81,8 @@ class Schedule(NamedTuple):
 class Conditions(NamedTuple):
     """The usual conditions of a cluster, to which it returns after a fault."""
 
-    network: words.NetworkFaults = NO_NETWORK_FAULTS
-    clients: words.NetworkFaults = NO_NETWORK_FAULTS
+    network: NetworkFaults = NO_NETWORK_FAULTS
+    clients: NetworkFaults = NO_NETWORK_FAULTS
     """Between clients and nodes."""
     fsync_us: tuple[int, int] = FSYNC_US
     clock_rates: Mapping[str, int] = {}
@@ -70,31 +92,31 @@ class Conditions(NamedTuple):
 HEALTHY = Conditions()
 
 
-def counterpart(fault: words.Fault, usual: Conditions = HEALTHY) -> words.Fault | None:
+def counterpart(fault: Fault, usual: Conditions = HEALTHY) -> Fault | None:
     """Return the fault that reverts a fault; None if the fault is instantaneous, or only Heal reverts it."""
     match fault:
-        case words.Partition():
-            return words.Mend(fault)
-        case words.Crash(nodes=nodes):
-            return words.Restart(nodes)
-        case words.WipeDisk(node=node) | words.RestoreDisk(node=node) | words.Stop(node=node):
-            return words.Restart((node,))
-        case words.Pause(node=node) | words.Suspend(node=node):
-            return words.Resume(node)
-        case words.Weather(network=network, links=links) if network != usual.network:
-            return words.Weather(usual.network, links)
-        case words.ClientWeather(network=network, nodes=nodes) if network != usual.clients:
-            return words.ClientWeather(usual.clients, nodes)
-        case words.SlowDisk(node=node) if fault != words.SlowDisk(node, *usual.fsync_us):
-            return words.SlowDisk(node, *usual.fsync_us)
-        case words.FullDisk(node=node):
-            return words.RoomyDisk(node)
-        case words.FailingDisk(node=node) | words.CrashAt(node=node):
-            return words.Restart((node,))
-        case words.ClockJump(node=node, by_ms=by_ms) if by_ms:
-            return words.ClockJump(node, -by_ms)
-        case words.ClockDrift(node=node, rate=rate) if rate != usual.clock_rates.get(node, TRUE_RATE):
-            return words.ClockDrift(node, usual.clock_rates.get(node, TRUE_RATE))
+        case Partition():
+            return Mend(fault)
+        case Crash(nodes=nodes):
+            return Restart(nodes)
+        case WipeDisk(node=node) | RestoreDisk(node=node) | Stop(node=node):
+            return Restart((node,))
+        case Pause(node=node) | Suspend(node=node):
+            return Resume(node)
+        case Weather(network=network, links=links) if network != usual.network:
+            return Weather(usual.network, links)
+        case ClientWeather(network=network, nodes=nodes) if network != usual.clients:
+            return ClientWeather(usual.clients, nodes)
+        case SlowDisk(node=node) if fault != SlowDisk(node, *usual.fsync_us):
+            return SlowDisk(node, *usual.fsync_us)
+        case FullDisk(node=node):
+            return RoomyDisk(node)
+        case FailingDisk(node=node) | CrashAt(node=node):
+            return Restart((node,))
+        case ClockJump(node=node, by_ms=by_ms) if by_ms:
+            return ClockJump(node, -by_ms)
+        case ClockDrift(node=node, rate=rate) if rate != usual.clock_rates.get(node, TRUE_RATE):
+            return ClockDrift(node, usual.clock_rates.get(node, TRUE_RATE))
     return None
 
 
@@ -102,7 +124,7 @@ def counterpart(fault: words.Fault, usual: Conditions = HEALTHY) -> words.Fault 
 
 
 def to_toml(schedule: Schedule, head: Iterable[str] = ()) -> str:
-    """Return the schedule as the text of a file; `first_writer` are lines of comment."""
+    """Return the schedule as the text of a file; `head` are lines of comment."""
     lines = [f"# {line}".rstrip() for line in head]
     if schedule.seconds:
         lines += [f"seconds = {_value(float(schedule.seconds))}"]
@@ -198,7 +220,7 @@ def _is_time(value: Any) -> TypeGuard[float]:
     return isinstance(value, int | float) and not isinstance(value, bool) and 0 <= value < float("inf")
 
 
-def _fault(row: Mapping[str, Any]) -> words.Fault:
+def _fault(row: Mapping[str, Any]) -> Fault:
     fault_type = FAULT_TYPES.get(str(row.get("do")))
     if fault_type is None:
         raise ConfigError(f"do: {_suggest(str(row.get('do')), sorted(FAULT_TYPES))}")
@@ -216,7 +238,7 @@ def _fault(row: Mapping[str, Any]) -> words.Fault:
         if name not in _COMMON_FIELDS
     }
     try:
-        fault: words.Fault = msgspec.convert(table, fault_type, builtin_types=(bytes,))
+        fault: Fault = msgspec.convert(table, fault_type, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
         wrong, _, where = str(error).partition(" - at ")
         raise ConfigError(f"{where.strip('`$.') or fault_type.__name__}: {wrong[0].lower()}{wrong[1:]}") from error

@@ -39,7 +39,7 @@ from chaos.schedules import counterpart
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
-from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Terms, Workload, final_reads
+from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadOptions, final_reads
 from cluster.names import WELL_KNOWN, Names
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
@@ -48,7 +48,7 @@ from kvstore.local.cluster import LocalCluster
 from kvstore.local.clusters import unused_name
 from kvstore.local.embedded import open_database_async
 from kvstore.local.topology import read_topology
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Crash, Fault, Partition, Pause, Restart, between
 
 TOPOLOGY: Final = Path(__file__).with_name("five.toml")
 REPLICAS: Final = 3
@@ -94,8 +94,8 @@ class Demo:
         self.injector = self.runs[0].injector
         self.injector.on_fault = self.progress_log
 
-    def _terms(self, mode: str) -> Terms:
-        return Terms(mode, REPLICAS, Random(f"{self.seed} {mode}"))
+    def _terms(self, mode: str) -> WorkloadOptions:
+        return WorkloadOptions(mode, REPLICAS, Random(f"{self.seed} {mode}"))
 
     async def play(self, drawn: int) -> Recording:
         """Execute the run and return its recording with the verdict."""
@@ -109,7 +109,7 @@ class Demo:
                 say("clients are at work in all three modes until the end")
                 await asyncio.sleep(PAUSE_S)
                 victim = await self.kill_a_leader(store)
-                await self.inject_for_a_while(words.Pause(next(node for node in self.world.nodes if node != victim)))
+                await self.inject_for_a_while(Pause(next(node for node in self.world.nodes if node != victim)))
                 await self.wait_ready()
                 url, keyspace = self.cluster.url, self.carts.keyspace
                 joined = await open_database_async(folder, join=url, keyspace=keyspace, name="laptop")
@@ -139,7 +139,7 @@ class Demo:
         place = await store.where(WELL_KNOWN)
         victim = NodeId(place.leader or place.replicas[0].id)
         self.progress.print_line(f"{WELL_KNOWN} is in partition {place.partition}, which {victim} leads")
-        await self.injector.inject(words.Crash((victim,)))
+        await self.injector.inject(Crash((victim,)))
         await asyncio.sleep(FAULT_DURATION_S)
         try:
             record = await store.read(WELL_KNOWN)
@@ -147,11 +147,11 @@ class Demo:
         except KvError as error:
             answer = f"{type(error).__name__}: {error}"
         self.progress.print_line(f"get {WELL_KNOWN}: {answer}")
-        await self.injector.inject(words.Restart((victim,)))
+        await self.injector.inject(Restart((victim,)))
         await self.wait_ready()
         return victim
 
-    async def inject_for_a_while(self, fault: words.Fault) -> None:
+    async def inject_for_a_while(self, fault: Fault) -> None:
         """Inject a fault and undo it after a while."""
         undo = counterpart(fault)
         assert undo is not None, f"this fault cannot be undone: {fault}"
@@ -175,7 +175,7 @@ class Demo:
         async with self.laptop.offline(), asyncio.TaskGroup() as tasks:
             self.progress.print_line("a laptop with an offline leader of the carts disconnects and keeps writing")
             tasks.create_task(self.fill_carts(is_back))
-            await self.inject_for_a_while(words.Partition("halves", words.between(alone, others)))
+            await self.inject_for_a_while(Partition("halves", between(alone, others)))
             is_back.set()
         self.progress.print_line("the laptop is back online")
         await self.wait_ready()

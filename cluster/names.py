@@ -9,8 +9,8 @@ from itertools import islice
 from typing import Final
 
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.unique_keys import Filling
-from chaos.workloads.workload import LEADER, Terms
+from chaos.workloads.unique_keys import UniqueKeys
+from chaos.workloads.workload import LEADER, WorkloadOptions
 from kvstore.client.url import KEYSPACE_DEFAULT
 
 GENERATED_PREFIXES: Final = ("CJK UNIFIED IDEOGRAPH-", "CJK COMPATIBILITY IDEOGRAPH-", "HANGUL SYLLABLE ")
@@ -41,7 +41,7 @@ def encode_character(character: str) -> str:
     return json.dumps({name: value for name, value in facts.items() if value not in (None, "")}, ensure_ascii=False)
 
 
-class Names(Filling):
+class Names(UniqueKeys):
     """Imports as many names as time allows; no acknowledged one may be lost."""
 
     name = "names"
@@ -50,7 +50,7 @@ class Names(Filling):
     clients = 4
     pause_s = 0.25
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._rows = named_characters()
         self._failed: list[tuple[str, str]] = []

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 
 from chaos.campaigns.corpus import CORPUS, KnownSeed, add_seed, read_corpus
-from chaos.campaigns.jobs import Job, Live, Outcome, Seed, Smaller
+from chaos.campaigns.jobs import Job, Live, Outcome, Seed, ShrinkJob
 from chaos.campaigns.totals import Bug, Figures
 from chaos.campaigns.workers import Workers
 from chaos.simulation.command import SECONDS_DEFAULT
@@ -72,7 +72,7 @@ def _live_jobs(plan: Plan, rng: Random) -> Iterator[Live]:
 
 
 class Campaign:
-    """One campaign. `figures` are its own totals; `tell` receives every line worth printing."""
+    """One campaign. `figures` are its own totals; `report` receives every line worth printing."""
 
     def __init__(self, plan: Plan, report: Callable[[str], None], on_done: Callable[[Figures], None]) -> None:
         self.plan, self._report, self._on_done = plan, report, on_done
@@ -108,7 +108,7 @@ class Campaign:
         if outcome.violation:
             figures.bugs = [Bug(date.today().isoformat(), f"{outcome.what}: {outcome.violation}", outcome.command)]
             self._report(f"{outcome.what}: {outcome.violation}\n  again: {outcome.command}")
-        if isinstance(job, Smaller):
+        if isinstance(job, ShrinkJob):
             self._report(f"{outcome.what}\n  again: {outcome.command}")
         if isinstance(job, Seed) and outcome.violation:
             self._follow_up(job, outcome)
@@ -118,7 +118,7 @@ class Campaign:
     def _follow_up(self, job: Seed, outcome: Outcome) -> None:
         """Schedule the shrinking of a failing seed, and add the seed to the corpus."""
         file = self.plan.folder / f"{job.mode}-{job.seed}.toml"
-        self._urgent.append(Smaller(job.mode, job.seed, job.seconds, SHRINK_RUNS, file))
+        self._urgent.append(ShrinkJob(job.mode, job.seed, job.seconds, SHRINK_RUNS, file))
         what = outcome.violation.splitlines()[0]
         if self.plan.extend_corpus and add_seed(
             KnownSeed(job.mode, job.seed, date.today(), what, seconds=job.seconds), self.plan.corpus

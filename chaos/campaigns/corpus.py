@@ -33,7 +33,7 @@ class KnownSeed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seed: int
     found: date
     what: str
-    mended: str = ""
+    fixed_in: str = ""
     """The commit that fixed it; empty while it still fails."""
     rule: str = ""
     """The rule whose violation is the fault; empty until there is one."""

@@ -60,7 +60,7 @@ class Seed:
     def __str__(self) -> str:
         return f"{self.mode} seed {self.seed}"
 
-    def remedy(self) -> Outcome:
+    def apply(self) -> Outcome:
         report = run_guarded(self.seed, self.seconds, self.mode)
         faults = {name: count for name, count in report.faults.items() if name not in UNDOING_FAULTS}
         figures = Figures(seeds={self.mode: 1}, virtual_seconds=report.seconds, faults=faults)
@@ -69,7 +69,7 @@ class Seed:
 
 
 @dataclass(frozen=True, slots=True)
-class Smaller:
+class ShrinkJob:
     """A failing seed to be shrunk."""
 
     mode: str
@@ -81,7 +81,7 @@ class Smaller:
     def __str__(self) -> str:
         return f"{self.mode} seed {self.seed}, shrunk"
 
-    def remedy(self) -> Outcome:
+    def apply(self) -> Outcome:
         shrinker = Shrinker(Case(mode=self.mode, seed=self.seed, seconds=self.seconds), self.runs)
         case = shrinker.shrink()
         command = f"python -m chaos sim --play {self.file} --trace"
@@ -106,7 +106,7 @@ class Live:
     def __str__(self) -> str:
         return f"live {self.mode} {self.workload} seed {self.seed}"
 
-    def remedy(self) -> Outcome:
+    def apply(self) -> Outcome:
         options = {"mode": self.mode, "workload": self.workload, "nemesis": self.nemesis, "seconds": self.seconds}
         arguments = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         command = " ".join(("python -m chaos live", *arguments, f"--seed {self.seed}"))
@@ -134,7 +134,7 @@ class Live:
         )
 
 
-Job = Seed | Smaller | Live
+Job = Seed | ShrinkJob | Live
 
 
 def _run(command: list[str]) -> tuple[int, str]:
@@ -194,4 +194,4 @@ def _on_terminate(number: int, frame: FrameType | None) -> None:
 
 def run_job(job: Job) -> Outcome:
     """Execute a job in this process."""
-    return job.remedy()
+    return job.apply()

@@ -4,7 +4,6 @@
 `processes`     real nodes of both versions
 `package`       imports the other revision's `kvstore` beside the current one
 `nodes`         nodes of the other revision in the simulator
-`former_names`  names that were changed since older revisions
 
 All nodes begin with the other revision, and half of them are upgraded. From then on a restarted node changes its
 version. So every fault that ends a process is also an upgrade or a downgrade.

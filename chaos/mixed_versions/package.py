@@ -3,8 +3,11 @@
 Python finds modules by name in `sys.modules`, and protobuf finds messages by name in a pool. So while code of the other
 package runs, its modules replace the current ones there, including those it imports late; its messages have a pool of
 their own. Neither package can use the other's objects: they cross as bytes, or are rebuilt by `convert`.
+
+`renamed.json` maps each former dotted name of a module, class or member to today's one.
 """
 
+import json
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,12 +16,11 @@ from enum import Enum
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from google.protobuf import descriptor_pool
 
-from chaos.mixed_versions.former_names import former_name, has_former_names
 from chaos.mixed_versions.revisions import checkout
 
 NAME = "kvstore"
@@ -124,3 +126,21 @@ def _remove_modules() -> dict[str, ModuleType]:
     """Remove and return all modules of the package from `sys.modules`, as if it had never been imported."""
     names = [name for name in sys.modules if name.startswith(NAME) and name.partition(".")[0] == NAME]
     return {name: sys.modules.pop(name) for name in names}
+
+
+_TODAY: Final[dict[str, str]] = json.loads(Path(__file__).with_name("renamed.json").read_text(encoding="utf-8"))
+_FORMER: Final = {today: former for former, today in _TODAY.items()}
+_RENAMED_MODULE: Final = Path("kvstore", "node", "step_output.py")
+
+
+def has_former_names(tree: Path) -> bool:
+    """Return whether the revision checked out in this folder is older than the renaming."""
+    return not (tree / _RENAMED_MODULE).exists()
+
+
+def former_name(name: str) -> str:
+    """Return the former dotted name of a module, class or member; the name itself if it did not change."""
+    if name in _FORMER:
+        return _FORMER[name]
+    owner, _, last = name.rpartition(".")
+    return f"{former_name(owner)}.{last}" if owner else last

@@ -1,7 +1,7 @@
 """Mutation tests: safety rules, each with the smallest patch that breaks it. They prove that the simulator finds bugs.
 
 A mutation is active only inside `with rule.broken():`, in one process, and changes no file. `python -m chaos mutants`
-runs seeds until each broken rule is detected, and reports by which check and after how many seeds. `results.md` keeps
+runs seeds until each broken rule is detected, and reports by which seed and which check. `results.md` keeps
 these results.
 
     patching.py         replacing a name in a module or class for a while
@@ -15,10 +15,11 @@ these results.
     crdt.py             CRDT updates
     merge_functions.py  merge functions; run with keyspaces that have one
     multileader.py      causal order, logs and state transfer; run in mode multileader
-    sessions.py         session guarantees, in each mode
-    feeds.py            change feeds
+    client_guarantees.py  sessions in each mode, change feeds, locks
     transactions.py     validation, locks, decisions and visibility of transactions
-    locks.py            acquiring a lock, and fencing of its former holders
+    shared_groups.py    groups that carry many partitions
+    hand_over.py        moving a partition to another group
+    regressions.py      faults of earlier revisions
     environment.py      faults of disk, network and clock that the nodes cannot handle
     table.py            results.md: which seed detected which rule
     command.py          python -m chaos mutants

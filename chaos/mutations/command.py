@@ -1,40 +1,75 @@
-"""`python -m chaos mutants`: breaks safety rules one at a time, and counts the seeds until a check detects it.
+"""`python -m chaos mutants`: breaks safety rules one at a time, and runs seeds until a check detects it.
 
-With `--write` each result is written to the table in `results.md`. Exit status: 0 if every broken rule was detected, 1
-if not. The last line begins with `valid` or `invalid`.
+With `--write` or `--refresh` each result is written to the table in `results.md` at once. Exit status: 0 if every
+broken rule was detected, 1 if not. The last line begins with `valid` or `invalid`.
 """
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 import click
 
 from chaos.mutations.rules import RULES
-from chaos.mutations.table import Caught, read_table, write_table
+from chaos.mutations.table import Detection, read_table, write_table
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.process_pool import map_in_processes
-from chaos.simulation.run import run_seed
+from chaos.simulation.run import config_of, run_seed
 
 _OUTDATED_PATCH = re.compile(r"\w+: (TypeError|AttributeError): ")
 """A node ended because the patch no longer fits the code. That shows nothing about the rule."""
 
 
-def detect(name: str, first: int, seeds: int, seconds: int) -> Caught:
-    """Run seeds with the rule broken until one is invalid."""
-    rule = RULES[name]
+def detect(name: str, seeds: Iterable[int], seconds: int, check: str = "") -> Detection:
+    """Run seeds with the rule broken until one fails this check, or any check if none is given.
+
+    If seeds fail only other checks, the result is the first of these.
+    """
+    rule, other = RULES[name], None
     with rule.broken():
-        for number in range(seeds):
+        for seed in seeds:
             with forbid_nondeterminism():
-                report = run_seed(first + number, seconds, mode=rule.mode)
-            if not report.valid and not _OUTDATED_PATCH.match(report.message):
-                return Caught(name, number + 1, report.seed, report.check, report.message)
-    return Caught(name, seeds, None, "")
+                report = run_seed(seed, seconds, mode=rule.mode)
+            if report.valid or _OUTDATED_PATCH.match(report.message):
+                continue
+            found = Detection(name, seed, report.check, report.message)
+            if check in ("", report.check):
+                return found
+            other = other or found
+    return other or Detection(name, None, "")
 
 
-def detect_all(names: list[str], first: int, seeds: int, seconds: int, processes: int) -> Iterator[Caught]:
-    return map_in_processes(partial(detect, first=first, seeds=seeds, seconds=seconds), names, processes)
+def redetect(recorded: Detection, seeds: Sequence[int], seconds: int) -> Detection:
+    """Find a seed that fails the recorded check again. The recorded seed runs first, then the most similar ones."""
+    assert recorded.seed is not None, "the table has only detected rules"
+    ordered = by_similarity(seeds, recorded.seed, RULES[recorded.name].mode)
+    return detect(recorded.name, ordered, seconds, recorded.check)
+
+
+def by_similarity(seeds: Iterable[int], model: int, mode: str) -> list[int]:
+    """Sort seeds by the share of faults and settings that they have in common with the model, which comes first."""
+    wanted = _features(model, mode)
+
+    def distance(seed: int) -> tuple[bool, float]:
+        found = _features(seed, mode)
+        return seed != model, len(found ^ wanted) / len(found | wanted)
+
+    return sorted(seeds, key=distance)
+
+
+def _features(seed: int, mode: str) -> set[object]:
+    config = config_of(seed, mode)
+    return {
+        *config.fault_kinds,
+        *(config.scenarios if "scenario" in config.fault_kinds else ()),
+        ("nodes", config.cluster.nodes),
+        ("level", config.newest_level),
+        ("leases", config.cluster.raft.lease_reads),
+        ("partitioned", config.keyspace.partitions > 1),
+        ("sessions", config.load.sessions > 0),
+        ("watchers", config.load.watchers > 0),
+    }
 
 
 @click.command()
@@ -49,6 +84,8 @@ def detect_all(names: list[str], first: int, seeds: int, seconds: int, processes
 @click.option("--verbose", is_flag=True, help="Print the message of the check.")
 @click.option("--write", is_flag=True, help="Write the results to the repository's table.")
 @click.option("--missing", is_flag=True, help="Only rules that are not in the table.")
+@click.option("--refresh", is_flag=True, help="Confirm the table: find a seed that fails each rule's recorded check.")
+@click.option("--from", "start", metavar="RULE", help="Skip the rules before this one, to continue an earlier run.")
 @click.argument("names", nargs=-1, metavar="[RULE]...")
 def mutants(
     seeds: int,
@@ -58,24 +95,35 @@ def mutants(
     verbose: bool,
     write: bool,
     missing: bool,
+    refresh: bool,
+    start: str | None,
     names: tuple[str, ...],
 ) -> None:
-    """Break safety rules one at a time (all, or those named), and count the seeds until each is detected."""
-    unknown = [name for name in names if name not in RULES]
+    """Break safety rules one at a time (all, or those named), and run seeds until each is detected."""
+    unknown = [name for name in (*names, *filter(None, [start])) if name not in RULES]
     if unknown:
         raise click.BadParameter(f"no such rule: {', '.join(unknown)}; rules: {', '.join(RULES)}")
-    results = read_table()
-    chosen = [name for name in names or RULES if not (missing and name in results)]
+    table, order = read_table(), list(RULES)
+    skipped = order[: order.index(start)] if start else []
+    chosen = [name for name in names or RULES if name not in skipped and not (missing and name in table)]
+    candidates = range(first, first + seeds)
+    if refresh:
+        chosen = [name for name in chosen if name in table]
+        work = partial(redetect, seeds=candidates, seconds=seconds)
+        detections = map_in_processes(work, [table[name] for name in chosen], processes)
+    else:
+        detections = map_in_processes(partial(detect, seeds=candidates, seconds=seconds), chosen, processes)
     missed = []
-    for detection in detect_all(chosen, first, seeds, seconds, processes):
-        click.echo(_format_detection(detection))
+    for detection in detections:
+        expected = table[detection.name].check if refresh else detection.check
+        click.echo(_format_detection(detection, seeds, expected))
         if verbose and detection.message:
             click.echo(f"    {detection.message}")
-        if detection.seed is None:
+        is_detected = detection.seed is not None and detection.check == expected
+        if not is_detected:
             missed.append(detection.name)
-        if write:
-            results = {**read_table(), detection.name: detection}
-            write_table(results.values(), RULES)
+        if write or (refresh and is_detected):
+            write_table({**read_table(), detection.name: detection}.values(), RULES)
     if missed:
         click.echo(f"invalid: {len(missed)} of {len(chosen)} broken rules were not detected: {', '.join(missed)}")
     else:
@@ -83,9 +131,8 @@ def mutants(
     sys.exit(1 if missed else 0)
 
 
-def _format_detection(detection: Caught) -> str:
+def _format_detection(detection: Detection, seeds: int, expected: str) -> str:
     if detection.seed is None:
-        return f"{detection.name:28} not detected in {detection.seeds} seeds"
-    return (
-        f"{detection.name:28} detected by seed {detection.seed}, after {detection.seeds} seeds, by: {detection.check}"
-    )
+        return f"{detection.name:28} not detected in {seeds} seeds"
+    line = f"{detection.name:28} detected by seed {detection.seed}, by: {detection.check}"
+    return line if detection.check == expected else f"{line}; no seed fails: {expected}"

@@ -6,7 +6,7 @@ from typing import Any, Final
 from chaos.mutations.patching import Rule, combine, replace_with, return_false, return_true, wrap_with
 from chaos.nemesis import limits
 from chaos.simulation.invariants import Invariants
-from chaos.simulation.leaderless_invariants import LeaderlessWatch
+from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.ids import GroupId, NodeId
@@ -87,7 +87,7 @@ def _distrust_founders(started: Function) -> Function:
         if not machine.wipes and not machine.has_bit_rot and machine.node is not None:
             for host in machine.node.groups.raft_groups():
                 if host.raft.voter_status is not VoterStatus.VOTER:
-                    raise Violation("good disks are believed", f"{machine.name} recovers")
+                    raise Violation("no recovery from an intact disk", f"{machine.name} recovers")
         started(self, machine)
 
     return broken
@@ -147,13 +147,13 @@ RULES: Final = (
     Rule(
         "checks-pass-damaged-rows",
         "A damaged row of a coordinator does not end the check of its response, which comes from other replicas.",
-        wrap_with(LeaderlessWatch, "_check_expiry", _read_damaged_rows),
+        wrap_with(LeaderlessInvariants, "_check_expiry", _read_damaged_rows),
         mode="leaderless",
     ),
     Rule(
         "collected-tombstones-were-on-disk",
         "A replica without any record of a deleted key had its tombstone on disk.",
-        replace_with(LeaderlessWatch, "_has_collected", return_false),
+        replace_with(LeaderlessInvariants, "_has_collected", return_false),
         mode="leaderless",
     ),
 )

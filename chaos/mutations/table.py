@@ -15,42 +15,39 @@ TABLE = Path(__file__).with_name("results.md")
 HEAD = """\
 # Detection of broken rules
 
-Each of these rules was broken by a patch in memory. Then seeds were run from 0 on until a check of the simulator
-failed. `python -m chaos mutants --write` writes this table.
+Each of these rules was broken by a patch in memory, and one of the seeds 0 to 99 then failed this check.
+`python -m chaos mutants --refresh` confirms the table, and replaces seeds that no longer fail.
 
-| rule | description | mode | seeds needed | last seed | failed check |
-|---|---|---|--:|--:|---|
+| rule | description | mode | seed | failed check |
+|---|---|---|--:|---|
 """
 
 
-class Caught(NamedTuple):
-    """How a broken rule was detected: after how many seeds, by which seed, and by which check."""
+class Detection(NamedTuple):
+    """How a broken rule was detected: by which seed, and by which check."""
 
     name: str
-    seeds: int
     seed: int | None
     """None if the violation was not detected."""
     check: str
     message: str = ""
 
 
-def read_table(path: Path = TABLE) -> dict[str, Caught]:
+def read_table(path: Path = TABLE) -> dict[str, Detection]:
     """Return the recorded results by rule. Rules that were not detected are not in the table."""
     if not path.exists():
         return {}
     rows = (line.strip("| \n").split(" | ") for line in path.read_text("utf-8").splitlines() if line.startswith("| "))
-    return {
-        name: Caught(name, int(seeds), int(seed), check) for name, _, _, seeds, seed, check in rows if seeds.isdecimal()
-    }
+    return {name: Detection(name, int(seed), check) for name, _, _, seed, check in rows if seed.isdecimal()}
 
 
-def write_table(found: Iterable[Caught], rules: dict[str, Rule], path: Path = TABLE) -> None:
+def write_table(found: Iterable[Detection], rules: dict[str, Rule], path: Path = TABLE) -> None:
     """Write all results in the order of the rules. Results of rules that no longer exist are dropped."""
     detected = {detection.name: detection for detection in found if detection.seed is not None}
     rows = [_row(rule, detected[name]) for name, rule in rules.items() if name in detected]
     path.write_text(HEAD + "".join(rows), "utf-8")
 
 
-def _row(rule: Rule, detection: Caught) -> str:
-    cells = (rule.name, rule.description, rule.mode, detection.seeds, detection.seed, detection.check)
+def _row(rule: Rule, detection: Detection) -> str:
+    cells = (rule.name, rule.description, rule.mode, detection.seed, detection.check)
     return f"| {' | '.join(map(str, cells))} |\n"

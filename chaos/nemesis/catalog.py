@@ -8,8 +8,31 @@ from typing import Final, NamedTuple
 from chaos.schedules import HEALTHY, Conditions, counterpart
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.environment import POINTS
-from kvstore.sim import faults as words
-from kvstore.sim.faults import NetworkFaults
+from kvstore.sim.faults import (
+    ClientWeather,
+    ClockDrift,
+    ClockJump,
+    Crash,
+    CrashAt,
+    FailingDisk,
+    Fault,
+    FullDisk,
+    LeaderTransfer,
+    Link,
+    NetworkFaults,
+    Partition,
+    Pause,
+    SlowDisk,
+    StallAt,
+    Stop,
+    Weather,
+    WipeDisk,
+    bridge,
+    halves,
+    isolated,
+    majority_ring,
+    one_way,
+)
 from kvstore.sim.scheduler import TRUE_RATE
 
 
@@ -45,11 +68,11 @@ class ClusterState:
 class FaultAction(NamedTuple):
     """Faults to inject together, and the faults that undo them."""
 
-    faults: tuple[words.Fault, ...]
-    undo: tuple[words.Fault, ...] = ()
+    faults: tuple[Fault, ...]
+    undo: tuple[Fault, ...] = ()
 
 
-Draw = Callable[[ClusterState], words.Fault]
+Draw = Callable[[ClusterState], Fault]
 
 
 class FaultKind(NamedTuple):
@@ -65,27 +88,27 @@ class FaultKind(NamedTuple):
         return FaultAction((fault,), () if undo is None else (undo,))
 
 
-def _several(state: ClusterState) -> words.Fault:
+def _several(state: ClusterState) -> Fault:
     count = state.rng.randint(min(2, len(state.nodes)), len(state.nodes))
     return _crash(state, *state.rng.sample(state.nodes, count))
 
 
-def _crash(state: ClusterState, *nodes: NodeId) -> words.Fault:
+def _crash(state: ClusterState, *nodes: NodeId) -> Fault:
     """Cut the power of these nodes. In the simulator a part of the unsynced writes survives, or nothing."""
-    return words.Crash(nodes, torn=state.rng.random() < 0.7)
+    return Crash(nodes, torn=state.rng.random() < 0.7)
 
 
-def _transfer(state: ClusterState) -> words.Fault:
+def _transfer(state: ClusterState) -> Fault:
     groups = list(state.leaders) or [METADATA_GROUP]
-    return words.LeaderTransfer(state.rng.choice(groups), state.rng.choice(("", *state.nodes)))
+    return LeaderTransfer(state.rng.choice(groups), state.rng.choice(("", *state.nodes)))
 
 
-def _partition(shape: Callable[[list[NodeId], Random, bool], words.Partition]) -> Draw:
+def _partition(shape: Callable[[list[NodeId], Random, bool], Partition]) -> Draw:
     return lambda state: shape(list(state.nodes), state.rng, state.holds())
 
 
 def _isolated(node: Callable[[ClusterState], NodeId]) -> Draw:
-    return lambda state: words.isolated(node(state), list(state.nodes), state.holds())
+    return lambda state: isolated(node(state), list(state.nodes), state.holds())
 
 
 def draw_storm(rng: Random) -> NetworkFaults:
@@ -103,7 +126,7 @@ def draw_storm(rng: Random) -> NetworkFaults:
     )
 
 
-def _some_links(state: ClusterState) -> tuple[words.Link, ...]:
+def _some_links(state: ClusterState) -> tuple[Link, ...]:
     """Return one link of a node, or all of its links; in one direction or both."""
     rng, node = state.rng, state.victim()
     others = [name for name in state.nodes if name != node]
@@ -113,50 +136,50 @@ def _some_links(state: ClusterState) -> tuple[words.Link, ...]:
     return tuple(((node, other), (other, node))[direction] for other in others for direction in directions)
 
 
-def _narrow_link(state: ClusterState) -> words.Fault:
+def _narrow_link(state: ClusterState) -> Fault:
     narrow = replace(state.usual.network, bytes_per_s=state.rng.choice((1_000, 20_000, 500_000)))
-    return words.Weather(narrow, _some_links(state))
+    return Weather(narrow, _some_links(state))
 
 
-def _slow_disk(state: ClusterState) -> words.Fault:
+def _slow_disk(state: ClusterState) -> Fault:
     low, high = state.rng.choice(((10_000, 50_000), (50_000, 500_000), (1_000_000, 4_000_000)))
-    return words.SlowDisk(state.victim(), low, high)
+    return SlowDisk(state.victim(), low, high)
 
 
 def _between_nodes(network: NetworkFaults) -> Draw:
-    return lambda state: words.Weather(network)
+    return lambda state: Weather(network)
 
 
 def _between_clients(network: NetworkFaults) -> Draw:
-    return lambda state: words.ClientWeather(network)
+    return lambda state: ClientWeather(network)
 
 
 PROCESSES: Final[dict[str, FaultKind]] = {
-    "kill": FaultKind("kill -9 one node, and restart it", lambda scene: _crash(scene, scene.victim())),
+    "kill": FaultKind("kill -9 one node, and restart it", lambda state: _crash(state, state.victim())),
     "kill-several": FaultKind("kill -9 several nodes at once, perhaps all", _several),
-    "power-cut": FaultKind("kill -9 all nodes at once", lambda scene: _crash(scene, *scene.nodes)),
-    "stop": FaultKind("SIGTERM: a node transfers its leaderships and ends", lambda scene: words.Stop(scene.victim())),
+    "power-cut": FaultKind("kill -9 all nodes at once", lambda state: _crash(state, *state.nodes)),
+    "stop": FaultKind("SIGTERM: a node transfers its leaderships and ends", lambda state: Stop(state.victim())),
     "pause": FaultKind(
-        "SIGSTOP: a node keeps its connections but does not respond", lambda scene: words.Pause(scene.victim())
+        "SIGSTOP: a node keeps its connections but does not respond", lambda state: Pause(state.victim())
     ),
     "crash-at": FaultKind(
         "a node crashes at a failpoint, such as before an fsync",
-        lambda scene: words.CrashAt(scene.victim(), scene.rng.choice(POINTS), scene.rng.randint(1, 50)),
+        lambda state: CrashAt(state.victim(), state.rng.choice(POINTS), state.rng.randint(1, 50)),
     ),
     "stall-at": FaultKind(
         "a node sleeps for 500 ms at a failpoint",
-        lambda scene: words.StallAt(scene.victim(), scene.rng.choice(POINTS), 500, scene.rng.randint(1, 50)),
+        lambda state: StallAt(state.victim(), state.rng.choice(POINTS), 500, state.rng.randint(1, 50)),
     ),
     "transfer": FaultKind("a leader transfers its leadership", _transfer),
 }
 PARTITIONS: Final[dict[str, FaultKind]] = {
-    "halves": FaultKind("two sides without connection", _partition(words.halves)),
+    "halves": FaultKind("two sides without connection", _partition(halves)),
     "isolate": FaultKind("one node without connection to the others", _isolated(ClusterState.any_node)),
     "isolate-leader": FaultKind("a leader without connection to the others", _isolated(ClusterState.any_leader)),
-    "one-way": FaultKind("one node can send but not receive, or the reverse", _partition(words.one_way)),
-    "bridge": FaultKind("two sides, and one node connected to both", _partition(words.bridge)),
+    "one-way": FaultKind("one node can send but not receive, or the reverse", _partition(one_way)),
+    "bridge": FaultKind("two sides, and one node connected to both", _partition(bridge)),
     "majorities-ring": FaultKind(
-        "each node is connected to a majority, no two to the same one", _partition(words.majority_ring)
+        "each node is connected to a majority, no two to the same one", _partition(majority_ring)
     ),
 }
 NETWORK_FAULTS: Final[dict[str, FaultKind]] = {
@@ -174,9 +197,9 @@ NETWORK_FAULTS: Final[dict[str, FaultKind]] = {
     ),
     "corrupt": FaultKind("one of twenty messages arrives damaged", _between_nodes(NetworkFaults(corrupt_per_mille=50))),
     "reset": FaultKind("connections between nodes break repeatedly", _between_nodes(NetworkFaults(reset_per_mille=20))),
-    "storm": FaultKind("several of these at once", lambda scene: words.Weather(draw_storm(scene.rng))),
+    "storm": FaultKind("several of these at once", lambda state: Weather(draw_storm(state.rng))),
     "bad-link": FaultKind(
-        "several of these on some links", lambda scene: words.Weather(draw_storm(scene.rng), _some_links(scene))
+        "several of these on some links", lambda state: Weather(draw_storm(state.rng), _some_links(state))
     ),
     "narrow-link": FaultKind("1 to 500 kB/s on some links", _narrow_link),
     "bandwidth": FaultKind("1 Mbit/s between nodes", _between_nodes(NetworkFaults(bytes_per_s=125_000))),
@@ -195,28 +218,28 @@ CLIENT_NETWORK_FAULTS: Final[dict[str, FaultKind]] = {
     ),
     "client-storm": FaultKind(
         "several of these at once",
-        lambda scene: words.ClientWeather(draw_storm(scene.rng), scene.rng.choice(((), (scene.victim(),)))),
+        lambda state: ClientWeather(draw_storm(state.rng), state.rng.choice(((), (state.victim(),)))),
     ),
     "client-reset": FaultKind("clients lose their connections", _between_clients(NetworkFaults(reset_per_mille=20))),
 }
 DISKS: Final[dict[str, FaultKind]] = {
     "slow-disk": FaultKind("fsync takes 10 ms to 4 s", _slow_disk),
-    "full-disk": FaultKind("a disk is full", lambda scene: words.FullDisk(scene.victim())),
+    "full-disk": FaultKind("a disk is full", lambda state: FullDisk(state.victim())),
     "failing-disk": FaultKind(
-        "an fsync fails; the node ends and is restarted", lambda scene: words.FailingDisk(scene.victim())
+        "an fsync fails; the node ends and is restarted", lambda state: FailingDisk(state.victim())
     ),
     "wipe": FaultKind(
-        "a node loses its disk, once the others have all its data", lambda scene: words.WipeDisk(scene.victim())
+        "a node loses its disk, once the others have all its data", lambda state: WipeDisk(state.victim())
     ),
 }
 CLOCKS: Final[dict[str, FaultKind]] = {
     "clock-jump": FaultKind(
         "a wall clock jumps, by up to a minute",
-        lambda scene: words.ClockJump(scene.victim(), scene.rng.choice((-60_000, -5_000, -200, 200, 5_000, 60_000))),
+        lambda state: ClockJump(state.victim(), state.rng.choice((-60_000, -5_000, -200, 200, 5_000, 60_000))),
     ),
     "clock-drift": FaultKind(
         "a clock runs too fast or too slowly, as far as nodes tolerate it",
-        lambda scene: words.ClockDrift(scene.victim(), scene.rng.choice(scene.drift_rates)),
+        lambda state: ClockDrift(state.victim(), state.rng.choice(state.drift_rates)),
     ),
 }
 

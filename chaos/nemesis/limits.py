@@ -35,7 +35,7 @@ class FaultLimits:
         self._wiped = node
         return True
 
-    def lets_restore(self, node: NodeId) -> bool:
+    def may_restore(self, node: NodeId) -> bool:
         """Whether this machine may go back to the copy of its disk.
 
         Only if all other nodes are up, because they prove it (`kvstore/node/storage/rollback.py`).

@@ -20,7 +20,7 @@ from chaos.runner.cluster import World
 from chaos.schedules import Planned, Schedule
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Fault, WipeDisk
 
 Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]
 Breath = Callable[[], AbstractAsyncContextManager[bool]]
@@ -34,13 +34,13 @@ class FaultInjector:
 
     world: World
     injected: list[Planned] = field(default_factory=list)
-    refused: dict[str, words.Fault | None] = field(default_factory=dict)
+    refused: dict[str, Fault | None] = field(default_factory=dict)
     """Faults that could not be injected, by the reason. The value is None if the fault may be possible at another
     time.
     """
-    on_fault: Callable[[words.Fault], None] = lambda fault: None
+    on_fault: Callable[[Fault], None] = lambda fault: None
 
-    async def inject(self, *faults: words.Fault) -> list[words.Fault]:
+    async def inject(self, *faults: Fault) -> list[Fault]:
         """Inject faults one after the other. Unsupported faults are recorded and skipped. Return those that did not
         reach their node.
         """
@@ -59,7 +59,7 @@ class FaultInjector:
                 self.on_fault(fault)
         return undelivered
 
-    async def undo(self, *faults: words.Fault) -> None:
+    async def undo(self, *faults: Fault) -> None:
         """Inject the faults that undo others. If a node was just starting, repeat them when it is up; otherwise it
         would stay impaired.
         """
@@ -69,7 +69,7 @@ class FaultInjector:
             await self.inject(*undelivered)
 
 
-class Rhythm(Protocol):
+class FaultTiming(Protocol):
     """When faults begin and end."""
 
     @property
@@ -119,32 +119,32 @@ class Nemesis:
         choices: Sequence[Choice],
         rng: Random,
         leaders: Leaders,
-        rhythm: Rhythm | None = None,
+        timing: FaultTiming | None = None,
         pause_clients: Breath | None = None,
     ) -> None:
         """`pause_clients`: pauses the clients. Without it no disk is wiped."""
         self.injector, self.choices, self.rng, self._leaders = injector, choices, rng, leaders
-        self._rhythm, self._pause_clients = rhythm, pause_clients
+        self._timing, self._pause_clients = timing, pause_clients
         self._active = 0
 
     async def run(self, seconds: float) -> None:
         """Inject faults repeatedly, and undo all of them before the time is over."""
         world = self.injector.world
         until = world.now() + seconds
-        rhythm = self._rhythm or Turns()
+        timing = self._timing or Turns()
         if not self.choices:
             await asyncio.sleep(seconds)
         while self.choices:
-            await asyncio.sleep(min(rhythm.draw_gap_s(self.rng), seconds / 4))
+            await asyncio.sleep(min(timing.draw_gap_s(self.rng), seconds / 4))
             left = until - world.now()
             if left < SHORTEST_S:
                 return
-            if self._active >= rhythm.at_once or not self.may_strike():
+            if self._active >= timing.at_once or not self.may_inject():
                 continue
-            count = rhythm.at_once if rhythm.takes_turns else 1
+            count = timing.at_once if timing.takes_turns else 1
             names = sorted({self.rng.choice(self.rng.choice(self.choices)) for _ in range(count)})
-            strikes = [self.start(self._strike(name, min(rhythm.draw_duration_s(self.rng), left))) for name in names]
-            if rhythm.takes_turns:
+            strikes = [self.start(self._run_fault(name, min(timing.draw_duration_s(self.rng), left))) for name in names]
+            if timing.takes_turns:
                 await asyncio.gather(*strikes)
                 with suppress(NotReady):  # the healing at the end of the run reports it
                     # on a slow machine restarts take time: the pause begins when all nodes are up
@@ -153,11 +153,11 @@ class Nemesis:
     def start(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         return asyncio.get_running_loop().create_task(work)
 
-    def may_strike(self) -> bool:
+    def may_inject(self) -> bool:
         """Return whether a fault may begin now."""
         return True
 
-    async def _strike(self, name: str, duration_s: float) -> None:
+    async def _run_fault(self, name: str, duration_s: float) -> None:
         """Begin a fault, and undo it after this time."""
         self._active += 1
         undo = await self.begin_fault(name)
@@ -169,7 +169,7 @@ class Nemesis:
     async def begin_fault(self, name: str) -> Undo | None:
         """Begin a fault of the catalog. Return what undoes it; None: nothing has to be undone."""
         action = FAULTS[name].draw_action(await self.observe())
-        if any(isinstance(fault, words.WipeDisk) for fault in action.faults):
+        if any(isinstance(fault, WipeDisk) for fault in action.faults):
             if not await self._wipe_disk(*action.faults):
                 return None
         else:
@@ -180,10 +180,10 @@ class Nemesis:
         """Return the state of the cluster from which faults are drawn."""
         return ClusterState(self.injector.world.nodes, await self._leaders(), self.rng)
 
-    async def undo(self, *faults: words.Fault) -> None:
+    async def undo(self, *faults: Fault) -> None:
         await self.injector.undo(*faults)
 
-    async def _wipe_disk(self, *faults: words.Fault) -> bool:
+    async def _wipe_disk(self, *faults: Fault) -> bool:
         """Wipe a disk unless another replica may lack some of its data. Return whether it was wiped."""
         if self._pause_clients is None:
             return False
@@ -197,7 +197,7 @@ class Nemesis:
 
 async def follow_schedule(injector: FaultInjector, schedule: Schedule) -> None:
     """Inject the faults of a schedule at their times."""
-    began, undelivered = injector.world.now(), list[words.Fault]()
+    began, undelivered = injector.world.now(), list[Fault]()
     for at, fault in schedule.faults:
         await asyncio.sleep(max(0.0, began + at - injector.world.now()))
         undelivered = await injector.inject(*undelivered, fault)

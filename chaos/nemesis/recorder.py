@@ -23,11 +23,11 @@ NO_NODE = NodeId("")
 
 
 @dataclass(frozen=True, slots=True)
-class BystanderRequest:
+class ScenarioRequest:
     """A request that a client sends to a node at a chosen moment, without waiting for the response."""
 
     what: str
-    """`read`, `look back` (a snapshot read) or `write` in mode leader; `churn`: create or delete keyspaces;
+    """`read`, `snapshot read` or `write` in mode leader; `churn`: create or delete keyspaces;
     otherwise a request of the leaderless workload.
     """
     node: NodeId = NO_NODE
@@ -46,7 +46,7 @@ class RecordedFault(NamedTuple):
 
     at: Micros
     """Microseconds since the nemesis began."""
-    what: Fault | BystanderRequest
+    what: Fault | ScenarioRequest
 
 
 class FaultSource(Protocol):
@@ -72,36 +72,36 @@ class FaultRecorder:
         self.began = self._cluster.now
 
     def inject(self, fault: Fault) -> None:
-        self.remedy(fault)
+        self.apply(fault)
 
-    def remedy(self, what: Fault | BystanderRequest) -> None:
+    def apply(self, what: Fault | ScenarioRequest) -> None:
         """Apply a fault or send a request now, and record it."""
         at = self._cluster.now - self.began
-        if self._events.is_publishing and isinstance(what, BystanderRequest | LeaderTransfer | Stop):
+        if self._events.is_publishing and isinstance(what, ScenarioRequest | LeaderTransfer | Stop):
             at += 1  # a node is in the middle of a step, and receives this after the step
         self.actions.append(RecordedFault(at, what))
-        if isinstance(what, BystanderRequest):
+        if isinstance(what, ScenarioRequest):
             self._send_request(what)
         else:
             self._cluster.inject(what)
 
-    def _send_request(self, request: BystanderRequest) -> None:
+    def _send_request(self, request: ScenarioRequest) -> None:
         match request.what:
             case "churn":
                 self._traffic.churn()
-            case "read" | "look back" | "write" if not self._traffic.config.is_leaderless:
+            case "read" | "snapshot read" | "write" if not self._traffic.config.is_leaderless:
                 machine = self._cluster.machines[request.node]
                 machine.request(self._cluster.new_handle(), _request(request), REQUEST_TIMEOUT_MS, lambda answer: None)
             case what:
                 self._traffic.perform(what, request.node, request.key, request.number)
 
 
-def _request(request: BystanderRequest) -> Request:
+def _request(request: ScenarioRequest) -> Request:
     key = request.key.encode()
     match request.what:
         case "read":
             return ReadRequest(request.group, [key])
-        case "look back":
+        case "snapshot read":
             return ReadRequest(request.group, [key], int(ReadLevel.SNAPSHOT))
         case _:
             command = Command(request.number, Kind.PUT, key, b"bystander")
@@ -131,16 +131,16 @@ class FaultReplayer:
     def stop(self) -> None:
         self._is_stopped = True
 
-    def _apply(self, what: Fault | BystanderRequest) -> None:
+    def _apply(self, what: Fault | ScenarioRequest) -> None:
         if not self._is_stopped and self._is_allowed(what):
-            self.recorder.remedy(what)
+            self.recorder.apply(what)
 
-    def _is_allowed(self, what: Fault | BystanderRequest) -> bool:
+    def _is_allowed(self, what: Fault | ScenarioRequest) -> bool:
         match what:
             case WipeDisk(node=node):
                 return self._limits.may_wipe(node)
             case RestoreDisk(node=node):
-                return self._limits.lets_restore(node)
+                return self._limits.may_restore(node)
             case BitRot(node=node):
                 return self._limits.may_flip_bits(node)
         return True

@@ -15,7 +15,7 @@ from typing import Any, Final
 from chaos.nemesis.catalog import ClusterState, parse_choices
 from chaos.nemesis.limits import FaultLimits
 from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
-from chaos.nemesis.recorder import BystanderRequest, FaultRecorder
+from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.runner.sim_cluster import SimWorld
 from chaos.scenarios.raft import ScenarioRunner
 from chaos.schedules import Conditions, counterpart
@@ -24,7 +24,21 @@ from chaos.simulation.run_config import SIMULATED_FAULTS, RunConfig, clock_rate_
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import (
+    BitRot,
+    CopyDisk,
+    Crash,
+    Fault,
+    Mend,
+    Pause,
+    Restart,
+    RestoreDisk,
+    Resume,
+    SlowDisk,
+    Suspend,
+    WipeDisk,
+    isolated,
+)
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 BIT_ROT_TABLES: Final = (b"v", b"v", b"h", b"o", b"m", b"l", b"b", b"g", b"vhomlbg")
@@ -32,19 +46,19 @@ BIT_ROT_TABLES: Final = (b"v", b"v", b"h", b"o", b"m", b"l", b"b", b"g", b"vhoml
 must repair them.
 """
 
-AMBUSH_TIMEOUT: Final = 2 * SECOND
-"""Microseconds after which a pending ambush may be replaced by another one."""
+TRIGGER_TIMEOUT: Final = 2 * SECOND
+"""Microseconds after which a pending trigger may be replaced by another one."""
 
-AMBUSH_EVENTS: Final = (
-    "a role changes",
-    "an answer leaves",
-    "a ballot is written",
-    "a ballot is written",
-    "a place is written",
-    "a flush ends",
-    "an entry is written",
+TRIGGER_EVENTS: Final = (
+    "role changed",
+    "response sent",
+    "hard state written",
+    "hard state written",
+    "group metadata written",
+    "flush completed",
+    "entry appended",
 )
-"""Events that an ambush may wait for; `chaos/simulation/step_events.py` publishes them."""
+"""Events that may trigger a fault; `chaos/simulation/step_events.py` publishes them."""
 HOLD_SHARE: Final = 0.3
 
 
@@ -54,7 +68,7 @@ class RecordingInjector(FaultInjector):
 
     recorder: FaultRecorder = field(kw_only=True)
 
-    async def inject(self, *faults: words.Fault) -> list[words.Fault]:
+    async def inject(self, *faults: Fault) -> list[Fault]:
         for fault in faults:
             self.recorder.inject(fault)
         return []
@@ -99,8 +113,8 @@ class SimNemesis(Nemesis):
             self._cluster, config, invariants.events, self._limits, traffic, self.recorder
         )
         self._tasks: set[asyncio.Task[None]] = set()
-        self._ambush_ends_at: Micros = 0
-        self._ambush_subscription = 0
+        self._trigger_ends_at: Micros = 0
+        self._trigger_subscription = 0
         self._copied: NodeId | None = None
         self._rolled_back: tuple[NodeId, int] | None = None
         """The node whose disk went back to a copy, and its incarnation then."""
@@ -146,46 +160,46 @@ class SimNemesis(Nemesis):
         state = await self.observe()
         match name:
             case "kill-in-step":
-                return self._inject(words.Crash((state.victim(),), torn=self.rng.random() < 0.7, in_step=True), state)
+                return self._inject(Crash((state.victim(),), torn=self.rng.random() < 0.7, in_step=True), state)
             case "pause-in-step":
-                return self._inject(words.Pause(state.victim(), in_step=True), state)
+                return self._inject(Pause(state.victim(), in_step=True), state)
             case "pause" if self._config.suspends:
-                return self._inject(words.Suspend(state.victim()), state)
+                return self._inject(Suspend(state.victim()), state)
             case "wipe":
                 node = self._limits.node_with_bit_rot or state.victim()
-                return self._inject(words.WipeDisk(node), state) if self._limits.may_wipe(node) else None
+                return self._inject(WipeDisk(node), state) if self._limits.may_wipe(node) else None
             case "rollback":
                 self._roll_back(state)
-            case "rot":
+            case "bitflip":
                 self._flip_bits(state)
             case "churn":
-                self.recorder.remedy(BystanderRequest("churn"))
-            case "ambush":
-                self._set_ambush()
-            case "plot":
+                self.recorder.apply(ScenarioRequest("churn"))
+            case "triggered":
+                self._set_trigger()
+            case "scenario":
                 await self._run_scenario()
             case _:
                 return await super().begin_fault(name)
         return None
 
-    def _inject(self, fault: words.Fault, state: ClusterState) -> Undo | None:
+    def _inject(self, fault: Fault, state: ClusterState) -> Undo | None:
         """Inject a fault at once, even in the middle of a node's step."""
         self.recorder.inject(fault)
         undo = counterpart(fault, state.usual)
         return None if undo is None else lambda: self.undo(undo)
 
-    async def undo(self, *faults: words.Fault) -> None:
+    async def undo(self, *faults: Fault) -> None:
         """Undo faults. Several nodes restart all at once, or one after the other in random order: the first may have
         the oldest data.
         """
         for fault in faults:
-            if isinstance(fault, words.Restart):
+            if isinstance(fault, Restart):
                 nodes, is_staggered = fault.nodes, len(fault.nodes) > 1 and self.rng.random() < 0.6
                 for node in nodes:
                     if self._cluster.machines[node].is_stopping:
-                        self.recorder.inject(words.Crash((node,), torn=self.rng.random() < 0.5))
+                        self.recorder.inject(Crash((node,), torn=self.rng.random() < 0.5))
                 for node in self.rng.sample(nodes, len(nodes)) if is_staggered else ():
-                    self.recorder.inject(words.Restart((node,)))
+                    self.recorder.inject(Restart((node,)))
                     await asyncio.sleep(Overlapping(self._config).draw_duration_s(self.rng) / len(nodes))
                 if is_staggered:
                     continue
@@ -211,7 +225,7 @@ class SimNemesis(Nemesis):
             return
         tables = b"v" if self._config.is_leaderless else self.rng.choice(BIT_ROT_TABLES)
         for _ in range(self.rng.choice((1, 1, 5))):
-            self.recorder.inject(words.BitRot(node, tables))
+            self.recorder.inject(BitRot(node, tables))
 
     def _roll_back(self, state: ClusterState) -> None:
         """Copy a machine's disk; the next time, let it go back to the copy. Then no other fault begins until the node
@@ -220,13 +234,13 @@ class SimNemesis(Nemesis):
         machines, copied = self._cluster.machines, self._copied
         if copied is None:
             self._copied = state.victim()
-            self.recorder.inject(words.CopyDisk(self._copied))
-        elif self._active <= 1 and self._limits.lets_restore(copied):
+            self.recorder.inject(CopyDisk(self._copied))
+        elif self._active <= 1 and self._limits.may_restore(copied):
             self._copied, self._rolled_back = None, (copied, machines[copied].incarnation)
-            self.recorder.inject(words.RestoreDisk(copied))
-            self.recorder.inject(words.Restart((copied,)))
+            self.recorder.inject(RestoreDisk(copied))
+            self.recorder.inject(Restart((copied,)))
 
-    def may_strike(self) -> bool:
+    def may_inject(self) -> bool:
         """Return whether the node whose disk went back has noticed it."""
         if self._rolled_back is not None:
             node, incarnation = self._rolled_back
@@ -234,15 +248,15 @@ class SimNemesis(Nemesis):
                 self._rolled_back = None
         return self._rolled_back is None
 
-    # --- ambushes -----------------------------------------------------------------------------------------------------
+    # --- triggers -----------------------------------------------------------------------------------------------------
 
-    def _set_ambush(self) -> None:
+    def _set_trigger(self) -> None:
         """Wait for a drawn event, the n-th from now, and inject a fault before the node carries out the step."""
-        if self._cluster.now < self._ambush_ends_at:
+        if self._cluster.now < self._trigger_ends_at:
             return
-        self._events.cancel(self._ambush_subscription)
-        self._ambush_ends_at = self._cluster.now + AMBUSH_TIMEOUT
-        what = self.rng.choice(AMBUSH_EVENTS)
+        self._events.cancel(self._trigger_subscription)
+        self._trigger_ends_at = self._cluster.now + TRIGGER_TIMEOUT
+        what = self.rng.choice(TRIGGER_EVENTS)
         left = self.rng.choice((1, 1, 2, 5, 20))
 
         def fits(event: StepEvent) -> bool:
@@ -250,28 +264,28 @@ class SimNemesis(Nemesis):
             left -= event.name == what
             return event.name == what and left <= 0
 
-        self._ambush_subscription = self._events.subscribe_once(fits, self._on_ambush_event)
+        self._trigger_subscription = self._events.subscribe_once(fits, self._on_trigger)
 
-    def _on_ambush_event(self, event: StepEvent) -> None:
-        """Inject a fault into the node that is about to do what the ambush waited for."""
-        self._ambush_ends_at, node = 0, event.node
+    def _on_trigger(self, event: StepEvent) -> None:
+        """Inject a fault into the node that is about to do what the trigger waited for."""
+        self._trigger_ends_at, node = 0, event.node
         inject, rng, names = self.recorder.inject, self.rng, self._cluster.names
-        self._cluster.injected["Ambush"] += 1
+        self._cluster.injected["Triggered fault"] += 1
         match rng.choice(("crash", "crash", "power cut", "isolate", "pause", "slow crash")):
             case "crash":
-                inject(words.Crash((node,), torn=rng.random() < 0.7, in_step=True))
-                undo: words.Fault = words.Restart((node,))
+                inject(Crash((node,), torn=rng.random() < 0.7, in_step=True))
+                undo: Fault = Restart((node,))
             case "power cut":
-                inject(words.Crash(tuple(name for name in names if name != node), torn=rng.random() < 0.5))
-                inject(words.Crash((node,), torn=rng.random() < 0.7, in_step=True))
-                undo = words.Restart(tuple(names))
+                inject(Crash(tuple(name for name in names if name != node), torn=rng.random() < 0.5))
+                inject(Crash((node,), torn=rng.random() < 0.7, in_step=True))
+                undo = Restart(tuple(names))
             case "isolate":
-                partition = words.isolated(node, names, rng.random() < 0.5)
+                partition = isolated(node, names, rng.random() < 0.5)
                 inject(partition)
-                undo = words.Mend(partition)
+                undo = Mend(partition)
             case "pause":
-                inject(words.Pause(node, in_step=True))
-                undo = words.Resume(node)
+                inject(Pause(node, in_step=True))
+                undo = Resume(node)
             case _:
                 self.start(self._crash_before_fsync(node))
                 return
@@ -281,12 +295,12 @@ class SimNemesis(Nemesis):
         """Slow down the disk, then cut the power before the step's writes are done, although its messages have left.
         The power cut hits this node or all nodes.
         """
-        self.recorder.inject(words.SlowDisk(node, 500_000, 1_000_000))
+        self.recorder.inject(SlowDisk(node, 500_000, 1_000_000))
         await asyncio.sleep(self.rng.randint(1, 300) * MILLI / SECOND)
         nodes = (node,) if self.rng.random() < 0.5 else tuple(self._cluster.names)
-        self.recorder.inject(words.Crash(nodes, torn=False))
-        mended = words.SlowDisk(node, *self._config.cluster.fsync_us)
-        await self._undo_later(lambda: self.undo(mended, words.Restart(nodes)))
+        self.recorder.inject(Crash(nodes, torn=False))
+        normal_disk = SlowDisk(node, *self._config.cluster.fsync_us)
+        await self._undo_later(lambda: self.undo(normal_disk, Restart(nodes)))
 
     async def _undo_later(self, undo: Callable[[], Awaitable[None]]) -> None:
         await asyncio.sleep(Overlapping(self._config).draw_duration_s(self.rng))

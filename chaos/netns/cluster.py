@@ -5,7 +5,7 @@ import asyncio
 from chaos.netns.network import Network
 from chaos.runner.live_cluster import LiveWorld
 from kvstore.local.cluster import LocalCluster
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Fault
 
 CUTS = "the network was cut below TCP: packets vanished, connections hung"
 WITH_NETEM = "delay, loss and limited bandwidth were simulated there, too"
@@ -20,7 +20,7 @@ class NetnsCluster(LiveWorld):
         self._network = network
         self.notes = (f"{CUTS}; {WITH_NETEM if network.has_netem else WITHOUT_NETEM}",)
 
-    async def inject(self, fault: words.Fault) -> None:
+    async def inject(self, fault: Fault) -> None:
         left = await asyncio.to_thread(self._network.inject, fault)
         if left is not None:
             await super().inject(left)

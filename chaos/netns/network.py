@@ -15,7 +15,7 @@ from kvstore.core.ids import NodeId
 from kvstore.local.cluster import Home
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.local.topology import Topology
-from kvstore.sim import faults as words
+from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, Partition, Weather
 
 _FORWARD: Final = ("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
 _UNAVAILABLE: Final = """this machine does not allow network namespaces: {}
@@ -56,23 +56,23 @@ class Network:
         self.has_netem = self._has_netem()
         """Whether this kernel has netem. Without it the nodes simulate delay and loss themselves."""
 
-    def inject(self, fault: words.Fault) -> words.Fault | None:
+    def inject(self, fault: Fault) -> Fault | None:
         """Apply the part of a fault that concerns packets. Return the rest, which the nodes have to apply."""
         match fault:
-            case words.Partition() | words.Mend():
+            case Partition() | Mend():
                 self._apply(fault)
                 return None
-            case words.Weather(network=network, links=links) if self.has_netem:
+            case Weather(network=network, links=links) if self.has_netem:
                 self._apply(fault)
-                return words.Weather(remaining_faults(network), links)
-            case words.ClientWeather(network=network, nodes=nodes) if self.has_netem:
+                return Weather(remaining_faults(network), links)
+            case ClientWeather(network=network, nodes=nodes) if self.has_netem:
                 self._apply(fault)
-                return words.ClientWeather(remaining_faults(network), nodes)
-            case words.Heal():
+                return ClientWeather(remaining_faults(network), nodes)
+            case Heal():
                 self._apply(None)
         return fault
 
-    def _apply(self, fault: words.Partition | words.Mend | words.Weather | words.ClientWeather | None) -> None:
+    def _apply(self, fault: Partition | Mend | Weather | ClientWeather | None) -> None:
         """Apply a fault; None heals everything."""
         before, after = self._conditions, deepcopy(self._conditions)
         after.heal_network() if fault is None else after.change(fault)

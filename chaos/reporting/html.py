@@ -12,7 +12,7 @@ from chaos.recording import Recording
 from chaos.reporting.charts import timeline
 from chaos.reporting.formatting import SIGNS, duration, verdict_line
 from chaos.reporting.markup import Markup, element
-from chaos.reporting.sections import faults, intervals, operations, promises, section, violation
+from chaos.reporting.sections import checks_section, faults, intervals, operations, section, violation
 from chaos.reporting.statistics import Figures, statistics_of
 from chaos.reporting.violations import violations_of
 
@@ -41,7 +41,7 @@ def page(recording: Recording) -> str:
     main = element(
         "main",
         _verdict(recording, figures, title),
-        promises(recording),
+        checks_section(recording),
         *map(violation, violations_of(recording)),
         _timeline(recording, figures),
         faults(figures),

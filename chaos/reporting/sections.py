@@ -39,7 +39,7 @@ def section(title: str, *content: Markup | None, kind: str | None = None) -> Mar
     return element("section", element("h2", title), *content, class_=kind)
 
 
-def promises(recording: Recording) -> Markup:
+def checks_section(recording: Recording) -> Markup:
     """Return the list of checks with their results."""
     if not recording.check_results:
         return section("Checks", element("p", "Nothing was checked."))
@@ -49,11 +49,11 @@ def promises(recording: Recording) -> Markup:
     content: list[Markup] = []
     for keyspace, results in groups.items():
         content += [element("h3", f"Keyspace {keyspace}")] if keyspace else []
-        content.append(element("ul", *map(_promise, results), class_="promises"))
+        content.append(element("ul", *map(_check_item, results), class_="promises"))
     return section("Checks", *content)
 
 
-def _promise(result: CheckResult) -> Markup:
+def _check_item(result: CheckResult) -> Markup:
     answer, findings = result.verdict.answer, result.verdict.findings
     more = len(findings) - _FINDINGS_MAX
     word = {Answer.VALID: "holds", Answer.INVALID: "VIOLATED", Answer.UNKNOWN: "unknown"}[answer]

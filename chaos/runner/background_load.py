@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, Terms
+from chaos.workloads.workload import LEADER, WorkloadOptions
 
 KEYS: Final = 1_000
 """Keys are drawn with a Zipf distribution: the nth key is used 1/n as often as the first."""
@@ -27,7 +27,7 @@ class Load:
     rate: float
     mix: str = "b"
 
-    async def begin(self, me: RecordingClient, terms: Terms) -> None:
+    async def begin(self, me: RecordingClient, terms: WorkloadOptions) -> None:
         """Create the keyspace of the load. Of two concurrent writes of a key the last one wins."""
         conflicts = "" if terms.mode == LEADER else "lww"
         await me.client.create_keyspace(

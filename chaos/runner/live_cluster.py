@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.ids import NodeId
 from kvstore.local.cluster import LocalCluster
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Fault
 
 TIMEOUT_S = 3.0
 LOG_BYTES = 600
@@ -31,7 +31,7 @@ class LiveWorld:
         zone = "" if near is None else f"/?zone={self._cluster.node(near).zone}"
         return AsyncClient(f"{self._cluster.url}{zone}", timeout=TIMEOUT_S)
 
-    async def inject(self, fault: words.Fault) -> None:
+    async def inject(self, fault: Fault) -> None:
         await asyncio.to_thread(self._cluster.inject, fault)
 
     async def wait_ready(self) -> None:

@@ -12,7 +12,7 @@ from chaos.reporting.progress import Progress
 from chaos.runner.run import Run
 from chaos.schedules import Planned, counterpart
 from chaos.workloads.workload import LEADER
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Fault, Heal
 
 REPORT_DELAY_S: Final = 1.0
 """Seconds after the end of a fault until its effect is reported; by then clients have found the new leader."""
@@ -30,9 +30,9 @@ class ProgressLog:
         self._active: list[Planned] = []
         self.notes: list[str] = []
 
-    def __call__(self, fault: words.Fault) -> None:
+    def __call__(self, fault: Fault) -> None:
         """Handle a fault that was just injected."""
-        if isinstance(fault, words.Heal):
+        if isinstance(fault, Heal):
             self._active.clear()
             self._progress.healed()
             return

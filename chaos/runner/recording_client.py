@@ -109,7 +109,7 @@ class RecordingClient:
         return None
 
     async def try_unrecorded(self, kind: str, response: Awaitable[T]) -> T | None:
-        """Make a call that promises too little to be checked with the others. It is only counted. Return None if it
+        """Make a call whose guarantee is too weak to be checked with the others. It is only counted. Return None if it
         failed.
         """
         try:

@@ -20,7 +20,7 @@ from chaos.schedules import Planned
 from chaos.workloads.workload import READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import NotReady
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Heal
 
 QUIET_PHASE_S: Final = 3.0
 """Seconds for which clients continue after the healing, so that no earlier request is still under way."""
@@ -134,7 +134,7 @@ class Run:
                 at_work.create_task(self._run_client(caller))
             try:
                 await disturb(self)
-                await self.injector.undo(words.Heal())
+                await self.injector.undo(Heal())
                 await self._wait_ready()
                 await asyncio.sleep(QUIET_PHASE_S)
             finally:

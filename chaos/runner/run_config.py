@@ -16,7 +16,7 @@ from chaos.runner.cluster_state import leaders
 from chaos.runner.run import Run, RunResult
 from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
-from chaos.workloads.workload import Terms, Workload
+from chaos.workloads.workload import Workload, WorkloadOptions
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
@@ -90,7 +90,7 @@ class Plan:
 
     def workload_on(self, world: World) -> Workload:
         replicas = min(REPLICAS_MAX, len(world.nodes))
-        return kind_for(self.workload, self.mode)(Terms(self.mode, replicas, Random(f"{self.seed} workload")))
+        return kind_for(self.workload, self.mode)(WorkloadOptions(self.mode, replicas, Random(f"{self.seed} workload")))
 
     async def inject_faults(self, run: Run) -> None:
         """Inject faults, scheduled or drawn, for the duration of the run."""

@@ -10,8 +10,8 @@ from kvstore.client.url import Target
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId
 from kvstore.server.grpc_api.admin import AdminApi
-from kvstore.sim import faults as words
 from kvstore.sim.cluster import SimCluster
+from kvstore.sim.faults import Fault
 from kvstore.sim.scheduler import SECOND, Micros
 from kvstore.testing.sim_clients import AsyncSimClient
 from kvstore.testing.sim_transport import SimTransport
@@ -57,7 +57,7 @@ class SimWorld:
         name = name or f"client {self._clients}"
         return AsyncSimClient(self.cluster, self.loop, name, home, target, transport or SimTransport, timeout=timeout_s)
 
-    async def inject(self, fault: words.Fault) -> None:
+    async def inject(self, fault: Fault) -> None:
         self.cluster.inject(fault)
 
     async def wait_ready(self) -> None:

@@ -5,12 +5,25 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from chaos.nemesis.limits import FaultLimits
-from chaos.nemesis.recorder import BystanderRequest, FaultRecorder
+from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.simulation.run_config import RunConfig
 from chaos.simulation.step_events import StepEvent
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.sim import faults as words
 from kvstore.sim.cluster import SimCluster
+from kvstore.sim.faults import (
+    Crash,
+    Fault,
+    Mend,
+    Partition,
+    Pause,
+    Restart,
+    Resume,
+    SlowDisk,
+    Suspend,
+    Weather,
+    WipeDisk,
+    isolated,
+)
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 
@@ -22,7 +35,7 @@ class Trigger:
     fits: Callable[[StepEvent], bool] | None = None
 
 
-Act = Generator[Trigger, StepEvent | None, None]
+ScenarioSteps = Generator[Trigger, StepEvent | None, None]
 
 
 class ScenarioContext:
@@ -92,12 +105,12 @@ class ScenarioContext:
 
     # --- faults -------------------------------------------------------------------------------------------------------
 
-    def cut(self, partition: words.Partition) -> Callable[[], None]:
+    def cut(self, partition: Partition) -> Callable[[], None]:
         """Cut links. Return a function that restores them; it is called at the end of the scenario in any case."""
         self.inject(partition)
-        return self._once(words.Mend(partition))
+        return self._once(Mend(partition))
 
-    def _once(self, fault: words.Fault) -> Callable[[], None]:
+    def _once(self, fault: Fault) -> Callable[[], None]:
         """Return a function that injects the fault on its first call. It is also called at the end of the scenario."""
         done = False
 
@@ -111,40 +124,40 @@ class ScenarioContext:
         return do
 
     def isolate(self, node: NodeId, holds: bool = False) -> Callable[[], None]:
-        return self.cut(words.isolated(node, self.cluster.names, holds))
+        return self.cut(isolated(node, self.cluster.names, holds))
 
     def one_way(self, links: list[tuple[NodeId, NodeId]], holds: bool) -> Callable[[], None]:
-        return self.cut(words.Partition("one-way", tuple(links), holds))
+        return self.cut(Partition("one-way", tuple(links), holds))
 
     def pause(self, node: NodeId) -> Callable[[], None]:
-        self.inject(words.Suspend(node) if self._suspends else words.Pause(node))
-        return self._once(words.Resume(node))
+        self.inject(Suspend(node) if self._suspends else Pause(node))
+        return self._once(Resume(node))
 
     def crash(self, *nodes: NodeId) -> Callable[[], None]:
         """Cut the power of these nodes; most unsynced writes are lost."""
-        self.inject(words.Crash(nodes, torn=self.rng.random() < 0.2))
-        return self._once(words.Restart(nodes))
+        self.inject(Crash(nodes, torn=self.rng.random() < 0.2))
+        return self._once(Restart(nodes))
 
     def wipe(self, node: NodeId) -> Callable[[], None] | None:
         """Lose the node's disk. Return None, and do nothing, if the fault limits forbid it."""
         if not self._limits.may_wipe(node):
             return None
-        self.inject(words.WipeDisk(node))
-        return self._once(words.Restart((node,)))
+        self.inject(WipeDisk(node))
+        return self._once(Restart((node,)))
 
     def repeat_frames(self) -> None:
         """Repeat many frames, until the end of the scenario."""
         faults = self.cluster.network.faults
-        self.inject(words.Weather(replace(faults, repeat_per_mille=400, repeat_us_max=6 * self.heartbeat_interval)))
-        self._once(words.Weather(faults))
+        self.inject(Weather(replace(faults, repeat_per_mille=400, repeat_us_max=6 * self.heartbeat_interval)))
+        self._once(Weather(faults))
 
     def hang_disk(self, node: NodeId) -> Callable[[], None]:
-        self.inject(words.SlowDisk(node, 2 * self.election_timeout_max, 2 * self.election_timeout_max + SECOND))
-        return self._once(words.SlowDisk(node, *self._fsync_us))
+        self.inject(SlowDisk(node, 2 * self.election_timeout_max, 2 * self.election_timeout_max + SECOND))
+        return self._once(SlowDisk(node, *self._fsync_us))
 
     # --- client requests ----------------------------------------------------------------------------------------------
 
-    def write_new_read_old(self, old: NodeId, elections: float) -> Act:
+    def write_new_read_old(self, old: NodeId, elections: float) -> ScenarioSteps:
         """Write at the current leader and read at the old one, for this number of election timeouts."""
         end = self.cluster.now + int(elections * self.election_timeout_max)
         while self.cluster.now < end:
@@ -159,7 +172,7 @@ class ScenarioContext:
 
     def read_snapshot(self, node: NodeId) -> None:
         """Send a snapshot read as of now. Later writes must not change what exists at its timestamp."""
-        self._request("look back", node)
+        self._request("snapshot read", node)
 
     def write(self, node: NodeId) -> None:
         self._writes += 1
@@ -171,7 +184,7 @@ class ScenarioContext:
             return
         keyspace, partition, _ = self._place
         key = next(key for key in _KEYS if keyspace.partition_of(key.encode()) == partition)
-        self._recorder.remedy(BystanderRequest(what, node, key, self.group, client, number))
+        self._recorder.apply(ScenarioRequest(what, node, key, self.group, client, number))
 
 
 _KEYS = [f"bystander{number}" for number in range(200)]

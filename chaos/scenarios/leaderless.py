@@ -10,8 +10,8 @@ from collections.abc import Callable
 from random import Random
 
 from chaos.nemesis.limits import FaultLimits
-from chaos.nemesis.recorder import BystanderRequest, FaultRecorder
-from chaos.scenarios.context import Act, ScenarioContext, Trigger
+from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
+from chaos.scenarios.context import ScenarioContext, ScenarioSteps, Trigger
 from chaos.simulation.run_config import RunConfig
 from chaos.simulation.traffic import QUIET_KEYS, Traffic
 from kvstore.core.errors import Corruption
@@ -44,7 +44,7 @@ class KeyScenarioContext(ScenarioContext):
 
     def perform(self, kind: str, node: NodeId, quorum: int = 1) -> None:
         """Write, sweep, delete or read the key through this node."""
-        self._recorder.remedy(BystanderRequest(kind, node, self.key, number=quorum))
+        self._recorder.apply(ScenarioRequest(kind, node, self.key, number=quorum))
 
     def delete(self, node: NodeId, quorum: int) -> None:
         """Delete the key, with the context of its current versions or without any."""
@@ -57,7 +57,7 @@ class KeyScenarioContext(ScenarioContext):
         collector = self.voters[0]
         return self.others() if self.rng.random() < 0.2 else [*self.others(collector), collector]
 
-    def until_collected(self) -> Act:
+    def until_collected(self) -> ScenarioSteps:
         """Wait until some replica has collected the tombstone of the key, for a drawn time at most."""
         end = self.cluster.now + self.rng.choice(COLLECTION_TIMEOUTS)
         while self.cluster.now < end and not any(self._has_collected(node) for node in self.voters):
@@ -85,7 +85,7 @@ class KeyScenarioContext(ScenarioContext):
         return Trigger(self.round_trip_max + int(self.rng.uniform(low, high) * self._round))
 
 
-def missed_delete(context: KeyScenarioContext) -> Act:
+def missed_delete(context: KeyScenarioContext) -> ScenarioSteps:
     """A replica misses a delete. When it is back, a replica that has the tombstone loses its disk."""
     rng, count = context.rng, len(context.voters)
     away, *others = context.shuffled_replicas()
@@ -109,7 +109,7 @@ def missed_delete(context: KeyScenarioContext) -> Act:
     context.read_everywhere()
 
 
-def late_hint(context: KeyScenarioContext) -> Act:
+def late_hint(context: KeyScenarioContext) -> ScenarioSteps:
     """Hints for a replica that was down are delayed until their value has been deleted everywhere."""
     rng, count = context.rng, len(context.voters)
     away, writer, *others = context.shuffled_replicas()
@@ -123,7 +123,7 @@ def late_hint(context: KeyScenarioContext) -> Act:
     yield from _deliver_after_delete(context, writer, others[0], away, deliver)
 
 
-def delayed_write(context: KeyScenarioContext) -> Act:
+def delayed_write(context: KeyScenarioContext) -> ScenarioSteps:
     """A coordinator stops while a value is in transit to one replica; then the value is deleted at another replica."""
     writer, receiver, *others = context.shuffled_replicas()
     deliver = context.one_way([(writer, receiver)], holds=True)
@@ -137,7 +137,7 @@ def delayed_write(context: KeyScenarioContext) -> Act:
 
 def _deliver_after_delete(
     context: KeyScenarioContext, writer: NodeId, other: NodeId, receiver: NodeId, deliver: Callable[[], None]
-) -> Act:
+) -> ScenarioSteps:
     """Sometimes restart the writer; delete the value, wait until its tombstone is collected, deliver the value."""
     rng = context.rng
     if rng.random() < 0.6:
@@ -154,8 +154,8 @@ def _deliver_after_delete(
     context.read_everywhere()
 
 
-LEADERLESS_SCENARIOS: dict[str, Callable[[KeyScenarioContext], Act]] = {
-    "exile": missed_delete,
-    "late hint": late_hint,
-    "old letters": delayed_write,
+LEADERLESS_SCENARIOS: dict[str, Callable[[KeyScenarioContext], ScenarioSteps]] = {
+    "missed-delete": missed_delete,
+    "late-hint": late_hint,
+    "delayed-write": delayed_write,
 }

@@ -10,21 +10,21 @@ from collections.abc import Callable
 
 from chaos.nemesis.limits import FaultLimits
 from chaos.nemesis.recorder import FaultRecorder
-from chaos.scenarios.context import Act, ScenarioContext, Trigger
+from chaos.scenarios.context import ScenarioContext, ScenarioSteps, Trigger
 from chaos.scenarios.leaderless import LEADERLESS_SCENARIOS, KeyScenarioContext
 from chaos.scenarios.transactions import TRANSACTION_SCENARIOS
 from chaos.simulation.run_config import RunConfig
 from chaos.simulation.step_events import EventBus, StepEvent
 from chaos.simulation.traffic import Traffic
 from kvstore.core.ids import METADATA_GROUP, NodeId
-from kvstore.sim import faults as words
 from kvstore.sim.cluster import SimCluster
+from kvstore.sim.faults import LeaderTransfer, Partition, Restart, between
 from kvstore.sim.scheduler import MILLI
 
 # --- scenarios --------------------------------------------------------------------------------------------------------
 
 
-def vote_lost_in_power_cut(context: ScenarioContext) -> Act:
+def vote_lost_in_power_cut(context: ScenarioContext) -> ScenarioSteps:
     """A candidate or voter has a hanging disk, and loses power, with other voters, when a new leader has been elected.
 
     The participants restart one after the other, and the old leader comes back: a vote that was sent before it was on
@@ -36,26 +36,26 @@ def vote_lost_in_power_cut(context: ScenarioContext) -> Act:
     # these nodes receive nothing of the next term
     isolated = [leader, *context.others(leader)[: (len(context.voters) - 3) // 2]]
     recover = [rng.choice((context.isolate, context.crash))(node) for node in isolated]
-    event = yield context.when(rng.choice(("a candidate stands", "a vote is given")), 4, not_by=leader)
+    event = yield context.when(rng.choice(("election started", "vote granted")), 4, not_by=leader)
     if event is None or event.node in isolated:
         return
-    mend_disk = context.hang_disk(event.node)
-    yield context.when("a leader rises", 1.5)
+    restore_disk = context.hang_disk(event.node)
+    yield context.when("leader elected", 1.5)
     yield Trigger(rng.choice((0, 0, 500, 5_000)))
     crashed = [node for node in context.others(event.node, *isolated) if rng.random() < 0.9]
     context.crash(event.node, *crashed)
-    mend_disk()
+    restore_disk()
     yield context.after(0, rng.choice((0.1, 1)))
     for each in recover:
         each()
-    context.inject(words.Restart((event.node,)))
+    context.inject(Restart((event.node,)))
     yield context.after(0, 5)
     for node in crashed:
-        context.inject(words.Restart((node,)))
+        context.inject(Restart((node,)))
         yield context.after(0, 1)
 
 
-def short_terms(context: ScenarioContext) -> Act:
+def short_terms(context: ScenarioContext) -> ScenarioSteps:
     """Each leader is isolated early in its term, and the one before comes back: logs diverge and meet again
     (§5.4.2).
     """
@@ -63,12 +63,12 @@ def short_terms(context: ScenarioContext) -> Act:
     recover: Callable[[], None] | None = None
     before: NodeId | None = None
     for _ in range(rng.randint(4, 20)):
-        what = rng.choice(("a leader rises", "an entry is written", "an entry is decided"))
+        what = rng.choice(("leader elected", "entry appended", "entry committed"))
 
         def is_of_the_leader(event: StepEvent, what: str = what) -> bool:
             return event.name == what and event.node == context.leader and context.concerns_group(event)
 
-        if what == "an entry is written" and context.leader is not None:
+        if what == "entry appended" and context.leader is not None:
             context.write(context.leader)
         event = yield Trigger(3 * context.election_timeout_max, is_of_the_leader)
         node = event.node if event is not None else context.leader
@@ -86,23 +86,23 @@ def short_terms(context: ScenarioContext) -> Act:
         recover, before = again, node
 
 
-def paused_leader(context: ScenarioContext) -> Act:
+def paused_leader(context: ScenarioContext) -> ScenarioSteps:
     """A leader is paused with responses in its inbox, and resumes, isolated, when another leader has been elected."""
     rng, leader = context.rng, context.leader
     if leader is None:
         return
-    yield context.when("a leader speaks", 1, by=leader)
+    yield context.when("heartbeat sent", 1, by=leader)
     yield Trigger(10)  # its frames have left
     wake = context.pause(leader)
     yield Trigger(context.round_trip_max + rng.randint(1, 20) * MILLI)
     context.isolate(leader)
-    yield context.when("a leader rises", rng.choice((1, 2, 3)), not_by=leader)
+    yield context.when("leader elected", rng.choice((1, 2, 3)), not_by=leader)
     yield from context.write_new_read_old(leader, rng.uniform(0, 0.5))
     wake()
     yield from context.write_new_read_old(leader, rng.uniform(0.5, 1))
 
 
-def delayed_responses(context: ScenarioContext) -> Act:
+def delayed_responses(context: ScenarioContext) -> ScenarioSteps:
     """Responses to a leader are delayed; they arrive when it has been isolated and another leader elected."""
     rng, leader = context.rng, context.leader
     if leader is None:
@@ -112,43 +112,43 @@ def delayed_responses(context: ScenarioContext) -> Act:
         return
     others = context.others(leader)
     context.read(leader)
-    yield context.when("a leader speaks", 1, by=leader)
+    yield context.when("heartbeat sent", 1, by=leader)
     deliver = context.one_way([(node, leader) for node in others], holds=True)
     yield Trigger(context.round_trip_max + int(rng.uniform(0, 1) * context.heartbeat_interval))
     if rng.random() < 0.5:  # until the lease has expired, and reads need a confirmation round
         yield from context.write_new_read_old(leader, context.election_timeout_min / context.election_timeout_max)
     context.one_way([(leader, node) for node in others], holds=False)
-    yield context.when("a leader rises", 2, not_by=leader)
+    yield context.when("leader elected", 2, not_by=leader)
     yield from context.write_new_read_old(leader, rng.choice((0.05, 0.1, 0.2)))
     deliver()
     yield from context.write_new_read_old(leader, rng.uniform(0.2, 0.5))
 
 
-def confirmation_across_transfer(context: ScenarioContext, leader: NodeId) -> Act:
+def confirmation_across_transfer(context: ScenarioContext, leader: NodeId) -> ScenarioSteps:
     """A majority confirms a read round just before a transfer; the responses arrive after writes of the successor.
 
     They confirm the reads that began the round, but not those that arrived since.
     """
     successor, *others = context.others(leader)
-    context.inject(words.LeaderTransfer(context.group, successor))
-    yield context.when("a leader hands over", 1, by=leader)
+    context.inject(LeaderTransfer(context.group, successor))
+    yield context.when("TimeoutNow sent", 1, by=leader)
     context.one_way([(successor, leader)], holds=False)
     deliver = context.one_way([(node, leader) for node in others], holds=True)
     context.read(leader)
-    yield context.when("a leader rises", 1, by=successor)
+    yield context.when("leader elected", 1, by=successor)
     yield from context.write_new_read_old(leader, context.rng.uniform(0.1, 0.3))
     deliver()
     yield context.after(0.1, 0.2)
 
 
-def campaign_without_link(context: ScenarioContext) -> Act:
+def campaign_without_link(context: ScenarioContext) -> ScenarioSteps:
     """A follower loses its link to the leader and campaigns; then the leader is isolated, and others may restart."""
     rng, leader = context.rng, context.leader
     if leader is None:
         return
     rival, *others = context.others(leader)
-    context.cut(words.Partition("one link", words.between([leader], [rival])))
-    yield context.when("a leader rises", rng.uniform(0, 2), by=rival)
+    context.cut(Partition("one link", between([leader], [rival])))
+    yield context.when("leader elected", rng.uniform(0, 2), by=rival)
     context.isolate(leader)
     if rng.random() < 0.6:
         for node in others:
@@ -158,18 +158,18 @@ def campaign_without_link(context: ScenarioContext) -> Act:
     yield from context.write_new_read_old(leader, rng.uniform(0.5, 1.5))
 
 
-def interrupted_transfer(context: ScenarioContext) -> Act:
+def interrupted_transfer(context: ScenarioContext) -> ScenarioSteps:
     """A leader that transfers its leadership is isolated when the successor campaigns: it does not learn the result."""
     leader = context.leader
     if leader is None:
         return
-    context.inject(words.LeaderTransfer(context.group, context.rng.choice(("", *context.others(leader)))))
-    yield context.when("a candidate stands", 1, not_by=leader)
+    context.inject(LeaderTransfer(context.group, context.rng.choice(("", *context.others(leader)))))
+    yield context.when("election started", 1, not_by=leader)
     context.isolate(leader)
     yield from context.write_new_read_old(leader, context.rng.uniform(0.5, 1))
 
 
-def isolated_leader(context: ScenarioContext) -> Act:
+def isolated_leader(context: ScenarioContext) -> ScenarioSteps:
     """A leader is isolated from all nodes, but clients still read from it, long after another leader was elected.
 
     A leader with a slow clock trusts its lease for longest: sometimes the leadership is transferred to the slowest
@@ -177,8 +177,8 @@ def isolated_leader(context: ScenarioContext) -> Act:
     """
     late = min(context.voters, key=lambda name: context.cluster.machines[name].clock.rate)
     if context.leader not in (None, late) and context.rng.random() < 0.6:
-        context.inject(words.LeaderTransfer(context.group, late))
-        yield context.when("a leader rises", 1, by=late)
+        context.inject(LeaderTransfer(context.group, late))
+        yield context.when("leader elected", 1, by=late)
         yield context.after(0.2, 0.5)
     leader = context.leader
     if leader is None:
@@ -187,7 +187,7 @@ def isolated_leader(context: ScenarioContext) -> Act:
     yield from context.write_new_read_old(leader, context.rng.uniform(1, 2))
 
 
-def disk_lost_after_commit(context: ScenarioContext) -> Act:
+def disk_lost_after_commit(context: ScenarioContext) -> ScenarioSteps:
     """A minority misses a committed entry; of the nodes that have it, one loses its disk and the others fail."""
     context.set_group(METADATA_GROUP)  # the only group that a node with an empty disk knows
     rng, leader = context.rng, context.leader
@@ -196,26 +196,55 @@ def disk_lost_after_commit(context: ScenarioContext) -> Act:
     if len(context.voters) == 5 and rng.random() < 0.6:
         yield from readmitted_voter(context, leader)
         return
+    if rng.random() < 0.5:
+        yield from recovery_without_entries(context, leader)
+        return
     lost, *others = context.others(leader)
     behind = others[: (len(context.voters) - 1) // 2]
     recover_all = [context.isolate(node) for node in behind]
     yield context.after(0, 0.2)
-    context.inject(words.LeaderTransfer(context.group, lost))
-    yield context.when("an entry is decided", 2)
+    context.inject(LeaderTransfer(context.group, lost))
+    yield context.when("entry committed", 2)
     yield Trigger(context.round_trip_max + rng.randint(0, 10) * MILLI)
     restart = context.wipe(lost)
     if restart is None:
         return
     for node in context.others(lost, *behind):
         rng.choice((context.isolate, context.crash, context.pause))(node)
-    for mend in recover_all:
-        mend()
+    for recover in recover_all:
+        recover()
     yield Trigger(rng.randint(0, 20) * MILLI)
     restart()
     yield context.after(2, 4)
 
 
-def readmitted_voter(context: ScenarioContext, leader: NodeId) -> Act:
+def recovery_without_entries(context: ScenarioContext, leader: NodeId) -> ScenarioSteps:
+    """A node that lost its disk receives the terms of all others and heartbeats, but no entries. Then it reaches only
+    the minority that has missed a committed entry.
+    """
+    lost, *others = context.others(leader)
+    behind = others[: (len(context.voters) - 1) // 2]
+    current = context.others(lost, *behind)
+    context.cut(Partition("halves", between(behind, current)))
+    reconnect = context.cut(Partition("halves", between(behind, [lost])))
+    for successor in (lost, leader):  # each new leader commits an entry
+        context.inject(LeaderTransfer(context.group, successor))
+        yield context.when("leader elected", 1, by=successor)
+        yield context.when("entry committed", 1)
+    restart = context.wipe(lost)
+    if restart is None:
+        return
+    reconnect()
+    restart()
+    yield context.when("recovery started", 1, by=lost)
+    yield Trigger(context.round_trip_max // 2 + 1)  # its queries have arrived
+    context.one_way([(lost, node) for node in current], holds=False)
+    yield Trigger(context.round_trip_max + 2 * context.heartbeat_interval)
+    context.one_way([(node, lost) for node in current], holds=False)
+    yield context.after(2, 4)
+
+
+def readmitted_voter(context: ScenarioContext, leader: NodeId) -> ScenarioSteps:
     """A voter loses its disk after a vote for one candidate, and another candidate requests its vote in the same term.
 
     Only the voter has received a request of the first candidate: its other requests are delayed, and it is paused with
@@ -223,10 +252,10 @@ def readmitted_voter(context: ScenarioContext, leader: NodeId) -> Act:
     """
     first, lost, second, other = context.others(leader)
     deliver = context.one_way([(first, node) for node in (leader, second, other)], holds=True)
-    context.inject(words.LeaderTransfer(context.group, first))
-    yield context.when("a candidate stands", 1, by=first)
+    context.inject(LeaderTransfer(context.group, first))
+    yield context.when("election started", 1, by=first)
     context.one_way([(node, first) for node in (leader, second)], holds=False)
-    yield context.when("a vote is given", 1, by=lost)
+    yield context.when("vote granted", 1, by=lost)
     wake = context.pause(first)
     yield Trigger(context.round_trip_max + 20 * MILLI)
     restart = context.wipe(lost)
@@ -235,15 +264,15 @@ def readmitted_voter(context: ScenarioContext, leader: NodeId) -> Act:
     restart()
     yield context.after(1.2, 2)
     context.one_way([(second, other)], holds=False)
-    context.inject(words.LeaderTransfer(context.group, second))
-    yield context.when("a leader rises", 1.5, by=second)
+    context.inject(LeaderTransfer(context.group, second))
+    yield context.when("leader elected", 1.5, by=second)
     deliver()
     yield Trigger(context.round_trip_max + 20 * MILLI)
     wake()
     yield context.after(0.2, 0.5)
 
 
-def restarting_forwarder(context: ScenarioContext) -> Act:
+def restarting_forwarder(context: ScenarioContext) -> ScenarioSteps:
     """A node that forwards requests restarts repeatedly; responses to its earlier incarnations arrive late."""
     rng = context.rng
     context.repeat_frames()
@@ -259,16 +288,16 @@ def restarting_forwarder(context: ScenarioContext) -> Act:
             yield Trigger(rng.randint(0, context.round_trip_max))
 
 
-RAFT_SCENARIOS: dict[str, Callable[[ScenarioContext], Act]] = {
-    "coup": vote_lost_in_power_cut,
-    "reigns": short_terms,
-    "sleeper": paused_leader,
-    "late answers": delayed_responses,
-    "usurper": campaign_without_link,
-    "handover": interrupted_transfer,
-    "deposed": isolated_leader,
-    "amnesia": disk_lost_after_commit,
-    "hasty": restarting_forwarder,
+RAFT_SCENARIOS: dict[str, Callable[[ScenarioContext], ScenarioSteps]] = {
+    "lost-vote": vote_lost_in_power_cut,
+    "short-terms": short_terms,
+    "paused-leader": paused_leader,
+    "delayed-responses": delayed_responses,
+    "one-link-down": campaign_without_link,
+    "interrupted-transfer": interrupted_transfer,
+    "isolated-leader": isolated_leader,
+    "lost-disk": disk_lost_after_commit,
+    "restarting-forwarder": restarting_forwarder,
 }
 
 
@@ -286,7 +315,7 @@ class ScenarioRunner:
     ) -> None:
         self._cluster, self._config, self._events, self._limits = cluster, config, events, limits
         self._traffic, self._recorder = traffic, recorder
-        self._rng = cluster.streams.stream("plots")
+        self._rng = cluster.streams.stream("scenarios")
         self._is_stopped = False
 
     def stop(self) -> None:
@@ -295,11 +324,11 @@ class ScenarioRunner:
 
     def begin(self, name: str, over: Callable[[], None]) -> None:
         """Start a scenario; `over()` is called when it has ended and reverted its faults."""
-        self._cluster.injected[f"Plot {name}"] += 1
-        self._cluster.trace.log(self._cluster.now, f"*** plot: {name}")
-        _Performance(self, *self._create(name), over).proceed(None)
+        self._cluster.injected[f"Scenario {name}"] += 1
+        self._cluster.trace.log(self._cluster.now, f"*** scenario: {name}")
+        _RunningScenario(self, *self._create(name), over).proceed(None)
 
-    def _create(self, name: str) -> tuple[ScenarioContext, Act]:
+    def _create(self, name: str) -> tuple[ScenarioContext, ScenarioSteps]:
         if self._config.is_leaderless:
             key_context = KeyScenarioContext(
                 self._cluster, self._config, self._limits, self._rng, self._recorder, self._traffic
@@ -314,21 +343,23 @@ class ScenarioRunner:
         """
         waiting = True
 
-        def on_cue(event: StepEvent | None) -> None:
+        def on_trigger(event: StepEvent | None) -> None:
             nonlocal waiting
             if waiting and not self._is_stopped:
                 waiting = False
                 self._events.cancel(number)
                 go_on(event)
 
-        number = self._events.subscribe_once(trigger.fits, on_cue) if trigger.fits is not None else 0
-        self._cluster.scheduler.after(trigger.timeout, on_cue, None)
+        number = self._events.subscribe_once(trigger.fits, on_trigger) if trigger.fits is not None else 0
+        self._cluster.scheduler.after(trigger.timeout, on_trigger, None)
 
 
-class _Performance:
+class _RunningScenario:
     """One scenario in progress."""
 
-    def __init__(self, runner: ScenarioRunner, context: ScenarioContext, act: Act, over: Callable[[], None]) -> None:
+    def __init__(
+        self, runner: ScenarioRunner, context: ScenarioContext, act: ScenarioSteps, over: Callable[[], None]
+    ) -> None:
         self._runner, self._context, self._steps, self._on_end = runner, context, act, over
 
     def proceed(self, event: StepEvent | None) -> None:

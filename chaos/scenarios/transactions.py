@@ -7,10 +7,10 @@ shortly afterwards. Over many runs every step of a commit is interrupted.
 
 from collections.abc import Callable
 
-from chaos.scenarios.context import Act, ScenarioContext, Trigger
+from chaos.scenarios.context import ScenarioContext, ScenarioSteps, Trigger
 from chaos.simulation.step_events import StepEvent
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import LeaderTransfer
 
 
 def anchor_of(context: ScenarioContext, event: StepEvent) -> GroupId | None:
@@ -24,7 +24,7 @@ def anchor_of(context: ScenarioContext, event: StepEvent) -> GroupId | None:
 
 def until_prepared(context: ScenarioContext) -> Trigger:
     """Return a trigger for a prepare in any group."""
-    return Trigger(5 * context.election_timeout_max, lambda event: event.name == "a transaction is prepared")
+    return Trigger(5 * context.election_timeout_max, lambda event: event.name == "transaction prepared")
 
 
 def after_some_messages(context: ScenarioContext) -> Trigger:
@@ -32,7 +32,7 @@ def after_some_messages(context: ScenarioContext) -> Trigger:
     return Trigger(context.rng.choice((0, 0, 1, 2, 3)) * (context.round_trip_max + context.rng.randint(0, 5_000)))
 
 
-def failed_coordinators(context: ScenarioContext) -> Act:
+def failed_coordinators(context: ScenarioContext) -> ScenarioSteps:
     """The coordinator fails, or all nodes do; it sometimes returns when another node leads the anchor group."""
     rng = context.rng
     for _ in range(rng.randint(1, 4)):
@@ -48,7 +48,7 @@ def failed_coordinators(context: ScenarioContext) -> Act:
         recover()
 
 
-def leader_changes(context: ScenarioContext) -> Act:
+def leader_changes(context: ScenarioContext) -> ScenarioSteps:
     """The anchor group, a participant's group or both change their leaders during the commit."""
     rng = context.rng
     for _ in range(rng.randint(1, 6)):
@@ -58,11 +58,11 @@ def leader_changes(context: ScenarioContext) -> Act:
             continue
         yield after_some_messages(context)
         for group in rng.choice(((anchor,), (event.group,), (anchor, event.group))):
-            context.inject(words.LeaderTransfer(group, ""))
+            context.inject(LeaderTransfer(group, ""))
         yield context.after(0, 1)
 
 
-def next_clock_behind(context: ScenarioContext) -> Act:
+def next_clock_behind(context: ScenarioContext) -> ScenarioSteps:
     """A leader serves snapshot reads at its current time. The next leader's clock is behind, and it accepts writes."""
 
     def wall(name: NodeId) -> int:
@@ -70,21 +70,21 @@ def next_clock_behind(context: ScenarioContext) -> Act:
 
     first, *_, last = sorted(context.voters, key=wall, reverse=True)
     for _ in range(context.rng.randint(1, 4)):
-        context.inject(words.LeaderTransfer(context.group, first))
-        yield context.when("a leader rises", 1, by=first)
+        context.inject(LeaderTransfer(context.group, first))
+        yield context.when("leader elected", 1, by=first)
         for _ in range(3):  # the first read makes the leader request a closed timestamp
             yield context.after(0.1, 0.3)
             context.read_snapshot(first)
         yield Trigger(context.round_trip_max)
-        context.inject(words.LeaderTransfer(context.group, last))
-        yield context.when("a leader rises", 1, by=last)
+        context.inject(LeaderTransfer(context.group, last))
+        yield context.when("leader elected", 1, by=last)
         for _ in range(3):
             context.write(last)
             yield Trigger(context.round_trip_max)
 
 
-TRANSACTION_SCENARIOS: dict[str, Callable[[ScenarioContext], Act]] = {
-    "orphans": failed_coordinators,
-    "successions": leader_changes,
-    "heirs": next_clock_behind,
+TRANSACTION_SCENARIOS: dict[str, Callable[[ScenarioContext], ScenarioSteps]] = {
+    "failed-coordinator": failed_coordinators,
+    "leader-changes": leader_changes,
+    "next-clock-behind": next_clock_behind,
 }

@@ -15,7 +15,7 @@ import msgspec
 
 from chaos import schedules
 from chaos.mutations.rules import RULES
-from chaos.nemesis.recorder import BystanderRequest, RecordedFault
+from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.schedules import Planned, Schedule
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import Run, config_of
@@ -79,9 +79,9 @@ def to_toml(case: Case, head: tuple[str, ...] = ()) -> str:
     """Return the text of the case's file."""
     actions = case.actions or ()
     faults = tuple(
-        Planned(action.at / SECOND, action.what) for action in actions if not isinstance(action.what, BystanderRequest)
+        Planned(action.at / SECOND, action.what) for action in actions if not isinstance(action.what, ScenarioRequest)
     )
-    requests = [(action.at / SECOND, action.what) for action in actions if isinstance(action.what, BystanderRequest)]
+    requests = [(action.at / SECOND, action.what) for action in actions if isinstance(action.what, ScenarioRequest)]
     default_load = asdict(config_of(case.seed, case.mode).load)
     load = {} if case.load is None else {k: v for k, v in asdict(case.load).items() if v != default_load[k]}
     facts = {"mode": case.mode, "seed": case.seed, "dice": case.random_stream, "check": case.check, "rule": case.rule}
@@ -114,7 +114,7 @@ def read(path: Path) -> Case:
         facts = msgspec.convert(table, Simulated)
         load = asdict(config_of(facts.seed, facts.mode).load) | facts.load
         requests = [
-            RecordedFault(round(at * SECOND), msgspec.convert(what, BystanderRequest)) for at, what in facts.errand
+            RecordedFault(round(at * SECOND), msgspec.convert(what, ScenarioRequest)) for at, what in facts.errand
         ]
         faults = [RecordedFault(round(planned.at * SECOND), planned.fault) for planned in schedule.faults]
         return Case(

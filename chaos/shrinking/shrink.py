@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
-from chaos.nemesis.recorder import BystanderRequest, RecordedFault
+from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.shrinking.case import Case
 from chaos.shrinking.delta_debugging import minimize
 from chaos.simulation.run import Run
@@ -57,7 +57,7 @@ class Shrinker:
             self._log("the failure does not recur with the recorded faults: the case cannot be shrunk")
             return self.case
         self._try_without(
-            "requests", lambda actions: [action for action in actions if not isinstance(action.what, BystanderRequest)]
+            "requests", lambda actions: [action for action in actions if not isinstance(action.what, ScenarioRequest)]
         )
         self._reduce_load()
         self._shorten()
@@ -108,10 +108,10 @@ class Shrinker:
 
     def _still_fails(self, case: Case) -> bool:
         """Return whether the case fails the same check, with its own or other random numbers. If so, keep it."""
-        for dice in range(case.random_stream, case.random_stream + RANDOM_STREAMS):
+        for stream in range(case.random_stream, case.random_stream + RANDOM_STREAMS):
             if self.runs_left <= 0:
                 return False
-            candidate = replace(case, random_stream=dice)
+            candidate = replace(case, random_stream=stream)
             run = self._run(candidate, self._needs_final_phase)
             if run.report.check == case.check:
                 self._keep(candidate, run)

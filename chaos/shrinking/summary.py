@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from chaos.fault_intervals import intervals_of
 from chaos.history import Operation
-from chaos.nemesis.recorder import BystanderRequest
+from chaos.nemesis.recorder import ScenarioRequest
 from chaos.recording import FaultInterval
 from chaos.schedules import Planned
 from chaos.shrinking.case import Case
@@ -53,13 +53,13 @@ def _format_actions(case: Case, run: Run) -> list[str]:
     faults = [
         Planned(action.at / SECOND, action.what)
         for action in case.actions or ()
-        if not isinstance(action.what, BystanderRequest)
+        if not isinstance(action.what, ScenarioRequest)
     ]
     lines = [(band.began, f"{band.detail}{_format_end(band, began)}") for band in intervals_of(faults)]
     lines += [
         (action.at / SECOND, str(action.what))
         for action in case.actions or ()
-        if isinstance(action.what, BystanderRequest)
+        if isinstance(action.what, ScenarioRequest)
     ]
     return [f"  {began + at:11.6f} {what}"[:WIDTH] for at, what in sorted(lines)]
 

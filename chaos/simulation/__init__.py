@@ -14,16 +14,14 @@ run of a seed       run_config.py               what a seed draws: cluster, limi
 at every step       oracle.py                   the committed log of each group, and the state that it produces
                     transaction_oracle.py       the same for transactions
                     invariants.py               Raft's invariants; state and responses compared with the oracle
-                    feed_invariants.py          a change feed equals the log
-                    snapshot_read_invariants.py repeated snapshot reads return the same
+                    read_invariants.py          change feeds and snapshot reads compared with the oracle
                     leaderless_invariants.py, multileader_invariants.py
                                                 invariants of these modes
                     leaderless_disk_state.py, multileader_disk_state.py
                                                 read the state of a group from a disk
 
 after the faults    final_checks.py             progress, convergence, a power cut, no lost write
-                    leaderless_final_checks.py, transaction_final_checks.py
-                                                the same for other modes and clients
+                    leaderless_final_checks.py  the same for the other modes
 
 commands            command.py                  python -m chaos sim
                     anomalies.py                runs isolation scenarios

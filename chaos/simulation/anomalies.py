@@ -29,8 +29,8 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.core.errors import KvError
-from kvstore.sim import faults as words
 from kvstore.sim.cluster import SimCluster
+from kvstore.sim.faults import Crash, Heal, Restart
 from kvstore.sim.scheduler import MILLI, SECOND
 
 CONCURRENT_RUNS: Final = 4
@@ -267,13 +267,13 @@ class AnomalyRunner(Traffic):
 
         def fits(event: StepEvent) -> bool:
             nonlocal left
-            left -= event.node == leader and event.name in ("an entry is written", "an answer leaves")
+            left -= event.node == leader and event.name in ("entry appended", "response sent")
             return left <= 0
 
         def strike(event: StepEvent) -> None:
-            self.cluster.inject(words.Crash((event.node,), torn=False, in_step=True))
+            self.cluster.inject(Crash((event.node,), torn=False, in_step=True))
             later = self._rng.choice((1, 50, 500)) * MILLI
-            self.cluster.scheduler.after(later, self.cluster.inject, words.Restart((event.node,)))
+            self.cluster.scheduler.after(later, self.cluster.inject, Restart((event.node,)))
 
         self._events.subscribe_once(fits, strike)
 
@@ -283,7 +283,9 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     rng = Random(f"{seed}/scenarios")
     config = draw_transaction_config(seed)
     settings = structs.replace(config.keyspace, partitions=rng.choice((1, 4)), history_versions=16)
-    kinds = tuple(kind for kind in config.fault_kinds if kind != "rot")  # only `final_checks.py` replaces damaged disks
+    kinds = tuple(
+        kind for kind in config.fault_kinds if kind != "bitflip"
+    )  # only `final_checks.py` replaces damaged disks
     load = replace(config.load, behavior=replace(config.load.behavior, timeout_ms=TIMEOUT_MS))
     config = replace(
         config, keyspace=settings, transactions=level, fault_kinds=kinds, load=load, faults_from_start=False
@@ -302,7 +304,7 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
         nemesis.begin()
         world.run_for(FAULTS_SECONDS * SECOND, lambda: runner.is_over)
         nemesis.stop()
-        cluster.inject(words.Heal())
+        cluster.inject(Heal())
         _expect(runner, lambda: runner.is_over, "some transactions never end")
         world.run_for(4 * SECOND)  # delayed requests arrive or expire
         results: list[Result] = []

@@ -27,7 +27,7 @@ FILE = Path("../shared/data/isolation_scenarios.json")
 RUNS_PER_SEED = 5
 
 
-class Way(NamedTuple):
+class TransactionStyle(NamedTuple):
     """Isolation level and strategy of the transactions."""
 
     level: str
@@ -37,7 +37,7 @@ class Way(NamedTuple):
 class AnomalyRunConfig(NamedTuple):
     """What to run with one seed."""
 
-    mode: Way
+    mode: TransactionStyle
     seed: int
     runs: int
 
@@ -56,7 +56,7 @@ def run_guarded(config: AnomalyRunConfig, scenarios: list[Scenario]) -> list[Res
             return str(violation)
 
 
-def configs_of(modes: list[Way], runs: int, first: int) -> list[AnomalyRunConfig]:
+def configs_of(modes: list[TransactionStyle], runs: int, first: int) -> list[AnomalyRunConfig]:
     """Return configurations for this many runs of each way, `RUNS_PER_SEED` runs per seed."""
     full, rest = divmod(runs, RUNS_PER_SEED)
     sizes = [RUNS_PER_SEED] * full + [rest] * (rest > 0)
@@ -81,7 +81,7 @@ def run_all(configs: list[AnomalyRunConfig], scenarios: list[Scenario], processe
 def scenarios(file: Path, level: str | None, strategy: str | None, runs: int, first: int, processes: int) -> None:
     """Run isolation scenarios under faults, and count the anomalies."""
     chosen = load(file)
-    ways = [Way(*way) for way in ((a, b) for a in LEVELS for b in STRATEGIES) if level in (None, way[0])]
+    ways = [TransactionStyle(*way) for way in ((a, b) for a in LEVELS for b in STRATEGIES) if level in (None, way[0])]
     ways = [way for way in ways if strategy in (None, way.strategy)]
     configs = configs_of(ways, runs, first)
     tally, broken = Tally(chosen, ways), 0
@@ -100,11 +100,11 @@ def scenarios(file: Path, level: str | None, strategy: str | None, runs: int, fi
 class Tally:
     """Counts anomalies and committed transactions, by scenario and way."""
 
-    def __init__(self, scenarios: list[Scenario], modes: list[Way]) -> None:
+    def __init__(self, scenarios: list[Scenario], modes: list[TransactionStyle]) -> None:
         self._scenarios, self._modes = scenarios, modes
-        self._happened: Counter[tuple[str, Way]] = Counter()
-        self._all_committed: Counter[tuple[str, Way]] = Counter()
-        self._any_committed: Counter[tuple[str, Way]] = Counter()
+        self._happened: Counter[tuple[str, TransactionStyle]] = Counter()
+        self._all_committed: Counter[tuple[str, TransactionStyle]] = Counter()
+        self._any_committed: Counter[tuple[str, TransactionStyle]] = Counter()
         self._prevented_anomalies: list[str] = []
 
     def add(self, config: AnomalyRunConfig, results: list[Result]) -> None:
@@ -115,7 +115,7 @@ class Tally:
             if happened and self._expected(name, config.mode) == "prevented":
                 self._prevented_anomalies.append(f"{name} ({' '.join(config.mode)}, seed {config.seed})")
 
-    def _expected(self, name: str, mode: Way) -> str:
+    def _expected(self, name: str, mode: TransactionStyle) -> str:
         scenario = next(each for each in self._scenarios if each.id == name)
         return scenario.expected[LEVELS[mode.level]]
 
@@ -128,7 +128,7 @@ class Tally:
             cells = (self._cell(scenario.id, mode) for mode in self._modes)
             yield f"{scenario.id:24}" + "".join(f"{cell:>28}" for cell in cells)
 
-    def _cell(self, name: str, mode: Way) -> str:
+    def _cell(self, name: str, mode: TransactionStyle) -> str:
         counts = (self._happened[name, mode], self._all_committed[name, mode], self._any_committed[name, mode])
         return f"{self._expected(name, mode)} {' / '.join(f'{count:>3}' for count in counts)}"
 

@@ -16,7 +16,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Crash, Heal, Restart, WipeDisk
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
 from kvstore.storage.group_metadata import load_all_metadata
@@ -47,7 +47,7 @@ class FinalChecks:
         self._traffic.closed = True
         self._replace_bad_disks()
         self._check_with_minority_down()
-        cluster.inject(words.Heal())
+        cluster.inject(Heal())
         self._check_progress("after the last fault")
         self._check_convergence("after the last fault")
         self._await_pending()
@@ -58,7 +58,7 @@ class FinalChecks:
         """Replace disks with flipped bits: the bits may be in rows that are never read."""
         for machine in self._cluster.machines.values():
             if machine.has_bit_rot:
-                self._cluster.inject(words.WipeDisk(machine.name))
+                self._cluster.inject(WipeDisk(machine.name))
 
     def _check_with_minority_down(self) -> None:
         """In some runs, keep a minority down while the others must already make progress (VOPR's liveness mode)."""
@@ -71,8 +71,8 @@ class FinalChecks:
         broken = rng.sample(cluster.names, self._max_nodes_down())
         if not broken:
             return
-        cluster.inject(words.Heal())
-        cluster.inject(words.Crash(tuple(broken)))
+        cluster.inject(Heal())
+        cluster.inject(Crash(tuple(broken)))
         self._check_progress(f"while {', '.join(broken)} stay down")
 
     def _max_nodes_down(self) -> int:
@@ -199,36 +199,36 @@ class FinalChecks:
     def _check_power_cut(self) -> None:
         """Cut the power of all nodes at once: no acknowledged write may be lost."""
         cluster = self._cluster
-        cluster.inject(words.Crash(tuple(cluster.names), torn=False))
+        cluster.inject(Crash(tuple(cluster.names), torn=False))
         self._run_for(SECOND)
-        cluster.inject(words.Restart(tuple(cluster.names)))
+        cluster.inject(Restart(tuple(cluster.names)))
         self._check_progress("after a power cut")
         self._check_convergence("after a power cut")
 
     def _describe_cluster(self) -> str:
         """Return the state of all nodes and replicas in one line."""
-        words_: list[str] = []
+        parts: list[str] = []
         for machine in self._cluster.machines.values():
             if machine.node is None:
-                words_.append(f"{machine.name} is down {machine.failure}")
+                parts.append(f"{machine.name} is down {machine.failure}")
                 continue
             if not machine.node.identity.founded:
-                words_.append(f"{machine.name} is not founded")
+                parts.append(f"{machine.name} is not founded")
             if machine.node.groups.hand_over is not None:
-                words_.append(f"{machine.name} hands over {machine.node.groups.hand_over}")
-            words_ += [
+                parts.append(f"{machine.name} hands over {machine.node.groups.hand_over}")
+            parts += [
                 f"[{host.group}] {host.raft}"
                 + (f" applied={host.state.applied}" if host.state is not None else " no state")
                 for host in machine.node.groups.raft_groups()
             ]
-            words_ += [
+            parts += [
                 f"[{host.group}] {machine.name} log={host.replica.last}{' recovering' * host.replica.is_recovering}"
                 for host in machine.node.groups.leaderless_partitions()
             ]
-            words_ += [
+            parts += [
                 f"[{host.group}] {machine.name} {host.replica}" for host in machine.node.groups.multileader_partitions()
             ]
-        return "; ".join(words_)
+        return "; ".join(parts)
 
 
 class LeaderFinalChecks(FinalChecks):
@@ -263,7 +263,9 @@ class LeaderFinalChecks(FinalChecks):
         super()._check_power_cut()
         briefs = {group: self._key_of(group, EXPIRING_KEY) for group in groups}
         if not self._run_until(lambda: not any(map(self._still_exists, briefs, briefs.values())), self._clock_lag()):
-            raise Violation("what expires goes", f"a value exists after its expiry; {self._describe_cluster()}")
+            raise Violation(
+                "expired values are removed", f"a value exists after its expiry; {self._describe_cluster()}"
+            )
 
     def _clock_lag(self) -> Micros:
         """Return how far the time of a log is ahead of the nodes' clocks, after a clock jump. Values expire only
@@ -315,3 +317,25 @@ def _has_no_orphaned_rows(machine: Machine) -> bool:
     known |= {row.data for _, row in load_partitions(engine)}
     rows = (key for table in STATE_TABLES for key, _ in engine.scan(table, bytes((table[0] + 1,))))
     return {int.from_bytes(key[1:5], "big") for key in rows} <= known
+
+
+class TransactionFinalChecks(LeaderFinalChecks):
+    """Final checks of mode leader with transactions."""
+
+    def _await_pending(self) -> None:
+        super()._await_pending()
+        if not self._run_until(lambda: not any(map(_open_transactions, self._cluster.up()))):
+            left = [
+                f"{machine.name}: {_open_transactions(machine)}"
+                for machine in self._cluster.up()
+                if _open_transactions(machine)
+            ]
+            raise Violation("transactions end", f"still open: {'; '.join(left)}; {self._describe_cluster()}")
+        self._invariants.snapshot_reads.check_all()
+
+
+def _open_transactions(machine: Machine) -> list[str]:
+    """Return the open transactions of a node's partitions: prepared ones, and unconfirmed outcomes."""
+    partitions = machine.node.groups.leader_partitions() if machine.node is not None else ()
+    states = [partition.state for partition in partitions]
+    return [str(state.open) for state in states if state is not None and state.open]

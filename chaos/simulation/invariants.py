@@ -5,7 +5,7 @@ What must hold at any moment (Ongaro's thesis, figure 3.2, and the guarantees of
 - one leader per term and group; a new leader has everything that was committed in earlier terms;
 - entries are applied in order, and are the same on all nodes at each index;
 - a state that is read back from disk, or installed from a snapshot, is that of its applied index, neither more nor
-  less;
+  less, and has the outcomes of the latest operations;
 - stamps rise, operations are applied once, responses are those of the log (all by comparison with the oracle);
 - an acknowledged write is on the disks of a majority, or of all replicas if the request said so, when its response
   leaves;
@@ -18,13 +18,13 @@ What must hold at any moment (Ongaro's thesis, figure 3.2, and the guarantees of
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
+from itertools import islice
 from operator import itemgetter
 
 import msgspec
 
-from chaos.simulation.feed_invariants import check_feed
 from chaos.simulation.oracle import GroupOracle, Oracle, Violation
-from chaos.simulation.snapshot_read_invariants import PastWatch
+from chaos.simulation.read_invariants import SnapshotReadInvariants, check_feed
 from chaos.simulation.spanning import by_partition
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.commands import Status, decode_results
@@ -41,6 +41,7 @@ from kvstore.core.transaction_messages import (
     decode_any,
 )
 from kvstore.node.effects import Effects
+from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.flush import load_meta
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.raft_group import RaftGroup
@@ -72,12 +73,14 @@ from kvstore.storage import entry_log, group_metadata
 from kvstore.storage.keys import log_key
 from kvstore.storage.partition_rows import NO_DATA
 
-READ_BACK = "what is read back is what was decided"
+RESTORED_STATE = "restored state matches the log"
+OUTCOMES_CHECKED = 20
+"""Number of latest operations whose outcomes are looked up in a state."""
 
 _VERSIONS = msgspec.msgpack.Decoder(list[tuple[int | bytes, ...] | None])
 
 
-class Seen:
+class ObservedReplica:
     """What was last observed of one replica since its node started."""
 
     __slots__ = ("applied", "consistent_from", "data", "state", "term")
@@ -98,7 +101,7 @@ class Invariants:
         self.machines: dict[NodeId, Machine] = {}
         self.acknowledged: dict[GroupId, list[tuple[Micros, int]]] = {}
         """By group: (time, largest index acknowledged by then)."""
-        self.snapshot_reads = PastWatch(self.oracle)
+        self.snapshot_reads = SnapshotReadInvariants(self.oracle)
         self.asked_at: dict[int, Micros] = {}
         self.steps = 0
         """Steps of all nodes, including their starts. Only a step changes the state of a node."""
@@ -108,7 +111,7 @@ class Invariants:
         self.events = EventBus()
         """Publishes the events of a step before its effects are carried out, so that a fault can interrupt the step."""
         self._step_events: list[StepEvent] = []
-        self._observed: dict[tuple[NodeId, GroupId], Seen] = {}
+        self._observed: dict[tuple[NodeId, GroupId], ObservedReplica] = {}
         self._leaders: dict[tuple[GroupId, int], str] = {}
 
     def set_cluster(self, cluster: SimCluster) -> None:
@@ -128,7 +131,7 @@ class Invariants:
             for host in self._hosts(machine):
                 if host.raft.voter_status is not VoterStatus.VOTER:
                     raise Violation(
-                        "good disks are believed",
+                        "no recovery from an intact disk",
                         f"group {host.group}: {machine.name} takes its log for damaged",
                     )
         self.steps += 1
@@ -151,7 +154,7 @@ class Invariants:
     def failed(self, machine: Machine, reason: str) -> None:
         """Raise Violation, unless the node gave up because of a bad disk."""
         if not (machine.has_bit_rot or machine.disk.has_failed):
-            raise Violation("nodes do not give up", f"{machine.name}: {reason}")
+            raise Violation("no node exits", f"{machine.name}: {reason}")
 
     def _hosts(self, machine: Machine) -> Iterator[RaftGroup]:
         node = machine.node
@@ -177,7 +180,7 @@ class Invariants:
             if applied != last.applied:
                 self._check_entries(machine, host, last, applied)
 
-    def _observe_new_state(self, machine: Machine, host: RaftGroup, last: Seen | None) -> Seen:
+    def _observe_new_state(self, machine: Machine, host: RaftGroup, last: ObservedReplica | None) -> ObservedReplica:
         """Check a state that is new to the checker: opened from disk, or installed from a snapshot."""
         state = host.state
         assert state is not None, "the replica has a state"
@@ -187,10 +190,12 @@ class Invariants:
         begun = state.flushed.index if last is None or last.data != host.group_metadata.data else last.applied
         if begun > oracle.length:
             raise Violation(
-                "state from nowhere",
+                "state is within the committed log",
                 f"group {host.group}: {machine.name} has a state at {begun}, but the log ends at {oracle.length}",
             )
-        seen = Seen(host.group_metadata.data, state, begun)
+        if last is not None and not machine.has_bit_rot:
+            _check_snapshot_on_disk(machine, oracle, min(begun, host.raft.log_start.index))
+        seen = ObservedReplica(host.group_metadata.data, state, begun)
         seen.consistent_from = begun
         if isinstance(state, PartitionState) and not machine.has_bit_rot:
             # An interrupted flush has written some rows too early: the rows match the index again when it has been
@@ -201,12 +206,12 @@ class Invariants:
             redone = [position - offset for position, offset in until if position]
             seen.consistent_from = max([begun, *redone])
         if seen.consistent_from == begun == state.applied.index:
-            self._check_state(machine, host, READ_BACK)
+            self._check_state(machine, host, RESTORED_STATE)
         seen.term = last.term if last is not None else 0
         self._observed[machine.name, host.group] = seen
         return seen
 
-    def _check_entries(self, machine: Machine, host: RaftGroup, last: Seen, applied: int) -> None:
+    def _check_entries(self, machine: Machine, host: RaftGroup, last: ObservedReplica, applied: int) -> None:
         """Compare newly applied entries with those that other replicas applied at the same indexes."""
         if applied < last.applied:
             raise Violation(
@@ -231,12 +236,12 @@ class Invariants:
         for entry in entries:
             oracle.add_entry(machine.name, entry, host.raft.term)
         if oracle.length > known:
-            self._step_events.append(StepEvent("an entry is decided", machine.name, host.group))
+            self._step_events.append(StepEvent("entry committed", machine.name, host.group))
             if oracle.prepared > prepared:
-                self._step_events.append(StepEvent("a transaction is prepared", machine.name, host.group))
+                self._step_events.append(StepEvent("transaction prepared", machine.name, host.group))
             self._check_later_leaders(host.raft)
         if last.applied < last.consistent_from <= applied:
-            self._check_state(machine, host, READ_BACK)
+            self._check_state(machine, host, RESTORED_STATE)
         last.applied = applied
         if isinstance(host.state, SharedState) and applied == oracle.length:
             check_partitions(oracle, host.state, machine.name)
@@ -255,7 +260,7 @@ class Invariants:
             return
         seen.term = raft.term
         self.elections += 1
-        self._step_events.append(StepEvent("a leader rises", name, group))
+        self._step_events.append(StepEvent("leader elected", name, group))
         oracle = self.oracle.log(group)
         required = sum(1 for term in oracle.committed_in if term < raft.term)
         if not has_entry(raft, oracle, required):
@@ -312,7 +317,7 @@ class Invariants:
         elif isinstance(answer, FeedFound) and isinstance(request, FeedRequest):
             check_feed(self.oracle.group(request.group), machine.name, request, answer)
         elif isinstance(answer, Written | Found | OutcomeFound | FeedFound):
-            raise Violation("answers fit", f"{machine.name} answers {request} with {answer}")
+            raise Violation("responses match requests", f"{machine.name} answers {request} with {answer}")
 
     def _check_written(self, machine: Machine, request: WriteRequest, answer: Written) -> None:
         if request.acks == Acks.LEADER:
@@ -330,7 +335,7 @@ class Invariants:
                 return
             if expected is None or expected != (result.status, result.stamp):
                 raise Violation(
-                    "answers are those of the log",
+                    "responses match the log",
                     f"group {request.group}: {machine.name} returns {result} for operation "
                     f"{batch.client}-{sequence}, the log says {expected}",
                 )
@@ -384,7 +389,7 @@ class Invariants:
             expected = oracle.read(key, receipt.index)
             if expected != version:
                 raise Violation(
-                    "reads see a decided state",
+                    "reads return committed state",
                     f"group {request.group}: {machine.name} returns {version} for {key!r} at {receipt.index}, "
                     f"the log says {expected}",
                 )
@@ -413,7 +418,7 @@ class Invariants:
         for key, version in zip(request.keys, _VERSIONS.decode(answer.versions), strict=True):
             if version is not None and len(version) > 2 and int(version[2]) <= wall:
                 raise Violation(
-                    "what has expired is not told",
+                    "expired values are not returned",
                     f"group {request.group}: {machine.name} returns {version} for {key!r} at {wall}",
                 )
 
@@ -455,7 +460,7 @@ class Invariants:
         expected = self.oracle.group(request.group).answers.get((request.client, request.sequence))
         if (None if found is None else (found[0], found[1])) != expected:
             raise Violation(
-                "outcomes are remembered",
+                "outcomes are retained",
                 f"group {request.group}: operation {request.client}-{request.sequence} is reported as "
                 f"{found}, the log says {expected}",
             )
@@ -466,6 +471,15 @@ def has_entry(raft: RaftReplica, oracle: GroupOracle, index: int) -> bool:
     if index <= raft.log_start.index:
         return True
     return raft.log.term_at(Index(index)) == oracle.entries[index - 1][0]
+
+
+def _check_snapshot_on_disk(machine: Machine, oracle: GroupOracle, index: int) -> None:
+    """Check that the disk has the entry up to which an installed snapshot is acknowledged."""
+    if index and not is_on_disk(machine, oracle.group, index, oracle.entries[index - 1][0]):
+        raise Violation(
+            "acknowledged is on disk",
+            f"group {oracle.group}: {machine.name} has installed a snapshot at {index}, but its disk lacks that entry",
+        )
 
 
 def check_partitions(oracle: GroupOracle, state: SharedState, name: str) -> None:
@@ -497,6 +511,7 @@ def check_state(oracle: GroupOracle, state: PartitionState, name: str, check: st
     if state.seal is not None:
         return  # its position may be one that the next group uses, too; the rows are checked there
     try:
+        _check_outcomes(oracle, state, name)
         rows, _ = state.page(b"", b"", 0, 1 << 40, False)
     except Corruption as error:
         raise Violation(check, f"group {oracle.group}: {name} cannot read its state: {error}") from error
@@ -509,6 +524,19 @@ def check_state(oracle: GroupOracle, state: PartitionState, name: str, check: st
             f"group {oracle.group}: the state of {name} at {state.applied} is not what was committed: "
             f"has {wrong}, lacks {missing}",
         )
+
+
+def _check_outcomes(oracle: GroupOracle, state: PartitionState, name: str) -> None:
+    """Check that a state has the outcomes of the latest operations that it has applied."""
+    applied = ((operation, at) for operation, at in reversed(oracle.answered_at.items()) if at <= state.applied.index)
+    for (client, sequence), at in islice(applied, OUTCOMES_CHECKED):
+        is_recent = oracle.stamp_at(at) > state.stamp - WINDOW_STAMPS // 2
+        if is_recent and state.recorded_answer(client, sequence) is None:
+            raise Violation(
+                "outcomes are retained",
+                f"group {oracle.group}: the state of {name} at {state.applied} lacks the outcome of operation "
+                f"{client}-{sequence}, which entry {at} decided",
+            )
 
 
 def is_on_disk(machine: Machine, group: GroupId, index: int, term: int) -> bool:

@@ -37,14 +37,14 @@ LEADERLESS_FAULT_KINDS = (
     "wipe",
     "storm",
     "churn",
-    "ambush",
-    "plot",
+    "triggered",
+    "scenario",
     "stop",
-    "rot",
+    "bitflip",
 )
 """Faults that the nemesis injects into leaderless keyspaces; each run draws a few of them."""
 
-LEADERLESS_SCENARIOS = ("exile", "late hint", "old letters")
+LEADERLESS_SCENARIOS = ("missed-delete", "late-hint", "delayed-write")
 """Scenarios (`chaos/scenarios/leaderless.py`). Some runs have little else, and replicas that compare often."""
 
 NEVER_MS = 1 << 31
@@ -66,7 +66,7 @@ def draw_leaderless_config(seed: int) -> RunConfig:
     kinds = _kinds(rng, nodes)
     leaderless = _leaderless(rng)
     if nodes > 1 and rng.random() < 0.25:
-        kinds = tuple(dict.fromkeys(("plot", *rng.sample(kinds, min(len(kinds), rng.choice((0, 0, 1, 2)))))))
+        kinds = tuple(dict.fromkeys(("scenario", *rng.sample(kinds, min(len(kinds), rng.choice((0, 0, 1, 2)))))))
         leaderless = replace(leaderless, exchange_interval_ms=rng.choice((100, 100, 500)))
     return RunConfig(
         seed=seed,
@@ -88,8 +88,8 @@ def draw_leaderless_config(seed: int) -> RunConfig:
         keeps_default_keyspace=rng.random() < 0.15,
         load=with_expiring_values(_load(rng), seed),
         fault_kinds=kinds,
-        scenarios=tuple(rng.sample(LEADERLESS_SCENARIOS, rng.randint(1, 3))) if "plot" in kinds else (),
-        fault_gap_ms=rng.choice((30, 100, 300) if kinds[:1] == ("plot",) else (30, 100, 400, 1_000, 3_000)),
+        scenarios=tuple(rng.sample(LEADERLESS_SCENARIOS, rng.randint(1, 3))) if "scenario" in kinds else (),
+        fault_gap_ms=rng.choice((30, 100, 300) if kinds[:1] == ("scenario",) else (30, 100, 400, 1_000, 3_000)),
         fault_duration_ms=rng.choice((20, 100, 300, 1_000, 3_000)),
         concurrent_faults=rng.choice((1, 1, 2, 3)),
         faults_from_start=rng.random() < 0.2,
@@ -99,7 +99,7 @@ def draw_leaderless_config(seed: int) -> RunConfig:
 def draw_crdt_config(seed: int) -> RunConfig:
     """Draw the same configuration for a keyspace of counters and sets. It has no scenarios: these use plain values."""
     config = draw_leaderless_config(seed)
-    kinds = tuple(kind for kind in config.fault_kinds if kind != "plot") or ("kill",)
+    kinds = tuple(kind for kind in config.fault_kinds if kind != "scenario") or ("kill",)
     return replace(config, keyspace=structs.replace(config.keyspace, conflicts="crdt"), fault_kinds=kinds, scenarios=())
 
 

@@ -9,7 +9,7 @@ from chaos.models.crdt import Value, key_histories
 from chaos.recording import CheckResult
 from chaos.simulation.final_checks import FinalChecks
 from chaos.simulation.leaderless_disk_state import replicas_of
-from chaos.simulation.multileader_invariants import MultileaderWatch
+from chaos.simulation.multileader_invariants import MultileaderInvariants
 from chaos.simulation.oracle import Violation
 from chaos.simulation.traffic import require_valid
 from chaos.workloads.causal_register import CausalRegisters
@@ -65,7 +65,8 @@ class LeaderlessConvergence(FinalChecks):
                 return
             self._run_for(100 * MILLI)
         raise Violation(
-            "damage is mended", f"{machine.name} still has damaged rows: {responses}; {self._describe_cluster()}"
+            "damaged rows are repaired",
+            f"{machine.name} still has damaged rows: {responses}; {self._describe_cluster()}",
         )
 
     # --- agreement ----------------------------------------------------------------------------------------------------
@@ -128,7 +129,7 @@ class LeaderlessConvergence(FinalChecks):
                     fresh.change(hashed, 0, record_digest(hashed, record))
                 if fresh.root != counted.tree.root:
                     raise Violation(
-                        "trees are those of the records",
+                        "Merkle trees match the records",
                         f"{when}: group {group}: not on {name}",
                     )
 
@@ -161,7 +162,7 @@ def _without_expiring(records: list[tuple[bytes, bytes]]) -> Iterator[tuple[byte
             yield key, encode(build_versions(left))
 
 
-class LeaderlessEnding(LeaderlessConvergence):
+class LeaderlessFinalChecks(LeaderlessConvergence):
     """Final checks of registers: the writes that no other write replaced are left."""
 
     def _check_values(self) -> None:
@@ -172,17 +173,17 @@ class LeaderlessEnding(LeaderlessConvergence):
         require_valid(workload.check_final(histories, {key: workload.versions_in(each) for key, each in known.items()}))
 
 
-class MultileaderEnding(LeaderlessEnding):
+class MultileaderFinalChecks(LeaderlessFinalChecks):
     """Final checks of multi-leader registers: with last writer wins, dropped values must be in a ledger."""
 
     def _check_values(self) -> None:
         super()._check_values()
         if self._config.keyspace.conflicts == "lww":
-            assert isinstance(self._invariants, MultileaderWatch), "this mode has its own invariants"
+            assert isinstance(self._invariants, MultileaderInvariants), "this mode has its own invariants"
             self._invariants.check_ledgers()
 
 
-class MergingEnding(LeaderlessConvergence):
+class MergingFinalChecks(LeaderlessConvergence):
     """Final checks of merged values: each equals the result of its writes, on every replica."""
 
     async def _write_probe(self, db: AsyncSpace[bytes], key: str) -> None:
@@ -199,7 +200,7 @@ class MergingEnding(LeaderlessConvergence):
             for key in (str(history.key) for history in histories):
                 values = {name: self._value_on(workload, name, key) for name in self._replicas_of(key)}
                 if len(set(values.values())) > 1:
-                    raise Violation("all tell the same merged value", f"{key}: {values}")
+                    raise Violation("merged values agree", f"{key}: {values}")
                 final[key] = next(iter(values.values()))
             require_valid(workload.check_final(histories, final))
 

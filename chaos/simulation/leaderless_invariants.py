@@ -26,7 +26,7 @@ from kvstore.sim.scheduler import Micros
 _FOUND = msgspec.msgpack.Decoder(list[bytes | None])
 
 
-class LeaderlessWatch(Invariants):
+class LeaderlessInvariants(Invariants):
     """Adds the invariants of leaderless groups to `Invariants`."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class LeaderlessWatch(Invariants):
             self._check_quorum(request.read_quorum or self._quorums_of(request.group)[0], answer.receipt)
             found = _FOUND.decode(answer.versions)
             if len(found) != len(request.keys):
-                raise Violation("answers fit", f"{machine.name} answers {request} with {answer}")
+                raise Violation("responses match requests", f"{machine.name} answers {request} with {answer}")
             if answer.receipt.node == machine.name:
                 for key, record in zip(request.keys, found, strict=True):
                     self._check_expiry(
@@ -71,9 +71,11 @@ class LeaderlessWatch(Invariants):
                 continue  # an empty CRDT, kept as a record of what was removed
             is_over = 0 < really.expires <= wall
             if sibling.value is not None and is_over:
-                raise Violation("what has expired is not told", f"{machine.name} tells {key!r} at {wall}: {really}")
+                raise Violation(
+                    "expired values are not returned", f"{machine.name} returns {key!r} at {wall}: {really}"
+                )
             if sibling.value is None and really.value is not None and not is_over:
-                raise Violation("values stay for their time", f"{machine.name} hides {key!r} at {wall}: {really}")
+                raise Violation("no early expiry", f"{machine.name} hides {key!r} at {wall}: {really}")
 
     def _quorums_of(self, group: GroupId) -> tuple[int, int]:
         """Return (R, W) of the group's keyspace."""
@@ -87,7 +89,7 @@ class LeaderlessWatch(Invariants):
 
     def _check_quorum(self, needed: int, receipt: Receipt) -> None:
         if receipt.acknowledged < needed:
-            raise Violation("answers have their quorum", f"{receipt} has fewer than {needed} acknowledgements")
+            raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
 
     def _check_stored(self, request: WriteRequest, answer: Written) -> None:
         """Check that each acknowledged write is on the disks of as many replicas as the request required."""
@@ -97,7 +99,7 @@ class LeaderlessWatch(Invariants):
         needed = request.write_quorum or own or self._quorums_of(request.group)[1]
         allowed = self._is_sloppy(request.group) if request.sloppy == Sloppy.DEFAULT else request.sloppy == Sloppy.YES
         if receipt.sloppy and not allowed:
-            raise Violation("strict is strict", f"{receipt} answers a request that is not sloppy")
+            raise Violation("strict quorums count no hints", f"{receipt} answers a request that is not sloppy")
         machines = [self.machines[name] for name in replicas]
         if receipt.sloppy or any(machine.wipes or machine.has_bit_rot for machine in machines):
             return

@@ -8,7 +8,7 @@ from chaos.simulation.run_config import KEYSPACE, RunConfig
 from kvstore.node.config import KIB, MIB, MultileaderConfig
 from kvstore.placement.keyspaces import STAR, TOPOLOGIES, Settings
 
-EXCLUDED_FAULT_KINDS = ("plot", "rot")
+EXCLUDED_FAULT_KINDS = ("scenario", "bitflip")
 """Faults that are not injected in this mode. The scenarios are written for leaderless replicas; the repair of
 damaged rows is covered by other tests only.
 """

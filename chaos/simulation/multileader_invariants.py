@@ -43,7 +43,7 @@ _FOUND = msgspec.msgpack.Decoder(list[bytes | None])
 STEPS = 1_000_000
 
 
-class Known:
+class KnownCommit:
     """A commit. `bit` is its place in the set of all commits of its group, `causes` a set of such bits."""
 
     __slots__ = ("bit", "causes", "changes")
@@ -66,16 +66,16 @@ class CommitIndex:
     """All commits of one group."""
 
     def __init__(self) -> None:
-        self.commits: dict[tuple[int, int], Known] = {}
+        self.commits: dict[tuple[int, int], KnownCommit] = {}
         """By origin and last number."""
         self.operations: dict[tuple[int, int, int], list[Dot]] = {}
         """By (client, sequence, stamp): the dots of the writes. Two tries may have the same stamp by chance."""
         self._count = 0
         self._outcome: tuple[int, dict[bytes, bytes]] = (0, {})
 
-    def add(self, logged: Logged, causes: int) -> Known:
+    def add(self, logged: Logged, causes: int) -> KnownCommit:
         changes = decode_commit(logged.data).changes
-        known = self.commits[logged.origin, logged.last] = Known(1 << self._count, causes, changes)
+        known = self.commits[logged.origin, logged.last] = KnownCommit(1 << self._count, causes, changes)
         self._count += 1
         for change in changes:
             operation = (*change.sibling.operation, change.sibling.stamp)
@@ -102,7 +102,7 @@ class CommitIndex:
                 yield from known.changes
 
 
-class MultileaderWatch(Invariants):
+class MultileaderInvariants(Invariants):
     """Adds the invariants of multi-leader groups to `Invariants`."""
 
     def __init__(self) -> None:
@@ -155,7 +155,7 @@ class MultileaderWatch(Invariants):
             del commits.commits[origin, last]
             if applied_by:
                 raise Violation(
-                    "nobody hears what may be taken back",
+                    "only durable commits are replicated",
                     f"group {host.group}: {applied_by[0]} has commit {origin:x}:{last}, "
                     f"which {machine.name} lost in a crash",
                 )
@@ -176,7 +176,7 @@ class MultileaderWatch(Invariants):
         keys = [key for key in found.keys() | expected.keys() if not _is_as_expected(found.get(key), expected.get(key))]
         if keys:
             raise Violation(
-                "what is read back is what was applied",
+                "restored state matches applied commits",
                 f"group {host.group}: {machine.name} has other versions of {sorted(keys)[:3]} than it has applied",
             )
 
@@ -228,7 +228,7 @@ class MultileaderWatch(Invariants):
             return
         replicas = replicas_of(self.cluster, group)
         if receipt.on_disk < needed:
-            raise Violation("answers have their quorum", f"{receipt} has fewer than {needed} acknowledgements")
+            raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
         if any(self.machines[name].wipes for name in replicas):
             return
         vectors = [applied_on_disk(self.machines[name], group) for name in replicas]
@@ -271,7 +271,7 @@ class MultileaderWatch(Invariants):
                         and not any(ledger.dropped.get(name) for ledger in ledgers)
                     ):
                         raise Violation(
-                            "what is lost is in a ledger",
+                            "dropped values are in the ledger",
                             f"group {group}: {sibling.dot} of {key!r} was dropped without an entry in a ledger",
                         )
 
@@ -285,7 +285,9 @@ class MultileaderWatch(Invariants):
             siblings: tuple[Sibling, ...] = decode(record).siblings if record else ()
             lost = [sibling.dot for sibling in siblings if not covers(vector, sibling.dot)]
             if lost:
-                raise Violation("what is shown stays", f"group {group}: {node.name} returns {lost}, not on its disk")
+                raise Violation(
+                    "reads return durable values", f"group {group}: {node.name} returns {lost}, not on its disk"
+                )
 
 
 def _is_as_expected(found: bytes | None, expected: bytes | None) -> bool:

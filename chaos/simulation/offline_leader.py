@@ -8,7 +8,7 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from chaos.runner.sim_cluster import HomeTransport
-from chaos.simulation.multileader_invariants import MultileaderWatch
+from chaos.simulation.multileader_invariants import MultileaderInvariants
 from chaos.simulation.run_config import KEYSPACE
 from chaos.workloads.causal_register import CausalRegisters
 from kvstore.core.ids import NodeId
@@ -26,7 +26,7 @@ NAME: Final = "laptop"
 class OfflineLeaderInvariants(NullObserver):
     """Checks the offline leader's partitions like others. Its metadata group is separate, and not checked."""
 
-    def __init__(self, invariants: MultileaderWatch) -> None:
+    def __init__(self, invariants: MultileaderInvariants) -> None:
         self._invariants = invariants
 
     def started(self, machine: Machine) -> None:
@@ -45,7 +45,7 @@ class OfflineLeader:
     def __init__(self, traffic: "Traffic") -> None:
         self._traffic, self._rng = traffic, traffic.cluster.streams.stream(NAME)
         invariants = traffic.cluster.observer
-        assert isinstance(invariants, MultileaderWatch), "only multi-leader keyspaces have offline leaders"
+        assert isinstance(invariants, MultileaderInvariants), "only multi-leader keyspaces have offline leaders"
         self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(invariants))
 
     async def run(self) -> None:

@@ -61,7 +61,7 @@ class Violation(Exception):
         self.check = check
 
 
-class Wrote(NamedTuple):
+class AppliedWrite(NamedTuple):
     """A write that happened: index of its entry, number of the command there (from 1 on), and the key's new value."""
 
     entry: int
@@ -97,7 +97,7 @@ class GroupOracle:
         self.answers: dict[tuple[int, int], Result] = {}
         self.answered_at: dict[tuple[int, int], int] = {}
         """By operation: the index of the entry that decided it."""
-        self.writes: list[Wrote] = []
+        self.writes: list[AppliedWrite] = []
         """In the order of the log."""
         self._first_stamp = 0
         """First stamp of the entry that is being applied."""
@@ -355,7 +355,7 @@ class GroupOracle:
         self._indexes.setdefault(command.key, []).append(index)
         expires = self.time + command.ttl_ms if command.ttl_ms else 0
         self._versions.setdefault(command.key, []).append((stamp, value, expires))
-        self.writes.append(Wrote(index, stamp - self._first_stamp + 1, stamp, command.key, value, expires))
+        self.writes.append(AppliedWrite(index, stamp - self._first_stamp + 1, stamp, command.key, value, expires))
 
     # --- reads --------------------------------------------------------------------------------------------------------
 

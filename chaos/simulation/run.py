@@ -9,14 +9,14 @@ from chaos.mutations.patching import replaced
 from chaos.nemesis.recorder import FaultReplayer, FaultSource, RecordedFault
 from chaos.nemesis.simulated import SimNemesis
 from chaos.runner.sim_cluster import SimWorld
-from chaos.simulation.final_checks import FinalChecks, LeaderFinalChecks
+from chaos.simulation.final_checks import FinalChecks, LeaderFinalChecks, TransactionFinalChecks
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_config import draw_crdt_config, draw_leaderless_config
-from chaos.simulation.leaderless_final_checks import LeaderlessEnding, MergingEnding, MultileaderEnding
-from chaos.simulation.leaderless_invariants import LeaderlessWatch
+from chaos.simulation.leaderless_final_checks import LeaderlessFinalChecks, MergingFinalChecks, MultileaderFinalChecks
+from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.merge_function_config import draw_merge_function_config
 from chaos.simulation.multileader_config import draw_multileader_config
-from chaos.simulation.multileader_invariants import MultileaderWatch
+from chaos.simulation.multileader_invariants import MultileaderInvariants
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import (
     RunConfig,
@@ -30,7 +30,6 @@ from chaos.simulation.run_config import (
 )
 from chaos.simulation.traffic import Traffic
 from chaos.simulation.transaction_config import draw_transaction_config
-from chaos.simulation.transaction_final_checks import TransactionEnding
 from kvstore.core import format_levels
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.faults import ClientWeather
@@ -79,9 +78,9 @@ class Run:
         self.config = config
         make_invariants, make_final_checks = MODES[config.keyspace.mode]
         if config.keyspace.merges or config.keyspace.function:
-            make_final_checks = MergingEnding
+            make_final_checks = MergingFinalChecks
         elif config.transactions:
-            make_final_checks = TransactionEnding
+            make_final_checks = TransactionFinalChecks
         self.invariants: Invariants = make_invariants()
         self.cluster = SimCluster(config.cluster, self.invariants, Trace(on_line))
         self.invariants.set_cluster(self.cluster)
@@ -109,9 +108,9 @@ class Run:
         except Violation as violation:
             report.check, report.message = violation.check, str(violation)
         except NodeFailed as broken:
-            report.check, report.message = "nodes do not break", f"{broken}\n{_traceback_tail(broken.__cause__)}"
+            report.check, report.message = "no node crashes", f"{broken}\n{_traceback_tail(broken.__cause__)}"
         except Exception as error:
-            report.check = "the simulator does not break"
+            report.check = "no simulator error"
             report.message = f"{report.check}: {type(error).__name__}: {error}\n{_traceback_tail(error)}"
         finally:
             self.world.close()
@@ -158,8 +157,8 @@ def _traceback_tail(error: BaseException | None) -> str:
 
 MODES: dict[str, tuple[Callable[[], Invariants], Callable[[RunConfig, Traffic, Invariants], FinalChecks]]] = {
     "leader": (Invariants, LeaderFinalChecks),
-    "leaderless": (LeaderlessWatch, LeaderlessEnding),
-    "multileader": (MultileaderWatch, MultileaderEnding),
+    "leaderless": (LeaderlessInvariants, LeaderlessFinalChecks),
+    "multileader": (MultileaderInvariants, MultileaderFinalChecks),
 }
 """By replication mode: the invariants and the final checks."""
 

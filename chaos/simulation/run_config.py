@@ -33,14 +33,14 @@ FAULT_KINDS = (
     "transfer",
     "storm",
     "churn",
-    "ambush",
-    "plot",
+    "triggered",
+    "scenario",
     "stop",
-    "rot",
+    "bitflip",
 )
 """Faults that the nemesis can inject; each run draws a few of them."""
 
-SIMULATED_FAULTS = ("kill-in-step", "pause-in-step", "churn", "ambush", "plot", "rot", "rollback")
+SIMULATED_FAULTS = ("kill-in-step", "pause-in-step", "churn", "triggered", "scenario", "bitflip", "rollback")
 """Faults that are not in the catalog, because only the simulator can inject them."""
 
 DEVICE_FAULT_KINDS = (
@@ -55,13 +55,30 @@ DEVICE_FAULT_KINDS = (
 )
 """Faults of single devices, which some runs have in addition."""
 
-SCENARIOS = ("coup", "reigns", "sleeper", "late answers", "usurper", "handover", "deposed", "amnesia", "hasty")
+SCENARIOS = (
+    "lost-vote",
+    "short-terms",
+    "paused-leader",
+    "delayed-responses",
+    "one-link-down",
+    "interrupted-transfer",
+    "isolated-leader",
+    "lost-disk",
+    "restarting-forwarder",
+)
 """Scenarios (`chaos/scenarios/raft.py`); a run that has scenarios draws a few of them."""
 
-LEASE_SCENARIOS = ("sleeper", "late answers", "usurper", "handover", "deposed", "deposed")
+LEASE_SCENARIOS = (
+    "paused-leader",
+    "delayed-responses",
+    "one-link-down",
+    "interrupted-transfer",
+    "isolated-leader",
+    "isolated-leader",
+)
 """Scenarios that test which node may serve reads. Some runs have nothing else, and long election timeouts."""
 
-ELECTION_SCENARIOS = ("coup", "coup", "reigns", "amnesia")
+ELECTION_SCENARIOS = ("lost-vote", "lost-vote", "short-terms", "lost-disk")
 """Scenarios that test which node may lead. Some runs have nothing else."""
 
 QUEUE_MIN_WITH_WATCHERS = 1_000
@@ -78,7 +95,7 @@ ROLLBACKS_STREAM = "rollbacks 3"
 """The same."""
 
 MULTI_NODE_FAULT_KINDS = (
-    "partition", "isolate-leader", "kill-several", "wipe", "transfer", "plot", "rot", "bad-link", "narrow-link",
+    "partition", "isolate-leader", "kill-several", "wipe", "transfer", "scenario", "bitflip", "bad-link", "narrow-link",
 )  # fmt: skip
 """Faults that are impossible on a single node, or would destroy it."""
 
@@ -170,7 +187,7 @@ class RunConfig:
             quorums += f", {cluster.leaderless if keyspace.mode == 'leaderless' else cluster.multileader}"
         if keyspace.mode == "multileader":
             quorums += f", {keyspace.topology} {keyspace.hub}".rstrip()
-        scenarios = f"({', '.join(self.scenarios)}) " if "plot" in self.fault_kinds else ""
+        scenarios = f"({', '.join(self.scenarios)}) " if "scenario" in self.fault_kinds else ""
         return (
             f"seed {self.seed}: {cluster.nodes} nodes, level {self.newest_level}, "
             f"{keyspace.partitions} partitions x {keyspace.replicas}{quorums}, "
@@ -182,7 +199,7 @@ class RunConfig:
             f"{'codec, ' if cluster.codec else ''}{load.clients}x{load.lanes} clients every {load.pause_ms} ms, "
             f"readers every {load.reader_pause_ms} ms, on "
             f"{load.keys}+{load.pairs}x2 keys, "
-            f"{'a laptop, ' * self.has_offline_leader}{load.sessions} sessions, {load.watchers} watchers, "
+            f"{'an offline leader, ' * self.has_offline_leader}{load.sessions} sessions, {load.watchers} watchers, "
             f"{f'{load.lockers} want a lock, ' * bool(load.lockers)}"
             f"{self.transactions and f'{self.transactions} transactions, '}"
             f"{load.expiring_per_mille // 10} % for {'|'.join(map(str, load.ttls_ms))} ms; "
@@ -203,10 +220,14 @@ def draw_config(seed: int) -> RunConfig:
     scenarios = tuple(rng.sample(SCENARIOS, rng.randint(1, 4)))
     theme = rng.random() if nodes > 1 else 1.0
     if theme < 0.15:
-        kinds, scenarios = ("plot",), tuple(rng.sample(ELECTION_SCENARIOS, 2))
+        kinds, scenarios = ("scenario",), tuple(rng.sample(ELECTION_SCENARIOS, 2))
     elif theme < 0.35:
-        kinds, scenarios, raft = ("plot",), tuple(rng.sample(LEASE_SCENARIOS, 2)), _raft_for_lease_scenarios(rng, raft)
-    gaps = (30, 100, 300) if kinds[:1] in (("ambush",), ("plot",)) else (100, 400, 1_000, 3_000)
+        kinds, scenarios, raft = (
+            ("scenario",),
+            tuple(rng.sample(LEASE_SCENARIOS, 2)),
+            _raft_for_lease_scenarios(rng, raft),
+        )
+    gaps = (30, 100, 300) if kinds[:1] in (("triggered",), ("scenario",)) else (100, 400, 1_000, 3_000)
     cluster = SimSettings(
         seed=str(seed),
         nodes=nodes,
@@ -230,7 +251,7 @@ def draw_config(seed: int) -> RunConfig:
         scenarios=scenarios,
         fault_gap_ms=rng.choice(gaps),
         fault_duration_ms=max(20, raft.election_timeout_ms_max * rng.choice((1, 5, 10, 10, 20, 50)) // 10),
-        concurrent_faults=rng.choice((1, 1, 1, 2) if kinds[:1] == ("plot",) else (1, 1, 2, 3)),
+        concurrent_faults=rng.choice((1, 1, 1, 2) if kinds[:1] == ("scenario",) else (1, 1, 2, 3)),
         faults_from_start=rng.random() < 0.2,
     )
 
@@ -399,23 +420,23 @@ def with_device_faults(config: "RunConfig") -> "RunConfig":
 
 
 def with_suspensions(config: "RunConfig") -> "RunConfig":
-    """On one day of four machines are suspended instead of processes being stopped. Drawn apart, too."""
+    """Suspend machines in place of pausing processes, in one run of four, from a separate random stream."""
     return replace(config, suspends=Random(f"{config.seed}/{SUSPENSIONS_STREAM}").random() < 0.25)
 
 
 def with_rollbacks(config: "RunConfig") -> "RunConfig":
-    """On one day of eight a disk goes back in time, and what else happens is over soon. Drawn apart, too."""
+    """Roll disks back, between short other faults, in one run of eight, from a separate random stream."""
     rng = Random(f"{config.seed}/{ROLLBACKS_STREAM}")
     if config.cluster.nodes < 3 or rng.random() >= 0.125:
         return config
-    others = tuple(kind for kind in config.fault_kinds if kind not in ("plot", "ambush"))
+    others = tuple(kind for kind in config.fault_kinds if kind not in ("scenario", "triggered"))
     return replace(
         config, fault_kinds=("rollback", "rollback", *others[:2]), fault_gap_ms=min(config.fault_gap_ms, 1_000)
     )
 
 
 def with_level(config: "RunConfig") -> "RunConfig":
-    """In one run of two, the nodes read format level 2. Drawn apart, too.
+    """In one run of two, the nodes read format level 2. This has a separate random stream.
 
     In some of these they do so only from a later time on, so that the partitions migrate. In most runs with a leader,
     partitions are handed over at random.
@@ -429,13 +450,13 @@ def with_level(config: "RunConfig") -> "RunConfig":
 
 
 def _kinds(rng: Random, nodes: int) -> tuple[str, ...]:
-    """Draw one kind of fault alone, ambushes or scenarios with little else, or any mixture."""
+    """Draw one kind of fault alone, triggered faults or scenarios with little else, or any mixture."""
     possible = [kind for kind in FAULT_KINDS if nodes > 1 or kind not in MULTI_NODE_FAULT_KINDS]
     style = rng.random()
     if style < 0.1:
         return (rng.choice(possible),)
     if style < 0.65:
-        main = "plot" if style < 0.45 and nodes > 1 else "ambush"
+        main = "scenario" if style < 0.45 and nodes > 1 else "triggered"
         return tuple(dict.fromkeys((main, *rng.sample(possible, rng.choice((0, 0, 1, 2))))))
     share = rng.choice((0.2, 0.4, 0.7))
     return tuple(kind for kind in possible if rng.random() < share)

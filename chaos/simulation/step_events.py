@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import NODE_LEVEL, Effects
-from kvstore.replication.raft.messages import Heartbeat, TimeoutNow
+from kvstore.replication.raft.messages import Heartbeat, TermQuery, TimeoutNow
 from kvstore.storage import hard_state
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import GROUP_METADATA, HARD_STATE, LOG, META
@@ -24,15 +24,17 @@ class StepEvent(NamedTuple):
 def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
     """Yield the events in the effects of a node's step."""
     if effects.ring_changed:
-        yield StepEvent("a role changes", node, NODE_LEVEL)
+        yield StepEvent("role changed", node, NODE_LEVEL)
     if effects.replies:
-        yield StepEvent("an answer leaves", node, NODE_LEVEL)
+        yield StepEvent("response sent", node, NODE_LEVEL)
     for messages in effects.send.values():
         for group, message in messages:
             if type(message) is Heartbeat:
-                yield StepEvent("a leader speaks", node, group)
+                yield StepEvent("heartbeat sent", node, group)
             elif type(message) is TimeoutNow:
-                yield StepEvent("a leader hands over", node, group)
+                yield StepEvent("TimeoutNow sent", node, group)
+            elif type(message) is TermQuery:
+                yield StepEvent("recovery started", node, group)
     if effects.batch is not None:
         yield from _disk_events(effects.batch, node)
 
@@ -45,15 +47,15 @@ def _disk_events(batch: Batch, node: NodeId) -> Iterator[StepEvent]:
         if table == HARD_STATE:
             group = GroupId(int.from_bytes(key[1:], "big"))
             voted_for = hard_state.decode_row(group, value).voted_for
-            yield StepEvent("a ballot is written", node, group)
+            yield StepEvent("hard state written", node, group)
             if voted_for is not None:
-                yield StepEvent("a candidate stands" if voted_for == node else "a vote is given", node, group)
+                yield StepEvent("election started" if voted_for == node else "vote granted", node, group)
         elif table == GROUP_METADATA:
-            yield StepEvent("a place is written", node, GroupId(int.from_bytes(key[1:], "big")))
+            yield StepEvent("group metadata written", node, GroupId(int.from_bytes(key[1:], "big")))
         elif table == META:
-            yield StepEvent("a flush ends", node, NODE_LEVEL)
+            yield StepEvent("flush completed", node, NODE_LEVEL)
         elif table == LOG:
-            yield StepEvent("an entry is written", node, GroupId(int.from_bytes(key[1:-_INDEX_BYTES], "big")))
+            yield StepEvent("entry appended", node, GroupId(int.from_bytes(key[1:-_INDEX_BYTES], "big")))
 
 
 class EventBus:
@@ -66,7 +68,7 @@ class EventBus:
         """Whether a subscriber is handling an event right now, in the middle of a node's step."""
 
     def subscribe_once(self, fits: Callable[[StepEvent], bool], then: Callable[[StepEvent], None]) -> int:
-        """Call `then(news)` for the first event that fits. Return a number for cancelling this."""
+        """Call `then(event)` for the first event that fits. Return a number for cancelling this."""
         self._last_number += 1
         self.subscriptions[self._last_number] = (fits, then)
         return self._last_number

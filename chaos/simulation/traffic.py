@@ -24,7 +24,7 @@ from chaos.workloads.merge_function import Lists
 from chaos.workloads.register import EXPIRY_PROCESS, Registers
 from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends
-from chaos.workloads.workload import LEADER, Terms, Workload
+from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import Corruption, KvError
 from kvstore.core.ids import GroupId, NodeId
@@ -71,7 +71,7 @@ class Traffic:
         self._keyspace: Keyspace | None = None
         self._churned = self._working = 0
         self._scenario_clients: dict[NodeId, RecordingClient] = {}
-        terms = Terms(
+        terms = WorkloadOptions(
             config.keyspace.mode,
             config.keyspace.replicas,
             self.cluster.streams.stream("workload"),
@@ -257,8 +257,8 @@ class Traffic:
         if not self.is_set_up or self.closed or not isinstance(workload, CausalRegisters):
             return
         if node not in self._scenario_clients:
-            client = self._client(f"hand at {node}", node, is_homebound=True)
-            self._scenario_clients[node] = self.recording_client(workload, f"hand at {node}", client)
+            client = self._client(f"scenario at {node}", node, is_homebound=True)
+            self._scenario_clients[node] = self.recording_client(workload, f"scenario at {node}", client)
         quorum = min(quorum, self.config.keyspace.replicas)
         self.start(_perform(workload, self._scenario_clients[node], kind, key, quorum))
 
@@ -273,7 +273,9 @@ class Traffic:
         if isinstance(error, Corruption):  # some clients reach only the node with the damaged row
             is_expected = any(machine.has_bit_rot for machine in self.cluster.machines.values())
         if type(error).__name__ in NEVER_VALID_ERRORS and not is_expected:
-            raise Violation("refusals are deserved", f"a valid request was refused: {type(error).__name__}: {error}")
+            raise Violation(
+                "valid requests are accepted", f"a valid request was refused: {type(error).__name__}: {error}"
+            )
 
     # --- results ------------------------------------------------------------------------------------------------------
 

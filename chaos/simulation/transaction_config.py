@@ -7,7 +7,7 @@ from msgspec import structs
 
 from chaos.simulation.run_config import RunConfig, draw_config
 
-TRANSACTION_SCENARIOS = ("orphans", "successions", "heirs")
+TRANSACTION_SCENARIOS = ("failed-coordinator", "leader-changes", "next-clock-behind")
 """Scenarios for transactions (`chaos/scenarios/transactions.py`); some runs have nothing else."""
 
 
@@ -16,10 +16,10 @@ def draw_transaction_config(seed: int) -> RunConfig:
     config, rng = draw_config(seed), Random(f"{seed}/transactions")
     partitions, versions = rng.choice((1, 2, 4, 4)), rng.choice((0, 3, 16, 16))
     if config.cluster.nodes > 1 and rng.random() < 0.4:
-        others = tuple(kind for kind in config.fault_kinds if kind != "plot")
+        others = tuple(kind for kind in config.fault_kinds if kind != "scenario")
         config = replace(
             config,
-            fault_kinds=("plot", *others[:1]),
+            fault_kinds=("scenario", *others[:1]),
             scenarios=TRANSACTION_SCENARIOS if partitions > 1 else TRANSACTION_SCENARIOS[2:],
             fault_gap_ms=rng.choice((30, 100, 300)),
         )

@@ -20,8 +20,8 @@ from chaos.workloads.workload import (
     LEADERLESS,
     MULTILEADER,
     Quorum,
-    Terms,
     Workload,
+    WorkloadOptions,
     check_readable,
     final_reads,
     read_back,
@@ -45,7 +45,7 @@ MONOTONIC_QUORUM_MIN: Final = 2
 """Smallest read quorum for which reads must never go back: a version may be on a single replica only."""
 
 
-class Seen(NamedTuple):
+class ObservedReplica(NamedTuple):
     """What a client has seen of a key: names of versions, or of its own write, and the context returned with them."""
 
     read: tuple[str, ...] = ()
@@ -53,7 +53,7 @@ class Seen(NamedTuple):
     context: versions.Version | None = None
 
 
-NOTHING: Final = Seen()
+NOTHING: Final = ObservedReplica()
 
 
 class CausalRegisters(Workload):
@@ -64,10 +64,10 @@ class CausalRegisters(Workload):
     modes = (LEADERLESS, MULTILEADER)
     mix = (("read", 5), ("write", 4), ("blind write", 1))
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._turns = self._written = 0
-        self._seen: dict[tuple[str, str], Seen] = {}
+        self._seen: dict[tuple[str, str], ObservedReplica] = {}
         self._names: dict[OperationId, str] = {}
         """Names of writes by operation, since a tombstone has no value that names it."""
         self._wrong_scans: list[str] = []
@@ -145,7 +145,7 @@ class CausalRegisters(Workload):
             self._seen.pop((me.name, key), None)
             return ()
         found = tuple((self.decoded(each.value), int(each.version.stamp), False) for each in record.siblings)
-        self._seen[me.name, key] = Seen(tuple(name for name, _, _ in found), "", record.version)
+        self._seen[me.name, key] = ObservedReplica(tuple(name for name, _, _ in found), "", record.version)
         return found
 
     # --- writes -------------------------------------------------------------------------------------------------------
@@ -169,7 +169,9 @@ class CausalRegisters(Workload):
         self._written += 1
         return f"{me.name}.{self._written}"
 
-    async def _write(self, me: RecordingClient, key: str, name: str, seen: Seen, quorum: Quorum, ttl_ms: int) -> Answer:
+    async def _write(
+        self, me: RecordingClient, key: str, name: str, seen: ObservedReplica, quorum: Quorum, ttl_ms: int
+    ) -> Answer:
         ttl = ttl_ms / 1000 if ttl_ms else None
         written = await self._send(
             name, me.db.write(key, self.encoded(name), context=seen.context, ttl=ttl, **quorum.options)
@@ -178,7 +180,9 @@ class CausalRegisters(Workload):
         self._keep_context(me, key, name, seen, written.version)
         return Answer((int(written.version.stamp), written.receipt.repeated), written.receipt)
 
-    async def _delete(self, me: RecordingClient, kind: str, key: str, name: str, seen: Seen, quorum: Quorum) -> Answer:
+    async def _delete(
+        self, me: RecordingClient, kind: str, key: str, name: str, seen: ObservedReplica, quorum: Quorum
+    ) -> Answer:
         sending = (
             _sweep(me, key, quorum) if kind == "sweep" else me.db.erase(key, context=seen.context, **quorum.options)
         )
@@ -201,9 +205,11 @@ class CausalRegisters(Workload):
         self._names[written.operation] = name
         return written
 
-    def _keep_context(self, me: RecordingClient, key: str, name: str, seen: Seen, version: versions.Version) -> None:
+    def _keep_context(
+        self, me: RecordingClient, key: str, name: str, seen: ObservedReplica, version: versions.Version
+    ) -> None:
         if isinstance(version, versions.CausalVersion) and version.seen:
-            self._seen[me.name, key] = Seen(seen.read, name, version)
+            self._seen[me.name, key] = ObservedReplica(seen.read, name, version)
 
     async def _write_many(self, me: RecordingClient, keys: Sequence[str]) -> None:
         """Write several keys in one batch."""
@@ -252,7 +258,7 @@ class CausalRegisters(Workload):
         yield CheckResult(check="siblings are concurrent", verdict=siblings.check(histories, lww=self.is_lww))
         yield CheckResult(check="quorum reads are fresh", verdict=regular.check(histories, copies, lww=self.is_lww))
         monotonic = regular.check_monotonic(histories, copies, MONOTONIC_QUORUM_MIN, lww=self.is_lww)
-        yield CheckResult(check="reads never go back", verdict=monotonic)
+        yield CheckResult(check="monotonic reads", verdict=monotonic)
         final: dict[Hashable, Any] = {key: read.output for key, read in final_reads(history).items()}
         read = [each for each in histories if each.key in final]
         yield self.check_final(read, final)

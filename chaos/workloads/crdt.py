@@ -94,7 +94,7 @@ class MergedValues(Workload):
         yield from check_readable(history)
         histories = key_histories(history)
         verdict = crdt.check_reads(histories, self.terms.copies)
-        yield CheckResult(check="every read is what updates come to", verdict=verdict)
+        yield CheckResult(check="reads match the updates", verdict=verdict)
         final: dict[str, Any] = {str(key): read.output for key, read in final_reads(history).items()}
         yield self.check_final([each for each in histories if str(each.key) in final], final)
 

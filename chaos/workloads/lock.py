@@ -13,12 +13,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from chaos.checkers.locks import Grant, LockChecker, Resource
-from chaos.checkers.verdict import Answer as Says
+from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, Terms, Workload
+from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis
@@ -35,7 +35,7 @@ class Locks(Workload):
     modes = (LEADER,)
     clients = 3
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self.checker = LockChecker()
         self._resource = Resource()
@@ -78,7 +78,7 @@ class Locks(Workload):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         if not any(each.kind == "acquire" and each.outcome is Outcome.OK for each in history):
-            yield CheckResult(check="the lock is used", verdict=Verdict(Says.UNKNOWN, ("it was never acquired",)))
+            yield CheckResult(check="the lock is used", verdict=Verdict(Judgement.UNKNOWN, ("it was never acquired",)))
         yield from self.checker.results()
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from chaos.models.crdt import Value
 from chaos.runner.recording_client import Answer, RecordingClient
 from chaos.workloads.crdt import MergedValues
-from chaos.workloads.workload import LEADERLESS, MULTILEADER, Terms
+from chaos.workloads.workload import LEADERLESS, MULTILEADER, WorkloadOptions
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Record, Written
 from kvstore.core.causality import Versions
@@ -21,7 +21,7 @@ ELEMENTS_MAX: Final = 100
 """Approximate length of a list before a new one replaces it: every write contains the whole list."""
 
 
-class Seen(NamedTuple):
+class ObservedReplica(NamedTuple):
     """A value that a client has read or written, with the context returned with it."""
 
     elements: tuple[str, ...]
@@ -36,11 +36,11 @@ class Lists(MergedValues):
     modes = (LEADERLESS, MULTILEADER)
     mix = (("read", 1), ("blind", 3), ("after reading", 1), ("after writing", 2))
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._added = 0
-        self._read: dict[tuple[str, str], Seen] = {}
-        self._written: dict[tuple[str, str], Seen] = {}
+        self._read: dict[tuple[str, str], ObservedReplica] = {}
+        self._written: dict[tuple[str, str], ObservedReplica] = {}
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -62,7 +62,7 @@ class Lists(MergedValues):
                 if kind == "after reading" and answer is not None:
                     await self._add(me, key, self._read.pop((me.name, key), None))
 
-    async def _add(self, me: RecordingClient, key: str, seen: Seen | None) -> None:
+    async def _add(self, me: RecordingClient, key: str, seen: ObservedReplica | None) -> None:
         """Write a new element together with those that were seen."""
         self._added += 1
         element = f"{me.name}.{self._added}"
@@ -71,7 +71,7 @@ class Lists(MergedValues):
         async def put(db: AsyncSpace[bytes]) -> Answer:
             data = "\n".join((*carried, element)).encode()
             written = await db.write(key, data, context=None if seen is None else seen.context)
-            self._written[me.name, key] = Seen((*carried, element), written)
+            self._written[me.name, key] = ObservedReplica((*carried, element), written)
             return Answer(written.receipt.repeated, written.receipt)
 
         await self.write(me, "include", key, element, put, carried)
@@ -79,7 +79,7 @@ class Lists(MergedValues):
     async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> Answer:
         record = await db.read(key)
         elements = elements_in(record.value or b"")
-        self._read[me.name, key] = Seen(elements, record)
+        self._read[me.name, key] = ObservedReplica(elements, record)
         return Answer(elements, record.receipt)
 
     def value_in(self, known: Versions) -> Value | None:

@@ -21,7 +21,7 @@ from chaos.history import Operation
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient, Request
-from chaos.workloads.workload import LEADER, Terms, Workload, check_readable, read_back
+from chaos.workloads.workload import LEADER, Workload, WorkloadOptions, check_readable, read_back
 from kvstore.client.records import Record
 from kvstore.core.errors import KvError, PreconditionFailed
 from kvstore.core.versions import Version
@@ -38,14 +38,14 @@ STALENESS_S: Final = (None, 0.1, 1.0, 10.0)
 """Limits of follower reads to draw from."""
 
 
-class Seen(NamedTuple):
+class ObservedReplica(NamedTuple):
     """What a client knows of a key: from a read, or from its own acknowledged write."""
 
     value: str | None = None
     version: Version | None = None
 
 
-ABSENT: Final = Seen()
+ABSENT: Final = ObservedReplica()
 
 
 class Change(NamedTuple):
@@ -55,7 +55,7 @@ class Change(NamedTuple):
     key: str
     value: str | None = None
     ttl_ms: int = 0
-    seen: Seen = ABSENT
+    seen: ObservedReplica = ABSENT
 
     @property
     def request(self) -> Request:
@@ -79,11 +79,11 @@ class Registers(Workload):
     read_only_clients = 2
     mix = (("get", 5), ("put", 4), ("cas", 3), ("delete", 1))
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._turns = self._written = 0
         self._all_keys: list[str] = []
-        self._seen: dict[tuple[str, str], Seen] = {}
+        self._seen: dict[tuple[str, str], ObservedReplica] = {}
         self._torn_pairs: list[str] = []
         self._draw_new_keys()
 
@@ -159,9 +159,11 @@ class Registers(Workload):
         if record is not None:
             self._remember(me, key, record)
 
-    def _remember(self, me: RecordingClient, key: str, record: Record[bytes]) -> Seen:
+    def _remember(self, me: RecordingClient, key: str, record: Record[bytes]) -> ObservedReplica:
         value = record.value
-        seen = Seen(None if value is None else self.decoded(value), record.version if record.exists else None)
+        seen = ObservedReplica(
+            None if value is None else self.decoded(value), record.version if record.exists else None
+        )
         self._seen[me.name, key] = seen
         return seen
 
@@ -205,7 +207,7 @@ class Registers(Workload):
         return Answer(False)
 
     def _written_answer(self, me: RecordingClient, change: Change, version: Version | None) -> Answer:
-        self._seen[me.name, change.key] = ABSENT if change.value is None else Seen(change.value, version)
+        self._seen[me.name, change.key] = ABSENT if change.value is None else ObservedReplica(change.value, version)
         return Answer(True if change.kind == "cas" else None)
 
     async def _write_pair(self, me: RecordingClient) -> None:

@@ -8,11 +8,11 @@ from chaos.workloads.register import Registers
 from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends, Bank
 from chaos.workloads.unique_keys import Deletes, Hints
-from chaos.workloads.watch import Watching
-from chaos.workloads.workload import MODES, Terms, Workload
+from chaos.workloads.watch import Watches
+from chaos.workloads.workload import MODES, Workload, WorkloadOptions
 
 WORKLOADS: tuple[type[Workload], ...] = (
-    Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watching, Sessions, Locks, Hints, Deletes,
+    Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, Hints, Deletes,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 
@@ -30,6 +30,6 @@ def kind_for(name: str, mode: str) -> type[Workload]:
     raise ValueError(f"{name} is for mode {modes}; for mode {mode} there are: {fitting}")
 
 
-def workload_for(name: str, terms: Terms) -> Workload:
+def workload_for(name: str, terms: WorkloadOptions) -> Workload:
     """Create the workload. Raises ValueError, as `kind_for`."""
     return kind_for(name, terms.mode)(terms)

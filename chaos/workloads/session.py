@@ -13,12 +13,12 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from chaos.checkers.verdict import Answer as Says
+from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Terms, Workload
+from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadOptions
 from kvstore.client.aio.session import AsyncSession
 from kvstore.core.errors import KvError
 from kvstore.core.session_token import UNKNOWN_WRITES
@@ -56,7 +56,7 @@ class Sessions(Workload):
     about = "reads of a session never go back, whichever node serves them"
     clients = 4
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._users: dict[str, User] = {}
         self._acknowledged: Counter[str] = Counter()
@@ -128,7 +128,7 @@ class Sessions(Workload):
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         reads: list[Any] = [each for each in history if each.kind == "read" and each.outcome is Outcome.OK]
         if not reads:
-            yield CheckResult(check="sessions read", verdict=Verdict(Says.UNKNOWN, ("nothing was read",)))
+            yield CheckResult(check="sessions read", verdict=Verdict(Judgement.UNKNOWN, ("nothing was read",)))
         back = tuple(f"{read}: too small" for read in reads if read.output < read.input)
         yield CheckResult(check="sessions do not go back", verdict=verdict_of(back))
-        yield CheckResult(check="sessions see what is", verdict=verdict_of(tuple(self._lost)))
+        yield CheckResult(check="sessions lose no writes", verdict=verdict_of(tuple(self._lost)))

@@ -15,7 +15,7 @@ from chaos.checkers.isolation.transactions import APPEND, READ, Part
 from chaos.history import Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, Terms, Workload, check_readable, read_back
+from chaos.workloads.workload import LEADER, Workload, WorkloadOptions, check_readable, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
 
 PREFIX: Final = "l"
@@ -56,7 +56,7 @@ class Appends(Transactions):
     scan_share = 0.1
     lone_share = 0.1
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._appended = 0
 
@@ -189,7 +189,7 @@ class Bank(Transactions):
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
         verdict = bank.check(map(_as_balances, history), ACCOUNTS * BALANCE)
-        yield CheckResult(check="the total stays, and nobody has debts", verdict=verdict)
+        yield CheckResult(check="constant total, no negative balance", verdict=verdict)
 
 
 def _as_balances(operation: Operation) -> Operation:

@@ -18,8 +18,8 @@ from chaos.runner.recording_client import Answer, RecordingClient
 from chaos.workloads.workload import (
     LEADER,
     LEADERLESS,
-    Terms,
     Workload,
+    WorkloadOptions,
     check_readable,
     final_reads,
     read_back,
@@ -30,10 +30,10 @@ REREAD_SHARE: Final = 0.3
 """Share of the turns that read a deleted key."""
 
 
-class Filling(Workload):
+class UniqueKeys(Workload):
     """Puts a new key in each turn."""
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._keys: list[str] = []
 
@@ -71,7 +71,7 @@ class Filling(Workload):
         yield CheckResult(check="nothing acknowledged is lost", verdict=durability.check(read, final))
 
 
-class Hints(Filling):
+class Hints(UniqueKeys):
     """Puts with sloppy quorums."""
 
     name = "hints"
@@ -86,13 +86,13 @@ class Hints(Filling):
         await self.put(me)
 
 
-class Deletes(Filling):
+class Deletes(UniqueKeys):
     """Puts and deletes keys, and sometimes reads a deleted one."""
 
     name = "deletes"
     about = "deleted values never reappear"
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._deleted: list[str] = []
 

@@ -17,12 +17,12 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-from chaos.checkers.verdict import Answer as Says
+from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, Terms, Workload
+from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
 from kvstore.client.events import EventKind
 from kvstore.core.errors import FeedCompacted
 
@@ -32,14 +32,14 @@ RECEIVE_TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.05
 
 
-class Watching(Workload):
+class Watches(Workload):
     """The watchers are background clients, which start before the first write."""
 
     name = "watch"
     about = "watchers receive every write, in order, and nothing else"
     background_clients = 2
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         super().__init__(terms)
         self._written = 0
         self._tried: set[str] = set()
@@ -87,23 +87,21 @@ class Watching(Workload):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         if not any(each.kind == "put" and each.outcome is Outcome.OK for each in history):
-            yield CheckResult(
-                check="there is something to tell", verdict=Verdict(Says.UNKNOWN, ("nothing was written",))
-            )
+            yield CheckResult(check="writes were made", verdict=Verdict(Judgement.UNKNOWN, ("nothing was written",)))
         gaps = Counter(each.process for each in history if each.kind == "gap")
         if gaps and self.terms.mode == LEADER:
             findings = (
                 f"{watcher} missed events {count} times, although the log has all of them"
                 for watcher, count in gaps.items()
             )
-            yield CheckResult(check="watchers miss nothing", verdict=Verdict(Says.UNKNOWN, tuple(findings)))
+            yield CheckResult(check="watchers miss nothing", verdict=Verdict(Judgement.UNKNOWN, tuple(findings)))
         yield CheckResult(
-            check="watchers are told every write, in its order", verdict=check(history, once=self.terms.mode == LEADER)
+            check="watchers receive every write in order", verdict=check(history, once=self.terms.mode == LEADER)
         )
 
 
 def check(history: Sequence[Operation], *, once: bool) -> Verdict:
-    """Check the events of each watcher. `is_unretriable`: each write must arrive exactly once."""
+    """Check the events of each watcher. `once`: each write must arrive exactly once."""
     puts = {each.input: each for each in history if each.kind == "put"}
     findings: list[str] = []
     orders: dict[Hashable, list[list[Hashable]]] = {}

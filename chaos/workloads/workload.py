@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, ClassVar, Final, NamedTuple
 
-from chaos.checkers.verdict import Answer as Says
+from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
@@ -53,7 +53,7 @@ USUAL: Final = Profile()
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class WorkloadOptions:
     """Parameters of a workload: mode, replicas and random generator."""
 
     mode: str
@@ -119,7 +119,7 @@ class Workload(ABC):
     mix: ClassVar[Mix] = ()
     """The usual mix of requests."""
 
-    def __init__(self, terms: Terms) -> None:
+    def __init__(self, terms: WorkloadOptions) -> None:
         self.terms = terms
 
     @property
@@ -242,4 +242,4 @@ def check_readable(history: Iterable[Operation]) -> Iterable[CheckResult]:
     missing = sorted(map(str, tried - final_reads(operations).keys()))
     if missing or not tried:
         what = f"{len(missing)} keys could not be read: {', '.join(missing[:5])}" if tried else "nothing was read"
-        yield CheckResult(check="everything can be read in the end", verdict=Verdict(Says.UNKNOWN, (what,)))
+        yield CheckResult(check="everything can be read in the end", verdict=Verdict(Judgement.UNKNOWN, (what,)))

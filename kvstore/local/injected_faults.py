@@ -73,7 +73,7 @@ class NodeFaults(msgspec.Struct):
     failing_fsync: int = 0
     wall_offset_ms: int = 0
     clock_rate: int = TRUE_RATE
-    traps: list[Failpoint] = []
+    failpoints: list[Failpoint] = []
 
 
 class InjectedFaults(msgspec.Struct):
@@ -130,9 +130,9 @@ class InjectedFaults(msgspec.Struct):
             case ClockDrift(rate=rate):
                 node.clock_rate = rate
             case CrashAt(point=point, visits=visits):
-                node.traps.append(Failpoint(self.number, point, visits))
+                node.failpoints.append(Failpoint(self.number, point, visits))
             case StallAt(point=point, visits=visits, ms=ms):
-                node.traps.append(Failpoint(self.number, point, visits, max(1, ms)))
+                node.failpoints.append(Failpoint(self.number, point, visits, max(1, ms)))
             case _:
                 assert_never(fault)
 
@@ -157,7 +157,7 @@ class InjectedFaults(msgspec.Struct):
 
     def on_process_start(self, node: NodeId) -> None:
         """Remove the failpoints and pending disk errors of a node whose process starts."""
-        self.nodes[node].traps, self.nodes[node].failing_fsync = [], 0
+        self.nodes[node].failpoints, self.nodes[node].failing_fsync = [], 0
 
     def on_disk_removed(self, node: NodeId) -> None:
         """Mark a node's disk as not full, because it is new."""
@@ -176,9 +176,11 @@ class InjectedFaults(msgspec.Struct):
             failing_fsync=own.failing_fsync,
             wall_offset_ms=own.wall_offset_ms,
             clock_rate=own.clock_rate if own.clock_rate != TRUE_RATE else 0,
-            traps=[
-                pb.Trap(number=trap.number, point=trap.point, visits=trap.visits, stall_ms=trap.stall_ms)
-                for trap in own.traps
+            failpoints=[
+                pb.Failpoint(
+                    number=failpoint.number, point=failpoint.point, visits=failpoint.visits, stall_ms=failpoint.stall_ms
+                )
+                for failpoint in own.failpoints
             ],
         )
         conditions = _encode_conditions(own.clients)

@@ -16,6 +16,6 @@ version.
     offline_machine.py       a machine with an offline leader
     faults.py                the vocabulary of faults, shared with clusters of real processes
 
-Random numbers come in streams, one per concern ("network", "disk n1", "node n2 life 3"), each seeded by the text of
+Random numbers come in streams, one per concern ("network", "disk n1", "node n2 start 3"), each seeded by the text of
 seed and name: one more draw in a node does not change the network.
 """

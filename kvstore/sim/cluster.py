@@ -82,7 +82,7 @@ class SimSettings:
 class SimCluster:
     """All machines of one run."""
 
-    def __init__(self, settings: SimSettings, watcher: Observer | None = None, trace: Trace | None = None) -> None:
+    def __init__(self, settings: SimSettings, observer: Observer | None = None, trace: Trace | None = None) -> None:
         self.settings = settings
         self.streams = RandomStreams(settings.seed)
         self.trace = trace or Trace()
@@ -90,10 +90,10 @@ class SimCluster:
         self.network = Network(
             self.scheduler, self.streams.stream("network"), settings.network, self._deliver, codec=settings.codec
         )
-        self.client_network = ClientNetwork(self.scheduler, self.streams.stream("client doors"))
+        self.client_network = ClientNetwork(self.scheduler, self.streams.stream("client network"))
         self.injected: Counter[str] = Counter()
         self.names = [NodeId(f"n{number}") for number in range(1, settings.nodes + 1)]
-        self.observer = watcher or NullObserver()
+        self.observer = observer or NullObserver()
         self.machines = {name: self._machine(number, name) for number, name in enumerate(self.names)}
         self.offline_leaders: dict[NodeId, OfflineMachine] = {}
         """Offline leaders by name."""

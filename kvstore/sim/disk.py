@@ -115,10 +115,10 @@ class Disk:
         self._commit_parts(self._generation, file, parts, writes[-1].ticket, then)
 
     def _commit_parts(
-        self, life: int, file: int, parts: deque[Batch], ticket: int, then: Callable[[int, float], None]
+        self, generation: int, file: int, parts: deque[Batch], ticket: int, then: Callable[[int, float], None]
     ) -> None:
         """Where there is no room the parts wait for it, and so does whatever comes after them."""
-        if life != self._generation:
+        if generation != self._generation:
             return
         self._lacking.discard(file)
         while parts:
@@ -126,7 +126,7 @@ class Disk:
                 self.engine.commit_unsynced(parts[0], file)
             except StorageFull:
                 self._lacking.add(file)
-                self._scheduler.after(NO_ROOM_RETRY, self._commit_parts, life, file, parts, ticket, then)
+                self._scheduler.after(NO_ROOM_RETRY, self._commit_parts, generation, file, parts, ticket, then)
                 return
             parts.popleft()
         took = between(self._rng, *self.fsync_us)
@@ -134,31 +134,35 @@ class Disk:
             took += self.at_point(BEFORE_JOURNAL_SYNC if file == JOURNAL else BEFORE_COMMIT)
         self._scheduler.after(took, self._synced, self._generation, file, ticket, took, then)
 
-    def _synced(self, life: int, file: int, ticket: int, took: Micros, then: Callable[[int, float], None]) -> None:
-        if life != self._generation:
+    def _synced(
+        self, generation: int, file: int, ticket: int, took: Micros, then: Callable[[int, float], None]
+    ) -> None:
+        if generation != self._generation:
             return  # the machine lost power during that fsync
         self.fsyncs += 1
         if self.fails_next:
             self.fails_next, self.has_failed = False, True
-            self._fail(life, "an fsync reported an error")
+            self._fail(generation, "an fsync reported an error")
             return
         self.engine.sync(file)
         if self.at_point is not None:
             stalled = self.at_point(AFTER_JOURNAL_SYNC if file == JOURNAL else AFTER_COMMIT)
             if stalled:
-                self._scheduler.after(stalled, self._notify, life, file, ticket, took + stalled, then)
+                self._scheduler.after(stalled, self._notify, generation, file, ticket, took + stalled, then)
                 return
-        self._notify(life, file, ticket, took, then)
+        self._notify(generation, file, ticket, took, then)
 
-    def _notify(self, life: int, file: int, ticket: int, took: Micros, then: Callable[[int, float], None]) -> None:
-        if life != self._generation:
+    def _notify(
+        self, generation: int, file: int, ticket: int, took: Micros, then: Callable[[int, float], None]
+    ) -> None:
+        if generation != self._generation:
             return
         self._busy.discard(file)
         then(ticket, took / MILLI)
         self._start()
 
-    def _fail(self, life: int, reason: str) -> None:
-        if life == self._generation:
+    def _fail(self, generation: int, reason: str) -> None:
+        if generation == self._generation:
             self.on_failed(reason)
 
     def _batches_synced(self, ticket: int, duration_ms: float) -> None:

@@ -1,7 +1,7 @@
 """The vocabulary of faults for simulated and real clusters: frozen dataclasses without behaviour.
 
-Their names are the words of schedule files. A lasting fault is undone by its counterpart (Crash by Restart, Pause by
-Resume, …) or, together with all others, by Heal.
+Schedule files name them by their class names, which therefore do not change. A lasting fault is undone by its
+counterpart (Crash by Restart, Pause by Resume, …) or, together with all others, by Heal.
 """
 
 from dataclasses import dataclass

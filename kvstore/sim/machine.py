@@ -48,8 +48,8 @@ STOP_TIMEOUT: Micros = 3 * SECOND
 """A process that was asked to end does so when it leads no group any more, or after this time."""
 
 
-BEGIN_ANEW: Micros = 20 * MILLI
-"""What a process takes that ends and starts again by itself."""
+RESTART_DELAY: Micros = 20 * MILLI
+"""Time that a process needs to restart itself."""
 
 
 class NodeFailed(Exception):
@@ -114,13 +114,13 @@ class Machine:
         streams: RandomStreams,
         network: Network,
         clock: Clock,
-        watcher: Observer,
+        observer: Observer,
         *,
         fsync_us: tuple[Micros, Micros],
         step_us: tuple[Micros, Micros],
     ) -> None:
         self.name = NodeId(config.node.id)
-        self.config, self.clock, self.observer = config, clock, watcher
+        self.config, self.clock, self.observer = config, clock, observer
         rng = streams.stream(f"disk {self.name}")
         self.disk = Disk(scheduler, rng, fsync_us, self._on_synced, self._on_rows)
         self.disk.on_failed = lambda reason: self.fail(f"the disk failed: {reason}")
@@ -128,7 +128,7 @@ class Machine:
         self.paused = False
         self._failpoints: PendingFailpoints[Failpoint] = PendingFailpoints()
         self._stalled_in: int | None = None
-        """The life in which the process sleeps at a failpoint, as opposed to being stopped by Pause."""
+        """The number of the start whose process sleeps at a failpoint, as opposed to being stopped by Pause."""
         self._suspended_at: Micros | None = None
         self.failure = ""
         self.manifest: dict[str, int] = {}
@@ -140,7 +140,7 @@ class Machine:
         self.boot = 0
         """Which start of the process this is."""
         self.copy: DiskCopy | None = None
-        """The latest."""
+        """The latest copy of the disk."""
         self.has_bit_rot = False
         """Whether a bit of the disk was flipped since it was new."""
         self.starts = 0
@@ -186,7 +186,7 @@ class Machine:
         """Start a node from the content of the disk."""
         assert self.node is None, f"a node runs on {self.name} already"
         self.starts += 1
-        rng = self._streams.stream(f"node {self.name} life {self.starts}")
+        rng = self._streams.stream(f"node {self.name} start {self.starts}")
         self.boot = rng.getrandbits(62) + 1
         identity = Identity(self.name, self.incarnation, self.boot, self.manifest)
         try:
@@ -248,12 +248,12 @@ class Machine:
         self._log("loses its disk")
 
     def copy_disk(self) -> None:
-        """All that is on it at this instant, the manifest included."""
+        """Copy the disk as it is now, with the manifest."""
         self.copy = DiskCopy(self.disk.engine.copy(), self.incarnation, dict(self.manifest), self.format_level)
         self._log("has its disk copied")
 
     def restore_disk(self) -> None:
-        """Lose power, and go back to the copy. The next life does not know that there was anything since."""
+        """Lose power, and go back to the copy. The next process finds no trace of later writes."""
         if self.copy is None:
             return
         self._end_process()
@@ -288,7 +288,7 @@ class Machine:
         self._stalled_in = None
         if self.node is not None:
             self.paused = True
-            self._log("is stopped")
+            self._log("is paused")
 
     def suspend(self) -> None:
         """Let the machine sleep: the process is stopped, and its timers stand still."""
@@ -302,7 +302,7 @@ class Machine:
         if not self.paused:
             return
         self.paused = False
-        self._log("goes on")
+        self._log("resumes")
         suspended_us = self._wake()
         remaining, self._remaining_effects = self._remaining_effects, None
         if remaining is not None:
@@ -313,7 +313,7 @@ class Machine:
             self._schedule_step()
 
     def _wake(self) -> Micros:
-        """For how long the machine was suspended: its timers ring so much later."""
+        """End a suspension, and postpone the timers by its duration. Return that duration."""
         if self._suspended_at is None:
             return 0
         suspended_us, self._suspended_at = self.now - self._suspended_at, None
@@ -374,9 +374,9 @@ class Machine:
 
     # --- steps --------------------------------------------------------------------------------------------------------
 
-    def _step(self, life: int) -> None:
+    def _step(self, start_number: int) -> None:
         node = self.node
-        if node is None or life != self.starts:
+        if node is None or start_number != self.starts:
             return
         self._is_due = False
         if self.paused:
@@ -436,13 +436,13 @@ class Machine:
                 return ms * MILLI
         return 0
 
-    def _crash_at(self, failpoint: CrashAt, life: int) -> None:
-        if life == self.starts:
+    def _crash_at(self, failpoint: CrashAt, start_number: int) -> None:
+        if start_number == self.starts:
             self._log(f"dies {failpoint.point}")
             self.crash(torn=True)
 
-    def _wake_up(self, life: int) -> None:
-        if life == self._stalled_in:
+    def _wake_up(self, start_number: int) -> None:
+        if start_number == self._stalled_in:
             self.resume()
 
     # --- kvstore.node.environment.Environment -------------------------------------------------------------------------
@@ -468,27 +468,27 @@ class Machine:
         on_answer(answer)
 
     def publish_ring(self) -> None:
-        for guest in list(self.connections):
-            guest.ring_changed()
+        for connection in list(self.connections):
+            connection.ring_changed()
 
     def fail(self, reason: str) -> None:
-        self._log(f"gives up: {reason}")
+        self._log(f"exits: {reason}")
         self._end_process()
         self.disk.lose_power(torn=self.disk.has_failed)
         self.failure = reason
         self.observer.failed(self, reason)
 
     def restart_as_new_incarnation(self, reason: str) -> None:
-        self._log(f"begins anew: {reason}")
+        self._log(f"restarts as a new incarnation: {reason}")
         self._end_process()
         self.disk.lose_power(torn=False)
         for peer in self.config.peers:
             self._network.reset(self.name, NodeId(peer.id))
         self.incarnation = self._new_incarnation()
-        self._scheduler.after(BEGIN_ANEW, self._start_again, self.starts)
+        self._scheduler.after(RESTART_DELAY, self._start_again, self.starts)
 
-    def _start_again(self, life: int) -> None:
-        if self.node is None and life == self.starts:
+    def _start_again(self, start_number: int) -> None:
+        if self.node is None and start_number == self.starts:
             self.start()
 
     def set_wake_up(self, when: Millis | None) -> None:
@@ -519,8 +519,8 @@ class Machine:
         self._alarm_at = wake_at
         self._scheduler.post(wake_at, self._on_alarm, self.starts, wake_at)
 
-    def _on_alarm(self, life: int, at: Micros) -> None:
-        if life != self.starts or at != self._alarm_at or self.node is None:
+    def _on_alarm(self, start_number: int, at: Micros) -> None:
+        if start_number != self.starts or at != self._alarm_at or self.node is None:
             return
         self._alarm_at = None
         if self._wake_at is None or self.paused:
@@ -532,8 +532,8 @@ class Machine:
 
     # --- trace --------------------------------------------------------------------------------------------------------
 
-    def _log(self, words: str) -> None:
-        self._scheduler.trace.log(self.now, f"{self.name} {words}")
+    def _log(self, text: str) -> None:
+        self._scheduler.trace.log(self.now, f"{self.name} {text}")
 
     def _log_step(self, events: list[Event], effects: Effects) -> None:
         for event in events:

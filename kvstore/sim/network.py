@@ -204,11 +204,11 @@ class ClientNetwork:
         self._bandwidth = Bandwidth()
         self._latest: dict[tuple[str, str], Micros] = {}
 
-    def set_conditions(self, weather: ClientWeather) -> None:
+    def set_conditions(self, fault: ClientWeather) -> None:
         """Apply network faults to some nodes, or to all. Default values mean no faults."""
-        network = weather.network if weather.network != NetworkFaults() else None
-        if weather.nodes:
-            self._by_node.update(dict.fromkeys(weather.nodes, network))
+        network = fault.network if fault.network != NetworkFaults() else None
+        if fault.nodes:
+            self._by_node.update(dict.fromkeys(fault.nodes, network))
         else:
             self._default = network
             self._by_node.clear()

@@ -85,16 +85,16 @@ class OfflineMachine(Machine):
     def _request_until_answered(
         self, choose: Callable[[], Machine], request: Request, then: Callable[[], None]
     ) -> None:
-        is_told = False
+        is_answered = False
 
         def on_answer(answer: Answer | None) -> None:
-            nonlocal is_told
-            if isinstance(answer, AdminResult) and not is_told:
-                is_told = True
+            nonlocal is_answered
+            if isinstance(answer, AdminResult) and not is_answered:
+                is_answered = True
                 then()
 
         def ask() -> None:
-            if not is_told:
+            if not is_answered:
                 choose().request(self.cluster.new_handle(), request, REQUEST_TIMEOUT_MS, on_answer)
                 self.cluster.scheduler.after(REQUEST_TIMEOUT_MS * MILLI, ask)
 

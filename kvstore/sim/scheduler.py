@@ -40,10 +40,10 @@ class Trace:
         self._hash.update(array("q", self.unhashed))
         self.unhashed.clear()
 
-    def log(self, at: Micros, words: str) -> None:
+    def log(self, at: Micros, text: str) -> None:
         """Write a line of the readable log; it is not part of the hash."""
         if self.on_line is not None:
-            self.on_line(f"{at / SECOND:11.6f} {words}")
+            self.on_line(f"{at / SECOND:11.6f} {text}")
 
     def digest(self) -> str:
         """Return the hash. Two runs are equal if their hashes are."""

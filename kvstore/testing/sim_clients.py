@@ -35,8 +35,8 @@ class AsyncSimClient(AsyncClient):
         super().__init__(target, link=partial(transport, cluster, loop, self._rng, name, home), **options)
 
     def _create_dispatcher(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> RequestDispatcher:
-        client, dice = ClientId(self._rng.getrandbits(63)), Random(self._rng.getrandbits(64))
-        dispatcher = RequestDispatcher(endpoints, link, client=client, rng=dice, clock=self._loop.time)
+        client, rng = ClientId(self._rng.getrandbits(63)), Random(self._rng.getrandbits(64))
+        dispatcher = RequestDispatcher(endpoints, link, client=client, rng=rng, clock=self._loop.time)
         dispatcher.describe_process = lambda: self._name
         return dispatcher
 

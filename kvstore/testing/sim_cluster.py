@@ -22,7 +22,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config_schema import as_table, build, check_known
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node as RunningNode
-from kvstore.sim import cluster as universe
+from kvstore.sim import cluster as simulator
 from kvstore.sim.faults import (
     ClientWeather,
     Crash,
@@ -79,7 +79,7 @@ class SimCluster(Cluster):
         on_line: Callable[[str], None] | None = None,
         **keyspace: Any,
     ) -> None:
-        self._cluster = universe.SimCluster(_settings(nodes, seed, settings or {}), trace=Trace(on_line))
+        self._cluster = simulator.SimCluster(_settings(nodes, seed, settings or {}), trace=Trace(on_line))
         self._loop = VirtualLoop(self._cluster.scheduler)
         self._clients: list[SimClient | AsyncSimClient] = []
         self._partition: Partition | None = None
@@ -263,13 +263,13 @@ class SimCluster(Cluster):
         return machine
 
 
-def _settings(nodes: int, seed: int | str, tables: Mapping[str, Mapping[str, Any]]) -> universe.SimSettings:
+def _settings(nodes: int, seed: int | str, tables: Mapping[str, Mapping[str, Any]]) -> simulator.SimSettings:
     """Create the settings of the simulation. Raises ConfigError."""
     Topology.plain(nodes)  # checks the number of nodes, with the limits of a real cluster
     check_known("", tables, SETTINGS)
     kinds = get_type_hints(NodeConfig)
     given = {name: build(kinds[name], as_table(table, name), name) for name, table in tables.items()}
-    return universe.SimSettings(seed=str(seed), nodes=nodes, **given)
+    return simulator.SimSettings(seed=str(seed), nodes=nodes, **given)
 
 
 def _with_functions(functions: Sequence[MergeFunction]) -> Callable[..., RunningNode]:

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Faults(_message.Message):
-    __slots__ = ("links", "clients", "fsync_us_min", "fsync_us_max", "disk_full", "failing_fsync", "wall_offset_ms", "clock_rate", "traps")
+    __slots__ = ("links", "clients", "fsync_us_min", "fsync_us_max", "disk_full", "failing_fsync", "wall_offset_ms", "clock_rate", "failpoints")
     LINKS_FIELD_NUMBER: _ClassVar[int]
     CLIENTS_FIELD_NUMBER: _ClassVar[int]
     FSYNC_US_MIN_FIELD_NUMBER: _ClassVar[int]
@@ -16,7 +16,7 @@ class Faults(_message.Message):
     FAILING_FSYNC_FIELD_NUMBER: _ClassVar[int]
     WALL_OFFSET_MS_FIELD_NUMBER: _ClassVar[int]
     CLOCK_RATE_FIELD_NUMBER: _ClassVar[int]
-    TRAPS_FIELD_NUMBER: _ClassVar[int]
+    FAILPOINTS_FIELD_NUMBER: _ClassVar[int]
     links: _containers.RepeatedCompositeFieldContainer[LinkFaults]
     clients: Weather
     fsync_us_min: int
@@ -25,8 +25,8 @@ class Faults(_message.Message):
     failing_fsync: int
     wall_offset_ms: int
     clock_rate: int
-    traps: _containers.RepeatedCompositeFieldContainer[Trap]
-    def __init__(self, links: _Optional[_Iterable[_Union[LinkFaults, _Mapping]]] = ..., clients: _Optional[_Union[Weather, _Mapping]] = ..., fsync_us_min: _Optional[int] = ..., fsync_us_max: _Optional[int] = ..., disk_full: _Optional[bool] = ..., failing_fsync: _Optional[int] = ..., wall_offset_ms: _Optional[int] = ..., clock_rate: _Optional[int] = ..., traps: _Optional[_Iterable[_Union[Trap, _Mapping]]] = ...) -> None: ...
+    failpoints: _containers.RepeatedCompositeFieldContainer[Failpoint]
+    def __init__(self, links: _Optional[_Iterable[_Union[LinkFaults, _Mapping]]] = ..., clients: _Optional[_Union[Weather, _Mapping]] = ..., fsync_us_min: _Optional[int] = ..., fsync_us_max: _Optional[int] = ..., disk_full: _Optional[bool] = ..., failing_fsync: _Optional[int] = ..., wall_offset_ms: _Optional[int] = ..., clock_rate: _Optional[int] = ..., failpoints: _Optional[_Iterable[_Union[Failpoint, _Mapping]]] = ...) -> None: ...
 
 class LinkFaults(_message.Message):
     __slots__ = ("peer", "is_cut", "holds", "is_deaf", "weather")
@@ -68,7 +68,7 @@ class Weather(_message.Message):
     bytes_per_s: int
     def __init__(self, delay_us_min: _Optional[int] = ..., delay_us_max: _Optional[int] = ..., slow_per_mille: _Optional[int] = ..., slow_us_max: _Optional[int] = ..., loss_per_mille: _Optional[int] = ..., repeat_per_mille: _Optional[int] = ..., repeat_us_max: _Optional[int] = ..., corrupt_per_mille: _Optional[int] = ..., reset_per_mille: _Optional[int] = ..., overtakes: _Optional[bool] = ..., bytes_per_s: _Optional[int] = ...) -> None: ...
 
-class Trap(_message.Message):
+class Failpoint(_message.Message):
     __slots__ = ("number", "point", "visits", "stall_ms")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     POINT_FIELD_NUMBER: _ClassVar[int]

@@ -3,23 +3,35 @@
 from chaos.fault_intervals import intervals_of
 from chaos.schedules import NO_NETWORK_FAULTS, Planned
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import (
+    ClientWeather,
+    Crash,
+    Heal,
+    LeaderTransfer,
+    Mend,
+    NetworkFaults,
+    Partition,
+    Pause,
+    Restart,
+    between,
+    isolated,
+)
 
 N1, N2, N3 = (NodeId(name) for name in ("n1", "n2", "n3"))
-ISOLATED = words.isolated(N1, [N1, N2, N3])
+ISOLATED = isolated(N1, [N1, N2, N3])
 
 
 def test_each_fault_lasts_until_it_is_taken_back() -> None:
     bands = intervals_of(
         [
             Planned(1.0, ISOLATED),
-            Planned(2.0, words.Crash((N2,))),
-            Planned(2.5, words.LeaderTransfer(GroupId(1))),
-            Planned(3.0, words.Mend(ISOLATED)),
-            Planned(4.0, words.Pause(N3)),
-            Planned(5.0, words.Restart((N2,))),
-            Planned(6.0, words.Heal()),
-            Planned(7.0, words.Pause(N1)),
+            Planned(2.0, Crash((N2,))),
+            Planned(2.5, LeaderTransfer(GroupId(1))),
+            Planned(3.0, Mend(ISOLATED)),
+            Planned(4.0, Pause(N3)),
+            Planned(5.0, Restart((N2,))),
+            Planned(6.0, Heal()),
+            Planned(7.0, Pause(N1)),
         ]
     )
     assert [(band.what, band.nodes, band.began, band.ended) for band in bands] == [
@@ -32,13 +44,11 @@ def test_each_fault_lasts_until_it_is_taken_back() -> None:
 
 
 def test_a_cut_that_strikes_all_alike_names_nobody() -> None:
-    (band,) = intervals_of([Planned(1.0, words.Partition("halves", words.between([N1, N2], [N3, NodeId("n4")])))])
+    (band,) = intervals_of([Planned(1.0, Partition("halves", between([N1, N2], [N3, NodeId("n4")])))])
     assert band.nodes == ()
 
 
 def test_bad_weather_is_named_for_what_is_bad_about_it() -> None:
-    bad = words.NetworkFaults(loss_per_mille=9, in_order=False)
-    (band,) = intervals_of(
-        [Planned(1.0, words.ClientWeather(bad)), Planned(2.0, words.ClientWeather(NO_NETWORK_FAULTS))]
-    )
+    bad = NetworkFaults(loss_per_mille=9, in_order=False)
+    (band,) = intervals_of([Planned(1.0, ClientWeather(bad)), Planned(2.0, ClientWeather(NO_NETWORK_FAULTS))])
     assert (band.what, band.ended) == ("ClientWeather loss reorder", 2.0)

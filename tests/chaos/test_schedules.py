@@ -10,22 +10,22 @@ from chaos import schedules
 from chaos.schedules import Planned, Schedule
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import BitRot, Crash, Heal, LeaderTransfer, Mend, NetworkFaults, Pause, Restart, Weather, halves
 
 N1, N2, N3 = (NodeId(name) for name in ("n1", "n2", "n3"))
-HALVES = words.halves([N1, N2, N3], Random(1))
+HALVES = halves([N1, N2, N3], Random(1))
 
 EVERYTHING = Schedule(
     (
-        Planned(0.5, words.Weather(words.NetworkFaults(loss_per_mille=20, in_order=False))),
+        Planned(0.5, Weather(NetworkFaults(loss_per_mille=20, in_order=False))),
         Planned(1.0, HALVES),
-        Planned(1.25, words.Crash((N1, N2), torn=False)),
-        Planned(2.0, words.Mend(HALVES)),
-        Planned(2.5, words.BitRot(N1, b"vh\xff")),
-        Planned(3.0, words.Restart((N1, N2))),
-        Planned(3.5, words.LeaderTransfer(GroupId(3))),
-        Planned(4.0, words.Pause(N3)),
-        Planned(5.0, words.Heal()),
+        Planned(1.25, Crash((N1, N2), torn=False)),
+        Planned(2.0, Mend(HALVES)),
+        Planned(2.5, BitRot(N1, b"vh\xff")),
+        Planned(3.0, Restart((N1, N2))),
+        Planned(3.5, LeaderTransfer(GroupId(3))),
+        Planned(4.0, Pause(N3)),
+        Planned(5.0, Heal()),
     ),
     seconds=6.0,
 )
@@ -78,7 +78,7 @@ def test_the_example_in_the_docstring_is_a_schedule() -> None:
     partition, mend, crash = schedules.parse(example).faults
     assert (partition.at, mend.at) == (2.5, 6.0)
     assert mend.fault == schedules.counterpart(partition.fault)
-    assert crash.fault == words.Crash((N2,))
+    assert crash.fault == Crash((N2,))
 
 
 def test_a_file_that_is_not_there_is_told(tmp_path: Path) -> None:

@@ -78,7 +78,7 @@ def test_clocks_add_up(now: InjectedFaults) -> None:
 def test_what_happens_once_does_not_outlive_the_process_and_all_else_does(now: InjectedFaults, tmp_path: Path) -> None:
     for fault in (FullDisk(N1), FailingDisk(N1), CrashAt(N1, "before-send"), StallAt(N1, "after-reply", 5, visits=3)):
         now.change(fault)
-    crash, stall = now.message_for(N1).traps
+    crash, stall = now.message_for(N1).failpoints
     assert (crash.point, crash.visits, crash.stall_ms) == ("before-send", 1, 0)
     assert (stall.point, stall.visits, stall.stall_ms) == ("after-reply", 3, 5)
     assert len({now.message_for(N1).failing_fsync, crash.number, stall.number, 0}) == 4
@@ -92,7 +92,7 @@ def test_what_happens_once_does_not_outlive_the_process_and_all_else_does(now: I
     again.on_disk_removed(N1)
     assert again.message_for(N1) == pb.Faults()
     again.change(CrashAt(N1, "before-send"))
-    assert again.message_for(N1).traps[0].number > stall.number, "the new one would be taken for an old one"
+    assert again.message_for(N1).failpoints[0].number > stall.number, "the new one would be taken for an old one"
 
 
 def test_healing_takes_all_back(now: InjectedFaults) -> None:

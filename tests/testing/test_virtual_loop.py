@@ -12,29 +12,29 @@ from kvstore.testing.virtual_loop import VirtualLoop
 
 
 @pytest.fixture
-def universe() -> Scheduler:
+def scheduler() -> Scheduler:
     return Scheduler(Trace())
 
 
 @pytest.fixture
-def loop(universe: Scheduler) -> Iterator[VirtualLoop]:
-    loop = VirtualLoop(universe)
+def loop(scheduler: Scheduler) -> Iterator[VirtualLoop]:
+    loop = VirtualLoop(scheduler)
     yield loop
     loop.close()
 
 
-def test_the_universe_goes_on_while_everybody_waits(universe: Scheduler, loop: VirtualLoop) -> None:
+def test_the_universe_goes_on_while_everybody_waits(scheduler: Scheduler, loop: VirtualLoop) -> None:
     seen: list[int] = []
     for second in (1, 2, 3):
-        universe.post(second * SECOND, seen.append, second)
+        scheduler.post(second * SECOND, seen.append, second)
     loop.run(asyncio.sleep(2.5))
     assert seen == [1, 2] and loop.time() == pytest.approx(2.5)
 
 
-def test_what_happens_there_wakes_the_loop_at_that_instant(universe: Scheduler, loop: VirtualLoop) -> None:
+def test_what_happens_there_wakes_the_loop_at_that_instant(scheduler: Scheduler, loop: VirtualLoop) -> None:
     async def main() -> float:
         news = asyncio.Event()
-        universe.after(SECOND, loop.call_from_simulation, news.set)
+        scheduler.after(SECOND, loop.call_from_simulation, news.set)
         async with asyncio.timeout(10):
             await news.wait()
         return loop.time()

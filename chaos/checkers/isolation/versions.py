@@ -33,7 +33,7 @@ class Chain:
 
     @property
     def first_writer(self) -> int:
-        """The first transaction that wrote a version of the chain; NOBODY if none did."""
+        """The first transaction that wrote a version of the chain; UNKNOWN_WRITER if none did."""
         first = self.versions[0].writer
         return self.versions[1].writer if first == UNKNOWN_WRITER and len(self.versions) > 1 else first
 

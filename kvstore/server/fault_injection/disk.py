@@ -47,14 +47,14 @@ class Failpoints:
 
     def __init__(self, kill: Callable[[], None] = _kill_process) -> None:
         self._kill_process = kill
-        self._pending: PendingFailpoints[pb.Trap] = PendingFailpoints()
+        self._pending: PendingFailpoints[pb.Failpoint] = PendingFailpoints()
         self._known_numbers: set[int] = set()
         self._lock = Lock()
 
     def __bool__(self) -> bool:
         return bool(self._pending)
 
-    def set_failpoints(self, failpoints: Iterable[pb.Trap]) -> None:
+    def set_failpoints(self, failpoints: Iterable[pb.Failpoint]) -> None:
         """Replace the set of failpoints. Known ones keep their count, or stay triggered. Raises InvalidRequest."""
         wanted = {failpoint.number: failpoint for failpoint in failpoints}
         with self._lock:

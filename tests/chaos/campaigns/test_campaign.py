@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.campaigns.campaign import FIRST_SEED, Campaign, Plan, jobs
 from chaos.campaigns.corpus import read_corpus
-from chaos.campaigns.jobs import Live, Outcome, Seed, Smaller
+from chaos.campaigns.jobs import Live, Outcome, Seed, ShrinkJob
 from chaos.campaigns.totals import Figures, read_totals
 from chaos.simulation.run import DRAW_FUNCTIONS
 
@@ -46,11 +46,11 @@ def test_a_seed_that_fails_is_told_kept_and_made_smaller(tmp_path: Path) -> None
         Seed("leader", 7, 20), Outcome(what="leader seed 7", figures=Figures(), violation="lost: k1", command="so")
     )
     assert "lost: k1" in told[0] and "so" in told[0]
-    assert [(kept.mode, kept.seed, kept.what, kept.mended) for kept in read_corpus(file)] == [
+    assert [(kept.mode, kept.seed, kept.what, kept.fixed_in) for kept in read_corpus(file)] == [
         ("leader", 7, "lost: k1", "")
     ]
     smaller = campaign.next_job(60)
-    assert isinstance(smaller, Smaller) and smaller.seed == 7
+    assert isinstance(smaller, ShrinkJob) and smaller.seed == 7
     assert [bug.again for bug in campaign.figures.bugs] == ["so"]
 
 

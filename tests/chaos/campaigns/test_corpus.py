@@ -35,7 +35,7 @@ def test_a_seed_is_added_once(tmp_path: Path) -> None:
     file = tmp_path / "corpus.toml"
     file.write_text("# a line for people\n")
     first = KnownSeed("leader", 7, date(2026, 12, 17), 'it said "no"')
-    second = KnownSeed("crdt", 8, date(2026, 12, 18), "lost", mended="abc", seconds=5, quick=True)
+    second = KnownSeed("crdt", 8, date(2026, 12, 18), "lost", fixed_in="abc", seconds=5, quick=True)
     assert add_seed(first, file) and add_seed(second, file) and not add_seed(first, file)
     assert read_corpus(file) == [first, second]
     assert file.read_text().startswith("# a line for people\n")

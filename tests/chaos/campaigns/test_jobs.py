@@ -10,7 +10,7 @@ pytestmark = pytest.mark.cluster
 
 
 def test_a_live_run_is_counted(tmp_path: Path) -> None:
-    outcome = Live("leader", "register", "kill", 1, 2, tmp_path).remedy()
+    outcome = Live("leader", "register", "kill", 1, 2, tmp_path).apply()
     assert not outcome.violation and not outcome.unknown_reason, outcome
     assert outcome.figures.live_runs == {"leader": 1}
     assert outcome.figures.operations > 0
@@ -20,5 +20,5 @@ def test_a_live_run_is_counted(tmp_path: Path) -> None:
 
 
 def test_a_run_that_cannot_be_played_is_a_doubt(tmp_path: Path) -> None:
-    outcome = Live("leader", "no such thing", "kill", 1, 2, tmp_path).remedy()
+    outcome = Live("leader", "no such thing", "kill", 1, 2, tmp_path).apply()
     assert outcome.unknown_reason and not outcome.violation

@@ -20,7 +20,7 @@ class Errand:
 
     what: str
 
-    def remedy(self) -> Outcome:
+    def apply(self) -> Outcome:
         match self.what:
             case "sleep":
                 time.sleep(3600)

@@ -4,11 +4,12 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.mutations.command import detect
+from chaos.mutations import command
+from chaos.mutations.command import by_similarity, detect, redetect
 from chaos.mutations.patching import Rule, replace_with
 from chaos.mutations.rules import RULES
-from chaos.mutations.table import read_table
-from chaos.simulation.run import run_seed
+from chaos.mutations.table import Detection, read_table
+from chaos.simulation.run import Report, run_seed
 from kvstore.replication.raft import election
 from kvstore.storage import hard_state
 
@@ -33,9 +34,23 @@ QUICK = (
 
 @pytest.mark.parametrize("name", QUICK)
 def test_a_broken_rule_is_noticed(name: str) -> None:
-    """The recorded seed notices it; if the code has changed and with it the run, another one does."""
-    recorded = read_table()[name].seed
-    assert any(detect(name, first, seeds, seconds=20).check for first, seeds in ((recorded, 1), (0, 12)))
+    """The recorded seed detects it; if a change of the code has changed that run, a similar one does."""
+    seeds = by_similarity(range(100), read_table()[name].seed, RULES[name].mode)
+    assert detect(name, seeds[:12], seconds=20).check
+
+
+def test_a_refresh_passes_over_seeds_that_fail_another_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    checks = {3: "progress", 5: "log matching"}
+    tried = []
+
+    def run(seed: int, seconds: int, mode: str) -> Report:
+        tried.append(seed)
+        return Report(seed, checks.get(seed, ""))
+
+    monkeypatch.setattr(command, "run_seed", run)
+    assert redetect(Detection("logs-match", 3, "log matching"), range(8), 1).seed == 5
+    assert tried[0] == 3 and tried[-1] == 5
+    assert redetect(Detection("logs-match", 3, "convergence"), range(8), 1)[1:3] == (3, "progress")
 
 
 def test_a_rule_is_whole_again_afterwards() -> None:
@@ -56,7 +71,7 @@ def test_every_rule_can_be_broken_and_mended() -> None:
 def test_the_table_names_rules_that_there_are_and_seeds_that_anybody_can_play() -> None:
     known = read_table()
     assert set(QUICK) <= set(known) <= set(RULES)
-    assert all(caught.seeds <= 100 and caught.check for caught in known.values())
+    assert all(caught.seed < 100 and caught.check for caught in known.values())
 
 
 def test_the_command_names_rules_it_does_not_know() -> None:
@@ -79,4 +94,4 @@ def test_a_patch_that_no_longer_fits_is_no_detection(monkeypatch: pytest.MonkeyP
     monkeypatch.setitem(RULES, "outdated", outdated)
     with outdated.broken():
         assert "TypeError" in run_seed(0, 1).message
-    assert detect("outdated", 0, 1, seconds=1).seed is None
+    assert detect("outdated", [0], seconds=1).seed is None

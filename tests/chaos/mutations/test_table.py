@@ -3,10 +3,10 @@
 from pathlib import Path
 
 from chaos.mutations.rules import RULES
-from chaos.mutations.table import Caught, read_table, write_table
+from chaos.mutations.table import Detection, read_table, write_table
 
-ONE = Caught("one-vote-a-term", 3, 2, "one leader a term")
-OTHER = Caught("logs-match", 100, 99, "answers are those of the log")
+ONE = Detection("one-vote-a-term", 2, "one leader a term")
+OTHER = Detection("logs-match", 99, "responses match the log")
 
 
 def test_what_is_written_is_read_back_in_the_order_of_the_rules(tmp_path: Path) -> None:
@@ -18,6 +18,6 @@ def test_what_is_written_is_read_back_in_the_order_of_the_rules(tmp_path: Path) 
 
 def test_who_was_not_noticed_or_is_no_rule_any_more_is_not_in_it(tmp_path: Path) -> None:
     path = tmp_path / "table.md"
-    write_table([ONE, Caught("logs-match", 100, None, ""), Caught("gone", 1, 0, "something")], RULES, path)
+    write_table([ONE, Detection("logs-match", None, ""), Detection("gone", 0, "something")], RULES, path)
     assert list(read_table(path)) == [ONE.name]
     assert read_table(tmp_path / "none.md") == {}

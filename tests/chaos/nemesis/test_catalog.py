@@ -15,8 +15,8 @@ NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 @pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.parametrize("seed", range(5))
 def test_every_dish_fits_into_a_schedule(name: str, seed: int) -> None:
-    scene = ClusterState(NODES, {GroupId(3): NODES[1]} if seed % 2 else {}, Random(seed))
-    strike = FAULTS[name].draw_action(scene)
+    state = ClusterState(NODES, {GroupId(3): NODES[1]} if seed % 2 else {}, Random(seed))
+    strike = FAULTS[name].draw_action(state)
     faults = tuple(Planned(float(at), fault) for at, fault in enumerate((*strike.faults, *strike.undo)))
     assert faults
     assert schedules.parse(schedules.to_toml(Schedule(faults))).faults == faults

@@ -8,18 +8,32 @@ from chaos.nemesis.catalog import FAULTS, ClusterState
 from chaos.nemesis.descriptions import describe
 from chaos.schedules import counterpart
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import (
+    BitRot,
+    ClockDrift,
+    ClockJump,
+    Crash,
+    Heal,
+    LeaderTransfer,
+    Mend,
+    Partition,
+    Restart,
+    Resume,
+    RoomyDisk,
+    SlowDisk,
+    between,
+)
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
 def test_partitions_are_told_by_their_sides() -> None:
-    cut = words.Partition("halves", words.between([N1], [N2, N3]))
+    cut = Partition("halves", between([N1], [N2, N3]))
     assert describe(cut) == "the network is cut: n1 | n2 n3"
-    bridge = words.Partition("bridge", words.between([N1], [N3]))
+    bridge = Partition("bridge", between([N1], [N3]))
     assert describe(bridge) == "the network is cut: n1 | n3, and one node is connected to both"
-    assert describe(words.Partition("one-way", ((N1, N2), (N1, N3)))) == "the network is cut: one-way n1"
-    assert [describe(fault) for fault in (words.Mend(cut), words.Crash((N1, N2)), words.Restart((N1,)))] == [
+    assert describe(Partition("one-way", ((N1, N2), (N1, N3)))) == "the network is cut: one-way n1"
+    assert [describe(fault) for fault in (Mend(cut), Crash((N1, N2)), Restart((N1,)))] == [
         "the network is healed", "kill -9 n1 n2", "n1 restarted"
     ]  # fmt: skip
 
@@ -37,8 +51,8 @@ def test_there_are_words_for_everything() -> None:
     told = {
         describe(fault)
         for fault in (
-            words.Heal(), words.RoomyDisk(N1), words.BitRot(N1, b"v"), words.ClockJump(N1, -500), words.Resume(N1),
-            words.ClockDrift(N1, 1_040_000), words.LeaderTransfer(GroupId(3), "n2"), words.SlowDisk(N1, 0, 500_000),
+            Heal(), RoomyDisk(N1), BitRot(N1, b"v"), ClockJump(N1, -500), Resume(N1),
+            ClockDrift(N1, 1_040_000), LeaderTransfer(GroupId(3), "n2"), SlowDisk(N1, 0, 500_000),
         )
     }  # fmt: skip
     assert told == {

@@ -7,10 +7,10 @@ from chaos.nemesis.nemesis import FaultInjector, follow_schedule
 from chaos.schedules import Planned, Schedule
 from kvstore.core.errors import NotConnected
 from kvstore.core.ids import NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Fault, Heal, SlowDisk
 from tests.chaos.runner.one_node import OneNode
 
-MENDED = words.SlowDisk(NodeId("n1"), 0, 0)
+MENDED = SlowDisk(NodeId("n1"), 0, 0)
 
 
 class Starting(OneNode):
@@ -18,7 +18,7 @@ class Starting(OneNode):
 
     is_up = False
 
-    async def inject(self, fault: words.Fault) -> None:
+    async def inject(self, fault: Fault) -> None:
         if not self.is_up:
             raise NotConnected("n1 has not answered for 15 s")
         await super().inject(fault)
@@ -39,7 +39,7 @@ async def test_a_node_that_was_starting_does_not_suffer_for_ever(tmp_path: Path)
 async def test_what_a_schedule_says_is_said_again_to_who_did_not_hear_it(tmp_path: Path) -> None:
     world = Starting(tmp_path)
     hand = FaultInjector(world)
-    heal = words.Heal()
+    heal = Heal()
     following = asyncio.create_task(follow_schedule(hand, Schedule((Planned(0.0, MENDED), Planned(0.1, heal)), 0.1)))
     await asyncio.sleep(0.05)
     world.is_up = True

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
-from chaos.nemesis.recorder import BystanderRequest, RecordedFault
+from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import Run, config_of
 from chaos.simulation.run_config import RunConfig
@@ -18,7 +18,11 @@ from kvstore.sim.scheduler import SECOND
 def a_day(mode: str, kinds: tuple[str, ...] = ()) -> RunConfig:
     """Three nodes, and plots whose people want something."""
     day = config_of(1_000, mode)
-    plots = {"leader": ("reigns", "hasty"), "leaderless": ("exile", "old letters"), "transactions": ("heirs",)}
+    plots = {
+        "leader": ("short-terms", "restarting-forwarder"),
+        "leaderless": ("missed-delete", "delayed-write"),
+        "transactions": ("next-clock-behind",),
+    }
     cluster = SimSettings(seed="deeds1", raft=day.cluster.raft)
     keyspace = structs.replace(day.keyspace, replicas=3, partitions=2, history_versions=16)
     day = replace(day, cluster=cluster, keyspace=keyspace, faults_from_start=False)
@@ -27,14 +31,14 @@ def a_day(mode: str, kinds: tuple[str, ...] = ()) -> RunConfig:
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "transactions"])
 def test_the_same_deeds_make_the_same_day(mode: str) -> None:
-    day = a_day(mode, ("plot", "ambush", "churn"))
+    day = a_day(mode, ("scenario", "triggered", "churn"))
     with forbid_nondeterminism():
         first = Run(day)
         once = first.execute(3, ending=False)
         deeds = first.nemesis.recorder.actions
         again = Run(day, faults=deeds).execute(3, ending=False)
     assert once.valid, once.message
-    assert any(isinstance(deed.what, BystanderRequest) and deed.what.key for deed in deeds)
+    assert any(isinstance(deed.what, ScenarioRequest) and deed.what.key for deed in deeds)
     assert (again.outcomes, again.frames, again.elections) == (once.outcomes, once.frames, once.elections)
 
 

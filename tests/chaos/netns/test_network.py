@@ -17,7 +17,7 @@ from kvstore.local.cluster import LocalCluster
 from kvstore.local.health_checks import status_of
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Mend, isolated
 
 pytestmark = pytest.mark.cluster
 
@@ -43,7 +43,7 @@ def test_writes_go_on_when_a_leader_is_swallowed_and_all_is_well_afterwards(netw
     ):
         version = client.put("key", b"before")
         leader = NodeId(client.read("key").receipt.node)
-        cut = words.isolated(leader, NODES)
+        cut = isolated(leader, NODES)
         assert network.inject(cut) is None, "nothing is left to do for the nodes"
         began = time.monotonic()
         client.put("key", b"meanwhile", if_version=version)
@@ -55,7 +55,7 @@ def test_writes_go_on_when_a_leader_is_swallowed_and_all_is_well_afterwards(netw
             return sum(peer["up"] for status in found for peer in status["peers"].values()) == 6
 
         assert wait_until(lambda: not hear_each_other(), PATIENCE_S)
-        network.inject(words.Mend(cut))
+        network.inject(Mend(cut))
         assert wait_until(hear_each_other, PATIENCE_S)
         assert client.get("key") == b"meanwhile"
 

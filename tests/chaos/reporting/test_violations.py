@@ -11,11 +11,11 @@ from tests.chaos.made_recordings import operation, recording, stale_read
 
 
 def test_a_story_is_told_with_who_wrote_what() -> None:
-    (scene,) = violations_of(stale_read())
-    (blamed,) = scene.blamed
+    (state,) = violations_of(stale_read())
+    (blamed,) = state.blamed
     assert (blamed.process, blamed.kind, blamed.output) == ("c3", "get", "old")
-    assert [one.process for one in scene.concurrent] == ["c4"]
-    told = " ".join(scene.sentences)
+    assert [one.process for one in state.concurrent] == ["c4"]
+    told = " ".join(state.sentences)
     assert "The get of key 'k' by c3 returned 'old'." in told
     assert "written by c1 (acknowledged at 0.200 s) and had been replaced since" in told
     assert "1 operation open at the same time does not explain it" in told
@@ -28,21 +28,21 @@ def test_of_a_long_history_little_is_shown_and_gaps_are_marked() -> None:
     history = sorted((*writes, *others, stale), key=lambda one: one.invoked_at)
     verdict = check(history, RegisterModel())
     made = recording(*history, check_results=(CheckResult(check="linearizable", verdict=verdict),))
-    (scene,) = violations_of(made)
-    assert len(scene.operations) == OPERATIONS_MAX
-    assert {writes[3], writes[399], stale} <= set(scene.operations)
-    assert len(scene.left_out) == 1
-    assert not set(others) & set(scene.operations)
+    (state,) = violations_of(made)
+    assert len(state.operations) == OPERATIONS_MAX
+    assert {writes[3], writes[399], stale} <= set(state.operations)
+    assert len(state.left_out) == 1
+    assert not set(others) & set(state.operations)
 
 
 def test_operations_named_in_findings_are_found_again() -> None:
     history = [operation(at, at + 0.5, asked=f"v{at}") for at in range(50)]
     verdict = durability.check(history, {"k": "v3"})
     made = recording(*history, check_results=(CheckResult(check="nothing acknowledged is lost", verdict=verdict),))
-    (scene,) = violations_of(made)
-    assert scene.blamed == {history[49]}
-    assert scene.sentences == verdict.findings
-    assert len(scene.operations) == OPERATIONS_MAX
+    (state,) = violations_of(made)
+    assert state.blamed == {history[49]}
+    assert state.sentences == verdict.findings
+    assert len(state.operations) == OPERATIONS_MAX
 
 
 def test_transactions_of_an_anomaly_are_found_again() -> None:
@@ -55,8 +55,8 @@ def test_transactions_of_an_anomaly_are_found_again() -> None:
         transaction("c2", 2.0, ("r", "x", (1,))),
     )
     made = recording(*history, check_results=(CheckResult(check="serializable", verdict=check_lists(history)),))
-    (scene,) = violations_of(made)
-    assert {history[0], history[1]} <= scene.blamed
+    (state,) = violations_of(made)
+    assert {history[0], history[1]} <= state.blamed
 
 
 def test_a_finding_about_nothing_in_the_history_has_no_scene() -> None:

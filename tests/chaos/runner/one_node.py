@@ -9,7 +9,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.local.embedded import AsyncDatabase
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Fault, WipeDisk
 
 
 class Shared:
@@ -31,9 +31,9 @@ class OneNode:
     name = "live"
     nodes: Sequence[NodeId] = (NodeId("n1"),)
 
-    def __init__(self, folder: Path, refuses: type = words.WipeDisk) -> None:
+    def __init__(self, folder: Path, refuses: type = WipeDisk) -> None:
         self.database = AsyncDatabase(folder)
-        self.injected: list[words.Fault] = []
+        self.injected: list[Fault] = []
         self._refuses, self._began = refuses, time.monotonic()
 
     def now(self) -> float:
@@ -42,7 +42,7 @@ class OneNode:
     def client(self, near: NodeId | None = None) -> Any:
         return Shared(self.database)
 
-    async def inject(self, fault: words.Fault) -> None:
+    async def inject(self, fault: Fault) -> None:
         if isinstance(fault, self._refuses):
             raise InvalidRequest("not here")
         self.injected.append(fault)

@@ -11,9 +11,9 @@ from chaos.runner.parallel_runs import recording_of, run_together
 from chaos.runner.run import Run
 from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
-from chaos.workloads.workload import LEADER, MULTILEADER, Terms
+from chaos.workloads.workload import LEADER, MULTILEADER, WorkloadOptions
 from kvstore.core.ids import NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Pause
 from tests.chaos.runner.one_node import OneNode
 
 
@@ -22,13 +22,13 @@ async def test_all_are_at_work_when_things_go_wrong(tmp_path: Path, monkeypatch:
     world = OneNode(tmp_path)
     async with world.database:
         runs = [
-            Run(world, Registers(Terms(LEADER, 1, Random(1))), seed=7),
-            Run(world, Carts(Terms(MULTILEADER, 1, Random(1))), seed=7),
+            Run(world, Registers(WorkloadOptions(LEADER, 1, Random(1))), seed=7),
+            Run(world, Carts(WorkloadOptions(MULTILEADER, 1, Random(1))), seed=7),
         ]
         keyspaces: list[str] = []
 
         async def disturb() -> None:
-            await runs[1].injector.inject(words.Pause(NodeId("n1")))
+            await runs[1].injector.inject(Pause(NodeId("n1")))
             keyspaces.extend(info.name for info in await world.database.list_keyspaces())
 
         played = await run_together(runs, disturb)
@@ -55,5 +55,5 @@ async def test_who_disturbs_and_fails_ends_it_all(tmp_path: Path) -> None:
             raise ZeroDivisionError
 
         with pytest.raises(ExceptionGroup) as raised:
-            await run_together([Run(world, Registers(Terms(LEADER, 1, Random(1))), seed=7)], disturb)
+            await run_together([Run(world, Registers(WorkloadOptions(LEADER, 1, Random(1))), seed=7)], disturb)
     assert raised.group_contains(ZeroDivisionError)

@@ -16,9 +16,9 @@ from chaos.runner.progress_log import ProgressLog, WriteGap, longest_write_gap
 from chaos.runner.run import Run
 from chaos.schedules import counterpart
 from chaos.workloads.register import Registers
-from chaos.workloads.workload import LEADER, Terms
+from chaos.workloads.workload import LEADER, WorkloadOptions
 from kvstore.core.ids import NodeId
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Heal, Pause
 from tests.chaos.runner.one_node import OneNode
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
@@ -48,10 +48,10 @@ async def test_what_is_done_is_told_and_what_was_noticed(tmp_path: Path, monkeyp
     monkeypatch.setattr(progress_log, "REPORT_DELAY_S", 0.0)
     world, stream = OneNode(tmp_path), io.StringIO()
     with Progress(1.0, Console(file=stream, width=200), clock=lambda: 0.0) as progress:
-        run = Run(world, Registers(Terms(LEADER, 1, Random(1))), seed=1)
+        run = Run(world, Registers(WorkloadOptions(LEADER, 1, Random(1))), seed=1)
         commentary = ProgressLog(progress, [run])
         hand = FaultInjector(world, on_fault=commentary)
-        pause = words.Pause(N1)
+        pause = Pause(N1)
         undo = counterpart(pause)
         assert undo is not None
         await hand.inject(pause)
@@ -59,7 +59,7 @@ async def test_what_is_done_is_told_and_what_was_noticed(tmp_path: Path, monkeyp
         run.calls.history.ok(handle, world.now(), None, (("node", "n1"), ("partition", 3)))
         await hand.inject(undo)
         await asyncio.sleep(0.01)
-        await hand.inject(words.Heal())
+        await hand.inject(Heal())
     lines = [line[11:] for line in stream.getvalue().splitlines()]
     assert lines[0::3] == ["+ kill -STOP n1", "all healed"] and lines[1] == "- kill -CONT n1"
     assert lines[2].startswith("  longest without a write: leader ")

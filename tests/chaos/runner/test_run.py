@@ -15,9 +15,9 @@ from chaos.runner import run as play
 from chaos.runner.background_load import Load
 from chaos.runner.run import Run, RunResult
 from chaos.workloads.registry import workload_for
-from chaos.workloads.workload import Terms
+from chaos.workloads.workload import WorkloadOptions
 from kvstore.core.errors import NotReady
-from kvstore.sim import faults as words
+from kvstore.sim.faults import Heal, Pause, WipeDisk
 from tests.chaos.runner.one_node import OneNode, Shared
 
 OPERATIONS = 300
@@ -56,10 +56,10 @@ async def played(folder: Path, client: Callable[[Any], Any] = Shared) -> tuple[R
         if next(lines) > 2 * OPERATIONS:
             enough.set()
 
-    run = Run(world, workload_for("register", Terms("leader", 1, Random(1))), seed=1, on_line=on_line)
+    run = Run(world, workload_for("register", WorkloadOptions("leader", 1, Random(1))), seed=1, on_line=on_line)
 
     async def disturb(run: Run) -> None:
-        await run.injector.inject(words.Pause(world.nodes[0]), words.WipeDisk(world.nodes[0]))
+        await run.injector.inject(Pause(world.nodes[0]), WipeDisk(world.nodes[0]))
         await enough.wait()
 
     async with world.database:
@@ -75,7 +75,7 @@ async def test_an_honest_store_is_valid(tmp_path: Path) -> None:
     run, what = await played(tmp_path)
     assert len(what.history) > OPERATIONS
     assert answer(run, what) is Answer.VALID
-    assert [type(planned.fault) for planned in what.faults] == [words.Pause, words.Heal]
+    assert [type(planned.fault) for planned in what.faults] == [Pause, Heal]
     assert what.notes == ("WipeDisk: not here",)
 
 
@@ -86,7 +86,7 @@ async def test_a_store_that_lies_about_a_read_is_invalid(tmp_path: Path) -> None
 
 async def test_background_load_comes_at_its_times_and_is_kept_apart(tmp_path: Path) -> None:
     world, enough = OneNode(tmp_path), asyncio.Event()
-    run = Run(world, workload_for("counter", Terms("leader", 1, Random(1))), seed=1, load=Load(500.0, "f"))
+    run = Run(world, workload_for("counter", WorkloadOptions("leader", 1, Random(1))), seed=1, load=Load(500.0, "f"))
     outcomes = []
 
     def on_end(outcome: Outcome, error: str) -> None:
@@ -110,7 +110,7 @@ async def test_a_node_that_does_not_come_back_breaks_a_promise(tmp_path: Path) -
         raise NotReady("node n1 ended before it was ready")
 
     world.wait_ready, world.crash_logs = whole, lambda: ["n1 ended by itself"]  # type: ignore[method-assign]
-    run = Run(world, workload_for("counter", Terms("leader", 1, Random(1))), seed=1)
+    run = Run(world, workload_for("counter", WorkloadOptions("leader", 1, Random(1))), seed=1)
     async with world.database:
         what = await run.execute(lambda run: asyncio.sleep(0))
     (returned,) = (each.verdict for each in what.checks if each.check == "every node serves again")

@@ -44,7 +44,7 @@ def test_a_plot_is_survived(name: str) -> None:
     day = replace(
         day,
         cluster=SimSettings(seed=name, raft=day.cluster.raft),
-        fault_kinds=("plot",),
+        fault_kinds=("scenario",),
         scenarios=(name,),
         fault_gap_ms=100,
     )
@@ -52,7 +52,7 @@ def test_a_plot_is_survived(name: str) -> None:
     with forbid_nondeterminism():
         report = run.execute(4)
     assert report.valid, report.message
-    assert report.faults[f"Plot {name}"] > 0
+    assert report.faults[f"Scenario {name}"] > 0
 
 
 @pytest.mark.parametrize("name", ALL)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from chaos import schedules
-from chaos.nemesis.recorder import BystanderRequest, RecordedFault
+from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.shrinking.case import Case, read, to_toml
 from chaos.simulation.run import config_of
 from kvstore.core.errors import ConfigError
@@ -20,7 +20,7 @@ def test_what_is_written_is_read_back(tmp_path: Path) -> None:
     load = replace(config_of(7, "leader").load, clients=1, mix=(("get", 2), ("put", 1)))
     deeds = (
         RecordedFault(1, Crash((N1,))),
-        RecordedFault(1_500_000, BystanderRequest("write", N1, "bystander3", GroupId(9), 2**61 + 1, 5)),
+        RecordedFault(1_500_000, ScenarioRequest("write", N1, "bystander3", GroupId(9), 2**61 + 1, 5)),
         RecordedFault(2_000_001, Restart((N1,))),
     )
     case = Case(

@@ -5,7 +5,7 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.nemesis.recorder import BystanderRequest
+from chaos.nemesis.recorder import ScenarioRequest
 from chaos.shrinking.case import Case, read, to_toml
 from chaos.shrinking.shrink import Shrinker
 from chaos.shrinking.summary import summarize
@@ -15,7 +15,7 @@ def _shrinker_of_many_faults() -> Shrinker:
     """Which seeds fail after many faults changes with the code."""
     for seed in range(6, 40):
         shrinker = Shrinker(Case(mode="leader", seed=seed, seconds=10, rule="vote-for-longer-logs"), runs=100)
-        faults = [deed for deed in shrinker.case.actions or () if not isinstance(deed.what, BystanderRequest)]
+        faults = [deed for deed in shrinker.case.actions or () if not isinstance(deed.what, ScenarioRequest)]
         if shrinker.case.check and len(faults) > 50:
             return shrinker
     raise AssertionError("no seed fails")

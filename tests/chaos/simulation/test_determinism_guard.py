@@ -41,4 +41,4 @@ def test_seeded_dice_work_inside() -> None:
 
 def test_a_whole_run_never_looks_over_the_fence() -> None:
     with forbid_nondeterminism():
-        assert run_seed(3, seconds=3).check != "the simulator does not break"
+        assert run_seed(3, seconds=3).check != "no simulator error"

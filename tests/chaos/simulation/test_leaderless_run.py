@@ -48,7 +48,12 @@ def test_flipped_bits_are_mended_by_the_other_replicas() -> None:
     day = draw_leaderless_config(1_000)
     load = replace(day.load, value_bytes=100, keys=30, behavior=ClientBehavior())
     day = replace(
-        day, fault_kinds=("rot",), fault_gap_ms=50, cluster=SimSettings(seed="rot"), keyspace=keyspace, load=load
+        day,
+        fault_kinds=("bitflip",),
+        fault_gap_ms=50,
+        cluster=SimSettings(seed="bitflip"),
+        keyspace=keyspace,
+        load=load,
     )
     run = Run(day)
     with forbid_nondeterminism():

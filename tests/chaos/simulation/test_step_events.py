@@ -44,8 +44,8 @@ def test_a_step_is_read() -> None:
     effects.send, effects.batch = {B: [(GROUP, beat), (GROUP, TimeoutNow(Term(3)))]}, batch
     told = [news.name for news in events_in(effects, A)]
     assert told == [
-        "a leader speaks", "a leader hands over", "a ballot is written", "a vote is given", "an entry is written",
+        "heartbeat sent", "TimeoutNow sent", "hard state written", "vote granted", "entry appended",
     ]  # fmt: skip
     assert {news.group for news in events_in(effects, A)} == {GROUP}
     hard_state.put_hard_state(batch, GROUP, HardState(Term(4), A))
-    assert "a candidate stands" in [news.name for news in events_in(effects, A)]
+    assert "election started" in [news.name for news in events_in(effects, A)]

@@ -6,7 +6,7 @@ from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.workloads.crdt import Carts
-from chaos.workloads.workload import LEADERLESS, Terms
+from chaos.workloads.workload import LEADERLESS, WorkloadOptions
 from kvstore.client.aio.client import AsyncClient
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_leaderless import LeaderlessCluster
@@ -18,7 +18,7 @@ def shopped(*, forgets: bool) -> list[Operation]:
     """Somebody fills carts until something is taken out; then perhaps all replicas forget that."""
     calls = Calls(now)
 
-    async def scene(cluster: FakeCluster, db: AsyncClient) -> None:
+    async def state(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, LeaderlessCluster)
         me, before = RecordingClient("c1", db, "default", Random(1), calls), {}
         keys = [key.encode() for key in CARTS.all_keys()]  # it is no mapping
@@ -29,11 +29,11 @@ def shopped(*, forgets: bool) -> list[Operation]:
             cluster.group(key).known = known
         await CARTS.finish(me)
 
-    play(scene, LeaderlessCluster("crdt"))
+    play(state, LeaderlessCluster("crdt"))
     return list(calls.history.operations())
 
 
-CARTS = Carts(Terms(LEADERLESS, 3, Random(1)))
+CARTS = Carts(WorkloadOptions(LEADERLESS, 3, Random(1)))
 
 
 def test_what_was_taken_out_of_a_cart_does_not_come_back() -> None:

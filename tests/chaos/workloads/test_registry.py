@@ -11,7 +11,7 @@ from chaos.checkers.verdict import Answer
 from chaos.runner import run as play
 from chaos.runner.run import Run
 from chaos.workloads.registry import WORKLOADS, kind_for, workload_for
-from chaos.workloads.workload import Terms
+from chaos.workloads.workload import WorkloadOptions
 from tests.chaos.runner.one_node import OneNode
 
 LINES = 400
@@ -28,7 +28,7 @@ async def test_an_honest_store_is_valid(name: str, mode: str, tmp_path: Path, mo
         if next(lines) > (FEW_LINES if name == "lock" else LINES):
             enough.set()
 
-    run = Run(world, workload_for(name, Terms(mode, 1, Random(1))), 1, on_line)
+    run = Run(world, workload_for(name, WorkloadOptions(mode, 1, Random(1))), 1, on_line)
     async with world.database:
         played = await run.execute(lambda run: enough.wait())
     judgements = [*run.workload.check_history(played.history, lambda: False), *played.checks]

@@ -12,8 +12,8 @@ import pytest
 from chaos.checkers.verdict import Answer
 from chaos.history import Instant, Operation, Outcome
 from chaos.runner.recording_client import Calls, RecordingClient
-from chaos.workloads.watch import Watching, check
-from chaos.workloads.workload import LEADER, LEADERLESS, Terms
+from chaos.workloads.watch import Watches, check
+from chaos.workloads.workload import LEADER, LEADERLESS, WorkloadOptions
 from kvstore.core.errors import FeedCompacted
 
 
@@ -58,7 +58,7 @@ def test_a_watcher_is_told_everything_in_order(history: tuple[Operation, ...], f
 @pytest.mark.parametrize("mode, answers", [(LEADER, {Answer.VALID, Answer.UNKNOWN}), (LEADERLESS, {Answer.VALID})])
 def test_who_always_missed_something_proves_nothing_where_a_log_has_it_all(mode: str, answers: set[Answer]) -> None:
     history = (A, seen(None, 2.5), B, seen(None, 5))
-    judgements = list(Watching(Terms(mode, 3, Random(1))).check_history(history, lambda: False))
+    judgements = list(Watches(WorkloadOptions(mode, 3, Random(1))).check_history(history, lambda: False))
     assert {each.verdict.answer for each in judgements} == answers
     assert ("w1 missed events 2 times" in str(judgements[0].verdict)) == (mode == LEADER)
 
@@ -89,7 +89,7 @@ class Forgetful:
 async def test_who_missed_something_is_not_waited_for() -> None:
     """Nobody owes a watcher what was written before it began anew: each reader waited half a minute for that."""
     store: Any = Forgetful()
-    watching, ready = Watching(Terms(LEADERLESS, 3, Random(1))), asyncio.Event()
+    watching, ready = Watches(WorkloadOptions(LEADERLESS, 3, Random(1))), asyncio.Event()
     watcher, writer = (RecordingClient(name, store, "default", Random(1), Calls(lambda: 0.0)) for name in ("w1", "c1"))
     attending = asyncio.create_task(watching.run_in_background(watcher, ready.set))
     await ready.wait()

@@ -97,7 +97,10 @@ async def test_strangers_and_unknown_points_are_refused_and_nothing_is_changed(c
             cluster,
             "n1",
             disk_full=True,
-            traps=[pb.Trap(number=2, point="before-send", visits=1), pb.Trap(number=1, point="nowhere", visits=1)],
+            failpoints=[
+                pb.Failpoint(number=2, point="before-send", visits=1),
+                pb.Failpoint(number=1, point="nowhere", visits=1),
+            ],
         )
     assert not cluster.runtimes["n1"].engine.is_full()
 
@@ -180,13 +183,13 @@ async def test_what_was_wrong_before_a_node_began_is_wrong_from_its_first_step_o
 def test_a_trap_springs_once_at_its_visit_also_if_it_is_told_again() -> None:
     died: list[int] = []
     points = failpoints.Failpoints(lambda: died.append(1))
-    trap = pb.Trap(number=7, point="before-send", visits=2)
+    failpoint = pb.Failpoint(number=7, point="before-send", visits=2)
     for _ in range(3):
-        points.set_failpoints([trap])
+        points.set_failpoints([failpoint])
         points.visit("before-send")
         points.visit("after-send")
     assert died == [1]
-    points.set_failpoints([pb.Trap(number=8, point="before-send", visits=1)])
+    points.set_failpoints([pb.Failpoint(number=8, point="before-send", visits=1)])
     points.set_failpoints([])
     points.visit("before-send")
     assert died == [1] and not points

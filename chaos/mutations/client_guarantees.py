@@ -1,0 +1,82 @@
+"""Rules of what sessions, change feeds and locks guarantee to a client."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from chaos.checkers.locks import Resource
+from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
+from chaos.workloads.lock import LOCK
+from kvstore.client.aio import keys
+from kvstore.client.keys import WriteCondition
+from kvstore.client.rpc import session_state
+from kvstore.core.log_entries import Entry
+from kvstore.node.feeds.leader_feed import CountedChanges, LogFeed
+from kvstore.node.leader.reads import LeaderPartitionReads
+from kvstore.node.multileader.partition import MultileaderPartition
+
+
+def _drop_last_event(read: Callable[..., Iterator[CountedChanges]]) -> Callable[..., Iterator[CountedChanges]]:
+    def broken(self: LogFeed, entry: Entry) -> Iterator[CountedChanges]:
+        events = list(read(self, entry))
+        return iter(events[:-1] if len(events) > 1 else events)
+
+    return broken
+
+
+_FEED_RULES = (
+    Rule("feeds-are-whole", "A watcher receives every write.", wrap_with(LogFeed, "_read", _drop_last_event)),
+    Rule(
+        "feeds-tell-what-happened",
+        "A watcher receives no refused write.",
+        replace_with(LogFeed, "_was_executed", return_true),
+    ),
+)
+
+
+_SESSION_RULES = (
+    Rule(
+        "followers-have-come-so-far",
+        "A follower serves a session only after it has applied all writes that the session has seen.",
+        replace_with(LeaderPartitionReads, "_has_applied", return_true),
+    ),
+    Rule(
+        "leaders-wait-for-sessions",
+        "A multileader replica serves a session only after it has applied all writes that the session has seen.",
+        replace_with(MultileaderPartition, "_defer_if_early", return_false),
+        mode="multileader",
+    ),
+    Rule(
+        "sessions-look-at-answers",
+        "A session rejects a leaderless replica's response that lacks writes which the session has seen.",
+        replace_with(session_state, "includes", return_true),
+        mode="leaderless",
+    ),
+)
+
+
+ConditionOf = Callable[..., WriteCondition]
+
+
+def _take_held_lock(condition_of: ConditionOf) -> ConditionOf:
+    def broken(route: Any, key: bytes, if_absent: bool = False, *others: Any) -> WriteCondition:
+        return condition_of(route, key, if_absent and key != LOCK.encode(), *others)
+
+    return broken
+
+
+_LOCK_RULES = (
+    Rule(
+        "resources-check-fences",
+        "The protected resource rejects writes of former lock holders after a later holder has written.",
+        replace_with(Resource, "_is_stale", return_false),
+        mode="transactions",
+    ),
+    Rule(
+        "locks-are-taken-if-absent",
+        "A lock is acquired only if it has no holder.",
+        wrap_with(keys, "write_condition_of", _take_held_lock),
+        mode="transactions",
+    ),
+)
+
+RULES = (*_SESSION_RULES, *_FEED_RULES, *_LOCK_RULES)
