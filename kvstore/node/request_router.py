@@ -100,7 +100,8 @@ def route_request(node: "Node", out: StepOutput, handle: int, request: Request, 
         case RingRequest(epoch=epoch) if epoch == LEADERS_EPOCH:
             if not node.identity.founded:
                 raise NotReady("the node has not been founded yet")
-            out.reply(handle, AdminResult(b"%d" % node.groups.metadata_group.latest_epoch()))
+            node.groups.touch(METADATA_GROUP)
+            node.groups.metadata_group.read_epoch(out, handle)
         case RingRequest(epoch=epoch):
             node.epoch_waiters.add(handle, epoch)
         case HoldLevelRequest(held=held):

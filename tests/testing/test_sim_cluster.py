@@ -11,6 +11,9 @@ import pytest
 import kvstore
 from kvstore import AsyncClient
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, LockHeld, UnknownKeyspace
+from kvstore.core.ids import METADATA_GROUP
+from kvstore.sim.faults import LeaderTransfer
+from kvstore.sim.scheduler import SECOND
 from kvstore.testing import SimCluster, Stuck
 
 ROOT = Path(__file__).parents[2]
@@ -181,6 +184,9 @@ def test_whatever_the_client_offers_works() -> None:
 
 STORY = """
 import asyncio
+from kvstore.core.ids import METADATA_GROUP
+from kvstore.sim.faults import LeaderTransfer
+from kvstore.sim.scheduler import SECOND
 from kvstore.testing import SimCluster
 
 async def main(db):
@@ -232,3 +238,20 @@ def test_a_node_that_missed_a_keyspace_does_not_deny_it() -> None:
         assert cut_off.get("a", timeout=10) is None
         with pytest.raises(UnknownKeyspace):
             cut_off.describe_keyspace("cards")
+
+
+def test_a_replaced_leader_of_the_metadata_does_not_deny_a_keyspace() -> None:
+    with SimCluster(seed=5) as cluster:
+        cluster.sleep(1)
+        simulator = cluster._cluster
+        old = simulator.leader_of(METADATA_GROUP)
+        new = next(node for node in cluster.nodes if node != old)
+        cluster.inject(LeaderTransfer(METADATA_GROUP, new))
+        replica = simulator.machines[new].node.groups.metadata_group.raft
+        term = replica.term
+        assert simulator.run_for(SECOND, lambda: replica.term > term)
+        cluster.partition([old])
+        cut_off = cluster.client(near=old, keyspace="carts", timeout=0.3)
+        with pytest.raises(KvError) as raised:
+            cut_off.get("a")
+        assert not isinstance(raised.value, UnknownKeyspace), "the majority may have created it"

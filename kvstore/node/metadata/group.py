@@ -54,7 +54,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.replication.raft.effects import Effects, Propose, Received
+from kvstore.replication.raft.effects import Effects, Propose, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch, Engine, Reader
@@ -102,11 +102,9 @@ class MetadataGroup(RaftGroup):
         """The latest metadata; while a snapshot is being installed, the one before it."""
         return self._latest
 
-    def latest_epoch(self) -> int:
-        """Return an epoch with the changes of all earlier leaders. Raises NotLeader or NoLeader."""
-        if not self.raft.is_leader or self._state is None or self._state.applied.term != self.raft.term:
-            raise self._not_leader()
-        return self._latest.epoch
+    def read_epoch(self, out: StepOutput, handle: int) -> None:
+        """Answer with the latest epoch. This is a linearizable read: a leader that was replaced does not answer."""
+        self.step_replica(out, ReadRequested(handle))
 
     def _open_state(self) -> None:
         self._state = MetadataState(self._engine, self.group_metadata.data)
@@ -255,7 +253,11 @@ class MetadataGroup(RaftGroup):
             self.dirty_since = out.now.monotonic
 
     def _on_reads(self, out: StepOutput, effects: Effects) -> None:
-        raise AssertionError("group 0 has no reads through its log")
+        for handle, index in effects.reads_ready:
+            is_applied = self._state is not None and self._state.applied.index >= index
+            out.reply(handle, AdminResult(b"%d" % self._latest.epoch) if is_applied else Failure.of(self._not_leader()))
+        for handle in effects.reads_failed:
+            out.reply(handle, Failure.of(self._not_leader()))
 
     def _on_role_changed(self, out: StepOutput) -> None:
         if self.raft.is_leader:
