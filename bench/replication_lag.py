@@ -11,8 +11,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from itertools import permutations
 
-import aiohttp
-
 from bench.histogram import Latencies
 from bench.store import Sampler, StoreFailed
 from bench.workload import LoadResult
@@ -40,6 +38,8 @@ async def run_with_lag_samples(
 @asynccontextmanager
 async def between_databases(urls: list[str]) -> AsyncIterator[Sampler]:
     """Sample from each PouchDB database to the next one in turn."""
+    import aiohttp  # of the extra `dev`, which the other benchmarks do not need
+
     async with aiohttp.ClientSession() as http:
 
         async def sample(number: int) -> int:

@@ -12,7 +12,7 @@
 
 Layers of the codebase. A package imports only itself and packages of lower layers: never another package of its own
 layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
-clocks, random numbers, grpc, lmdb or aiohttp. I/O is done behind three interfaces: `kvstore/storage/lmdb_engine/`,
+clocks, random numbers, grpc or lmdb. I/O is done behind three interfaces: `kvstore/storage/lmdb_engine/`,
 `kvstore/server/` and `kvstore/client/`.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters

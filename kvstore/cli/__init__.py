@@ -22,8 +22,8 @@
     file_formats/          the files that import reads and export writes
     programs.py            runs programs of the user; supervisor.py is their parent process and ends them with kvstore
 
-Start-up time matters: `kvstore get` imports neither rich nor prompt_toolkit nor aiohttp, and imports the client only
-when it connects.
+Start-up time matters: `kvstore get` imports neither rich nor prompt_toolkit, and imports the client only when it
+connects.
 """
 
 import os

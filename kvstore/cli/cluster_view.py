@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 METADATA_GROUP = 0
@@ -71,6 +71,8 @@ class PartitionView:
     """Leaderless: keys that its replicas remember for each other."""
     topology: str | None = None
     """Multileader: the replication topology, and the current hub if there is one: `star n1`."""
+    stands_for: int = 1
+    """This partition, and those of its Raft group that the reports do not list."""
 
     @property
     def needs_leader(self) -> bool:
@@ -112,6 +114,7 @@ class ClusterView:
     offline_leaders: tuple[OfflineLeaderView, ...] = ()
     problems: tuple[tuple[str, str], ...] = field(default=())
     """(reporting node, problem), without duplicates."""
+    keyspaces: int = 0
 
     @property
     def up(self) -> int:
@@ -124,14 +127,19 @@ class ClusterView:
         return [partition for partition in self.partitions if partition.group != METADATA_GROUP]
 
     @property
+    def partition_count(self) -> int:
+        """Number of partitions that hold keys, listed or not."""
+        return sum(partition.stands_for for partition in self.data)
+
+    @property
     def without_leader(self) -> int:
         """Number of partitions that cannot be served because they have no leader."""
-        return sum(partition.needs_leader for partition in self.data)
+        return sum(partition.stands_for for partition in self.data if partition.needs_leader)
 
     @property
     def under_replicated(self) -> int:
         """Number of partitions that are served although some of their replicas are down."""
-        return sum(bool(partition.down) and not partition.needs_leader for partition in self.data)
+        return sum(partition.stands_for for partition in self.data if partition.down and not partition.needs_leader)
 
     @property
     def hints(self) -> int:
@@ -156,6 +164,8 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         timeline=int(newest.get("timeline", 0)),
         offline_leaders=tuple(_offline_leaders(answered)),
         problems=tuple(_problems(reports)),
+        keyspaces=newest.get("keyspaces")
+        or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),
     )
 
 
@@ -201,12 +211,17 @@ def _hints(report: Report) -> int:
 
 def _partitions(reports: Iterable[Report]) -> list[PartitionView]:
     seen: dict[int, list[tuple[str, Mapping[str, Any]]]] = {}
+    unlisted: dict[str, int] = {}
     for report in reports:
+        unlisted |= report.get("unlisted", {})
         for group in report["groups"]:
             seen.setdefault(group["group"], []).append((report["node"], group))
     found = [
         _partition(members) if _has_leader_mode(members[0][1]) else _replicas(members) for members in seen.values()
     ]
+    for index, members in enumerate(seen.values()):
+        if rest := unlisted.pop(str(members[0][1].get("raft_group")), 0):
+            found[index] = replace(found[index], stands_for=1 + rest)
     return sorted(
         found, key=lambda partition: (partition.group != METADATA_GROUP, partition.keyspace, partition.number)
     )

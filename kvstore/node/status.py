@@ -205,6 +205,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     """Multileader: the offline leaders."""
     unlisted: dict[int, int] = {}
     """Partitions that `groups` leaves out, by their Raft group. They have the state of its listed ones."""
+    keyspaces: int = 0
 
 
 def node_status(node: "Node", now: Instant) -> NodeStatus:
@@ -223,7 +224,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
             unlisted_leads += rest * host.raft.is_leader
     groups += [_leaderless_status(node, host, now) for host in node.groups.leaderless_partitions()]
     groups += [_multileader_status(node, host) for host in node.groups.multileader_partitions()]
-    problems = _problems(node)
+    problems = problems_of(node)
     return NodeStatus(
         node=node.me,
         cluster=node.config.cluster.id,
@@ -264,6 +265,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         outside=offline_leaders_status(node),
         format_level=node.level_raise.status,
         unlisted=unlisted,
+        keyspaces=len(node.groups.metadata.keyspaces),
     )
 
 
@@ -466,7 +468,8 @@ def recovers_from_older_disk(node: "Node") -> bool:
     return any(host.group_metadata.disk == BEHIND and host.group_metadata.voter_status for host in node.groups.all())
 
 
-def _problems(node: "Node") -> list[str]:
+def problems_of(node: "Node") -> list[str]:
+    """Return what keeps a node from being healthy."""
     problems = [*node.damage, *node.refused_peers.values()]
     if not node.identity.founded:
         missing = [name for name, peer in node.liveness.peers.items() if not peer.up]

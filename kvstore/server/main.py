@@ -5,7 +5,6 @@ order.
 import asyncio
 import faulthandler
 import gc
-import importlib
 import logging
 import signal
 import sys
@@ -27,6 +26,7 @@ from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService
 from kvstore.server.grpc_api.kv_service import KvService
+from kvstore.server.http_server import HttpServer
 from kvstore.server.logs import reopen_logs, set_up_logs
 from kvstore.server.merge_functions import admit
 from kvstore.server.offline_sync.service import SyncService
@@ -40,7 +40,6 @@ from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 if TYPE_CHECKING:
     from kvstore.server.fault_injection.injector import FaultInjector
-    from kvstore.server.http_server import HttpServer
 
 log = logging.getLogger("kvstore.server")
 
@@ -181,7 +180,7 @@ class Listeners:
 
     def __init__(self, runtime: NodeRuntime, listen: ListenConfig) -> None:
         self._runtime, self._listen = runtime, listen
-        self._http: HttpServer | None = None
+        self._http = HttpServer(runtime, listen.http)
         self._calls = RunningCalls()
         self.framed = FramedEndpoint()
         self.fault_injector = _create_fault_injector(runtime)
@@ -225,7 +224,6 @@ class Listeners:
             raise _port_error("listen.client", listen.client, error) from error
         await self._open_framed()
         await self._grpc.start()
-        self._http = await _create_http_server(runtime, listen.http)
         try:
             await self._http.open()
         except OSError as error:
@@ -256,18 +254,7 @@ class Listeners:
         self.framed.close()
         close_connections(split_address(self._listen.client)[1])
         await self._grpc.stop(RESPONSE_GRACE_S)
-        if self._http is not None:
-            await self._http.close()
-
-
-async def _create_http_server(runtime: NodeRuntime, address: str) -> "HttpServer":
-    """Create the HTTP server. aiohttp is imported here, while the node already serves, because importing it takes as
-    long as importing everything else.
-    """
-    await asyncio.to_thread(importlib.import_module, "kvstore.server.http_server")
-    from kvstore.server.http_server import HttpServer
-
-    return HttpServer(runtime, address)
+        await self._http.close()
 
 
 def _create_fault_injector(runtime: NodeRuntime) -> "FaultInjector | None":

@@ -4,6 +4,7 @@ import sys
 
 import msgspec
 
+from kvstore.cli.cluster_view import combine_reports
 from kvstore.node import status
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests import (
@@ -107,6 +108,11 @@ def test_a_report_lists_some_partitions_of_every_group_and_counts_all(monkeypatc
     for report in reports:
         assert len(report.groups) == 1 + 10 + 1 and len({group.raft_group for group in report.groups}) == 4
         assert (report.replicas, report.leads, sum(report.unlisted.values())) == (48, 16, 37)
+    stepped.crash("n3")
+    stepped.run(3_000)
+    reports = [msgspec.json.encode(status.node_status(node, stepped.instant())) for node in stepped.nodes.values()]
+    view = combine_reports([msgspec.json.decode(report) for report in reports], healthy=False)
+    assert (view.keyspaces, view.partition_count, view.under_replicated) == (6, 48, 48)
 
 
 def test_a_scrub_passes_many_empty_partitions_in_a_step():

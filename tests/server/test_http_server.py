@@ -172,3 +172,30 @@ async def test_other_paths_are_not_found_and_nothing_can_be_changed(tmp_path: Pa
             session.post(f"http://{listen.http}/api/v1/status") as response,
         ):
             assert response.status == 405
+
+
+async def raw(cluster, request):
+    """Send bytes, and return all that the node answers until it closes the connection."""
+    host, port = cluster.config("n1").listen.http.split(":")
+    async with asyncio.timeout(TIMEOUT_S):
+        reader, writer = await asyncio.open_connection(host, int(port))
+        writer.write(request)
+        try:
+            return await reader.read()
+        except ConnectionResetError:
+            return b""
+        finally:
+            writer.close()
+
+
+async def test_connections_carry_several_requests_and_end_at_bodies_and_long_heads(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        two = await raw(cluster, b"HEAD /healthz HTTP/1.1\r\n\r\nGET /readyz?keyspace=default HTTP/1.0\n\n")
+        assert two.count(b"HTTP/1.1 200 OK") == 2 and b"ok\n" not in two and two.endswith(b"\r\n\r\nready\n")
+        body = b"GET /healthz HTTP/1.1\r\n\r\n"
+        posted = await raw(cluster, b"POST /healthz HTTP/1.1\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+        assert posted.startswith(b"HTTP/1.1 405") and b"200 OK" not in posted
+        assert (await raw(cluster, b"nonsense\r\n\r\n")).startswith(b"HTTP/1.1 400")
+        assert await raw(cluster, b"GET /" + b"a" * 100_000) == b""
+        assert await raw(cluster, b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 10_000) == b""
+        assert (await fetch(cluster, "n1", "/healthz"))[0] == 200

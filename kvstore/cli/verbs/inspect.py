@@ -70,9 +70,8 @@ def status(context: Context, parsed: Parsed) -> Result:
 
 def _headline(view: ClusterView) -> Line:
     healthy = "healthy" if view.healthy else "NOT HEALTHY"
-    keyspaces = len({partition.keyspace for partition in view.data})
-    parts = [f"{view.up} of {len(view.nodes)} nodes up", f"{format_count(keyspaces, 'keyspace')}, "
-            f"{format_count(len(view.data), 'partition')}"]  # fmt: skip
+    parts = [f"{view.up} of {len(view.nodes)} nodes up", f"{format_count(view.keyspaces, 'keyspace')}, "
+            f"{format_count(view.partition_count, 'partition')}"]  # fmt: skip
     if view.under_replicated:
         parts.append(f"{view.under_replicated} short of replicas")
     if view.without_leader:
@@ -125,7 +124,7 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
         "cluster": view.cluster,
         "timeline": f"{view.timeline:08x}",
         "epoch": view.epoch,
-        "partitions": len(view.data),
+        "partitions": view.partition_count,
         "partitions_short_of_replicas": view.under_replicated,
         "partitions_without_leader": view.without_leader,
         "hints": view.hints,

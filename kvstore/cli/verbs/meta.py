@@ -8,7 +8,7 @@ from kvstore.cli.registry import Argument, Availability, Command, Example, Kind,
 from kvstore.cli.results import Line, Report, Result, Text
 
 SHELLS = ("bash", "zsh", "fish")
-PARTS = ("grpcio", "protobuf", "lmdb", "mmh3", "aiohttp", "msgspec", "click", "prompt-toolkit", "rich", "uvloop")
+PARTS = ("grpcio", "protobuf", "lmdb", "mmh3", "msgspec", "click", "prompt-toolkit", "rich", "uvloop")
 WHERE_TO = {
     "bash": "~/.bashrc:  eval \"$(kvstore completion bash)\"",
     "zsh": "~/.zshrc:  eval \"$(kvstore completion zsh)\"",
