@@ -5,10 +5,14 @@ import asyncio
 import pytest
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.dispatcher import NO_SPANNING_S
+from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import DeadlineExceeded, PreconditionFailed
+from kvstore.core.errors import DeadlineExceeded, OutcomeUnknown, PreconditionFailed, StorageFull
+from kvstore.node.open_requests import OpenRequests
+from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.client_messages import encode_failure
 
 KEYS = [b"key:%d" % i for i in range(40)]
 
@@ -111,3 +115,26 @@ def test_a_large_read_sizes_its_calls_by_the_first_values(calls):
     with SimCluster(seed=5) as cluster:
         assert cluster.client().get_many(b"%d" % i for i in range(20_000)) == {}
         assert len(calls) < 60, "with the first estimate, 16 keys fit into a call"
+
+
+def test_a_call_that_was_applied_in_part_is_repeated_with_its_operation_ids(monkeypatch):
+    on_response, failure = RequestDispatcher.on_response, encode_failure(Failure.of(OutcomeUnknown("in part")))
+
+    def fail_spanning_writes(self, batch, reply):
+        on_response(self, batch, pb.Reply(failure=failure) if batch.is_write and batch.spans else reply)
+
+    async def work(db):
+        await asyncio.gather(*(db.put(key, b"v", if_absent=True) for key in KEYS))
+        await asyncio.sleep(2 * NO_SPANNING_S)
+        monkeypatch.setattr(OpenRequests, "check_write", refuse_unless_spanning)
+        ends = await asyncio.gather(*(db.put(key, b"w") for key in KEYS), return_exceptions=True)
+        assert not any(end.definite for end in ends), "the first attempt has written them"
+
+    def refuse_unless_spanning(self, request, place, check=OpenRequests.check_write):
+        if not request.spans:
+            raise StorageFull()
+        return check(self, request, place)
+
+    monkeypatch.setattr(RequestDispatcher, "on_response", fail_spanning_writes)
+    with SimCluster(seed=6) as cluster:
+        cluster.run(work(cluster.async_client()))

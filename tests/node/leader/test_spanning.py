@@ -5,6 +5,7 @@ import pytest
 
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, Condition, Kind, Status, batch_of, decode_results, encode
+from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.transaction_messages import Decision, LockRequest, PrepareRequest
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
@@ -23,6 +24,7 @@ from kvstore.node.requests import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
+from tests.node.test_hand_over import steps
 from tests.node.three_nodes import SteppedCluster
 
 KEYS = [b"key:%d" % i for i in range(24)]
@@ -240,3 +242,51 @@ def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(par
     assert state.dirty_rows == 1_000 * waits
     cluster.run(1_500)
     assert (state.dirty_rows, state.dirty_bytes, state.flushing_bytes, state.flushed) == (0, 0, 0, state.applied)
+
+
+def test_a_partition_that_is_being_sealed_refuses_writes(cluster):
+    other = next(name for name in cluster.names if name != cluster.leader)
+    cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
+    group = cluster.nodes[cluster.leader].groups.partition(cluster.group_of(KEYS[0])).carrier
+    for _ in steps(cluster):
+        if group._sealing is not None:
+            break
+    assert group.state_of(group._sealing) is not None, "the seal is proposed, and not applied"
+    assert_refused(cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v"))))
+
+
+def test_a_retry_that_is_older_than_the_kept_results_is_refused(cluster):
+    request = spanning(cluster, puts(cluster, b"v"))
+    assert isinstance(cluster.answer(cluster.leader, request), Written)
+    cluster.now += OUTCOME_WINDOW_MS
+    cluster.run(3_000)
+    assert cluster.answer(cluster.leader_of(KEYS[0]), request).code == "OperationExpired"
+
+
+def test_a_new_snapshot_depends_on_prepared_transactions_of_other_keys(cluster):
+    prepare(cluster, cluster.other_key)
+    cluster.run(20)
+    keys = [key for key in KEYS if key != cluster.other_key]
+    request = ReadRequest(cluster.group_of(KEYS[0]), keys, spans=True)
+    assert isinstance(cluster.answer(cluster.leader, request), Found)
+    assert_refused(cluster.answer(cluster.leader, msgspec.structs.replace(request, level=ReadLevel.SNAPSHOT)))
+
+
+def test_a_spanning_snapshot_waits_for_a_write_in_progress(cluster):
+    read_all(cluster, level=ReadLevel.SNAPSHOT)
+    cluster.request(cluster.leader, cluster.put(cluster.other_key, b"v"))
+    assert values(read_all(cluster, level=ReadLevel.SNAPSHOT)) == [
+        b"v" if key == cluster.other_key else None for key in KEYS
+    ]
+
+
+def test_a_retry_with_acks_leader_waits_for_the_spanning_write_before_it(cluster):
+    commands = puts(cluster, b"v")
+    place = KEYS.index(cluster.other_key)
+    requests = [spanning(cluster, commands), cluster.batch([commands[place]], Acks.LEADER)]
+    cluster.step(
+        cluster.leader, [ClientRequest(9_000 + i, each, cluster.now + 1_000) for i, each in enumerate(requests)]
+    )
+    cluster.settle()
+    first, retry = (decode_results(cluster.answers[handle].results) for handle in (9_000, 9_001))
+    assert retry == [first[place]]
