@@ -145,7 +145,7 @@ class ReplicaLifecycle:
         for group in metadata.groups:
             if isinstance(shared := replicas.touch(group.id), SharedGroup):
                 shared.size = group.size
-        for host in replicas.all() if metadata.groups else ():
+        for host in replicas.raft_groups() if metadata.groups else ():
             if isinstance(host, PartitionGroup):
                 host.follow(view)
                 if host.seals() or (hand_over is not None and hand_over.source == host.group):

@@ -68,6 +68,7 @@ class Replicas:
         self.hedging = self.factory.hedging
         """Latencies of other nodes, measured by reads of leaderless partitions."""
         self._hosts: dict[GroupId, Host] = {}
+        self._raft_groups: dict[GroupId, RaftHost] = {}
         self._leader_partitions: dict[GroupId, LeaderPartition] = {}
         """The partitions in leader mode, by the numbers that clients use. Those of shared groups come at first use."""
         self._touched: dict[GroupId, Host | HintStoreHost] = {}
@@ -87,6 +88,8 @@ class Replicas:
         """Add a replica. `where` is its partition, if it has a single one."""
         host.voters = voters
         self._hosts[host.group] = self._touched[host.group] = host
+        if not isinstance(host, CausalHost):
+            self._raft_groups[host.group] = host
         if where is not None and isinstance(host, PartitionGroup):
             self._leader_partitions[host.group] = self.factory.create_leader_partition(host.group, host, where)
 
@@ -97,6 +100,7 @@ class Replicas:
         partition.fail_open_requests(out, error)
         self.gathering.remove(host)
         self._touched.pop(host.group, None)
+        self._raft_groups.pop(host.group, None)
         del self._hosts[host.group]
 
     def remove_carried(self, out: StepOutput, number: GroupId, error: KvError) -> None:
@@ -150,7 +154,7 @@ class Replicas:
 
     def raft_groups(self) -> Iterator[RaftHost]:
         """Return group 0 and the groups of partitions in leader mode."""
-        return (host for host in self._hosts.values() if not isinstance(host, CausalHost))
+        return iter(self._raft_groups.values())
 
     def leaderless_partitions(self) -> Iterator[LeaderlessPartition]:
         """Return the partitions in leaderless mode."""
@@ -173,7 +177,7 @@ class Replicas:
         transactions.
         """
         found: list[LeaderPartition] = []
-        for host in self._hosts.values():
+        for host in self._raft_groups.values():
             if not isinstance(host, PartitionGroup) or not host.raft.is_leader:
                 continue
             if host.on_heartbeat(out, is_open):

@@ -26,10 +26,11 @@ count these (`Outcome.phantom`), and the tree is rebuilt.
 """
 
 from array import array
+from collections import defaultdict
 from collections.abc import Iterable
 from functools import reduce
 from operator import xor
-from typing import Final
+from typing import Final, TypeAlias
 
 from kvstore.core.errors import InvalidRequest
 
@@ -43,6 +44,9 @@ BITS_MIN: Final = 10
 BITS_MAX: Final = 16
 _BITS_OF_KEYSPACE: Final = 19
 _HASH_BYTES: Final = 8
+_SPARSE_SHARE: Final = 32
+"""A tree keeps its leaves in a dictionary until one in this many is used."""
+_Level: TypeAlias = "array[int] | defaultdict[int, int]"
 
 
 def bits_for(partitions: int) -> int:
@@ -65,7 +69,7 @@ def depths_of(bits: int) -> tuple[int, ...]:
 
 
 class Tree:
-    """The tree of one replica of one partition. Takes 8 to 8.5 bytes per leaf, whether empty or full.
+    """The tree of one replica of one partition. Takes 8 to 8.5 bytes per leaf; with few keys, 100 for each key.
 
     >>> ours, theirs = Tree(10), Tree(10)
     >>> ours.change(0x1234, 0, 7)
@@ -80,8 +84,9 @@ class Tree:
         self.bits = bits
         self.depths = depths_of(bits)
         self.root = 0
-        self._leaves, self._mask = array("Q", bytes(_HASH_BYTES << bits)), (1 << bits) - 1
-        self._inner: dict[int, array[int]] = {}
+        self._leaves: _Level = defaultdict(int)
+        self._mask = (1 << bits) - 1
+        self._inner: dict[int, _Level] = {}
         """The levels between root and leaves, by depth; computed on demand and dropped by the next change."""
 
     def change(self, hashed: int, old: int, new: int) -> None:
@@ -90,6 +95,8 @@ class Tree:
         self.root ^= delta
         self._leaves[hashed & self._mask] ^= delta
         self._inner = {}
+        if type(self._leaves) is defaultdict:
+            self._grow(self._leaves)
 
     def change_all(self, hashes: list[int], old: list[int], new: list[int]) -> None:
         """Apply `change` to many keys."""
@@ -99,6 +106,15 @@ class Tree:
             root ^= delta
             leaves[hashed & mask] ^= delta
         self.root, self._inner = root, {}
+        if type(leaves) is defaultdict:
+            self._grow(leaves)
+
+    def _grow(self, leaves: dict[int, int]) -> None:
+        """Move the leaves into an array if they are many."""
+        if len(leaves) > self._mask // _SPARSE_SHARE:
+            self._leaves = array("Q", bytes(_HASH_BYTES << self.bits))
+            for leaf, digest in leaves.items():
+                self._leaves[leaf] = digest
 
     def leaf_of(self, hashed: int) -> int:
         """Return the number of the leaf that covers a key of this hash."""
@@ -110,13 +126,12 @@ class Tree:
             return [self.root for _ in nodes]
         if depth not in self.depths:
             raise InvalidRequest(f"a tree of {self.bits} bits has no level at depth {depth}")
-        level = self._level(depth)
-        try:
-            return [level[node] for node in nodes]
-        except IndexError as error:
-            raise InvalidRequest(f"a node that is not among the {1 << depth} at depth {depth}") from error
+        level, wanted = self._level(depth), list(nodes)
+        if wanted and not 0 <= min(wanted) <= max(wanted) < 1 << depth:
+            raise InvalidRequest(f"a node that is not among the {1 << depth} at depth {depth}")
+        return [level.get(node, 0) for node in wanted] if isinstance(level, dict) else [level[node] for node in wanted]
 
-    def _level(self, depth: int) -> "array[int]":
+    def _level(self, depth: int) -> _Level:
         if depth == self.bits:
             return self._leaves
         level = self._inner.get(depth)
@@ -134,10 +149,15 @@ class Tree:
             raise InvalidRequest(f"a tree of {self.bits} bits has nothing below depth {depth}") from error
 
 
-def _fold_level(level: "array[int]", depth: int) -> "array[int]":
+def _fold_level(level: _Level, depth: int) -> _Level:
     """Return the level above: nodes whose last `depth` bits are equal are at the same offset of pieces of that
     length.
     """
+    if isinstance(level, dict):
+        above: defaultdict[int, int] = defaultdict(int)
+        for node, digest in level.items():
+            above[node % (1 << depth)] ^= digest
+        return above
     packed, size = memoryview(level).cast("B"), _HASH_BYTES << depth
     pieces = (int.from_bytes(packed[start : start + size], "little") for start in range(0, len(packed), size))
     return array("Q", reduce(xor, pieces).to_bytes(size, "little"))

@@ -3,6 +3,7 @@
 import doctest
 from collections.abc import Mapping
 from itertools import pairwise
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -126,3 +127,17 @@ def test_there_is_nothing_below(depth: int) -> None:
 
 def test_its_examples() -> None:
     assert doctest.testmod(merkle).failed == 0
+
+
+@pytest.mark.parametrize("keys", [0, 5, 120, 130, 1_000])
+def test_a_tree_has_the_same_hashes_before_and_after_its_leaves_become_an_array(keys):
+    rng, one_by_one, at_once = Random(keys), Tree(12), Tree(12)
+    records = [(rng.getrandbits(64), rng.getrandbits(64)) for _ in range(keys)]
+    for hashed, digest in records:
+        one_by_one.change(hashed, 0, digest)
+    at_once.change_all([hashed for hashed, _ in records], [0] * keys, [digest for _, digest in records])
+    for depth in (8, 12):
+        expected = [0] * (1 << depth)
+        for hashed, digest in records:
+            expected[hashed % (1 << depth)] ^= digest
+        assert one_by_one.hashes(depth, range(1 << depth)) == at_once.hashes(depth, range(1 << depth)) == expected

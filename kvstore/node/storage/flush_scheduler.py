@@ -86,6 +86,8 @@ class FlushScheduler:
         """When the flush of each group is due; in that order, because all wait equally long."""
         self._due: dict[GroupId, None] = {}
         """Groups whose flush is due or in progress, in the order of their turns."""
+        self._unflushed: set[GroupId] = set()
+        """Groups that may have values in memory. Idle ones are not among them."""
         self._piece_rows = max(1, min(PIECE_ROWS_MAX, config.flush_slice_rows // PIECES_PER_SLICE))
         self._slice = Batch(urgent=True)  # accepted by a full disk, because the log can be cut afterwards
         self._slice_groups: dict[GroupId, None] = {}
@@ -136,6 +138,7 @@ class FlushScheduler:
         """Build the next piece of what is due, and write the slice when it is complete."""
         is_hurried, self._is_hurried = self._is_hurried, False
         for dirtied in groups.pop_dirtied():
+            self._unflushed.add(dirtied.group)
             self._schedule(dirtied)
         if self._groups_to_free:
             self._free(groups)
@@ -258,9 +261,17 @@ class FlushScheduler:
         """Return the size of the applied values that wait in memory for a flush, and of those that are being
         flushed.
         """
-        hosts = [host for host in groups.all() if isinstance(host, DataHost)]
-        states = [host.state for host in hosts if host.state is not None]
-        return sum([state.dirty_bytes for state in states]), sum([state.flushing_bytes for state in states])
+        waiting_bytes = flushing_bytes = 0
+        for group in self._unflushed.union(groups.touched):
+            host = groups.host(group)
+            if not isinstance(host, DataHost) or host.state is None:
+                self._unflushed.discard(group)
+                continue
+            waiting_bytes += host.state.dirty_bytes
+            flushing_bytes += host.state.flushing_bytes
+            if host.dirty_since is None and not host.state.is_flushing:
+                self._unflushed.discard(group)
+        return waiting_bytes, flushing_bytes
 
 
 def _rows(host: Host) -> int:
