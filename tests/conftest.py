@@ -1,4 +1,4 @@
-"""What every test shares: where real clusters run, how hypothesis is set, and what the closing lines say."""
+"""Shared by all tests: the scheduling of real clusters, the settings of hypothesis, and the closing summary."""
 
 import os
 from functools import cache
@@ -27,9 +27,9 @@ def starts_real_nodes(path: str) -> bool:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: "Producer") -> "Scheduling":
-    """Files that start real nodes stay together on one worker, so that clusters never fight over two cores.
+    """Keep the files that start real nodes on one worker, so that clusters never compete for two cores.
 
-    All other tests go one by one to whoever is free. `--dist loadgroup` would say the same, but pytest-xdist 3.8 writes
+    All other tests go one by one to any free worker. `--dist loadgroup` would do the same, but pytest-xdist 3.8 writes
     the group into a private field that pytest 9.2 no longer reads, and spreads the group over all workers.
     """
     from xdist.scheduler import LoadScopeScheduling

@@ -1,8 +1,8 @@
-"""Plays golden scripts: commands, and below them exactly what the stage said. `python -m tests.golden` rewrites them.
+"""Runs golden scripts: commands, and below them their exact output. `python -m tests.golden` rewrites them.
 
-A script is a story in blocks. Lines that begin with `#` are prose; lines that begin with `>` are commands; after `---`
-stands what the stage said to them, up to the next empty line. Each script gets a fresh stage. If a script fails,
-rewrite it, read the difference, and commit it only if you understand what caused it.
+A script consists of blocks. Lines that begin with `#` are comments; lines that begin with `>` are commands; their
+output follows `---`, up to the next empty line. Each script gets a new runner. If a script fails, rewrite it, read the
+difference, and commit it only if you understand what caused it.
 """
 
 import importlib
@@ -14,19 +14,19 @@ from typing import Protocol
 
 SCRIPTS = Path(__file__).parent / "scripts"
 STAGES = {"raft": "tests.replication.raft.script_runner", "multileader": "tests.replication.multileader.script_runner"}
-"""Which module's `ScriptRunner` plays the scripts of a folder."""
+"""The module whose `ScriptRunner` runs the scripts of each folder."""
 
 
 class ScriptRunner(Protocol):
-    """What a script talks to."""
+    """Executes the commands of a script."""
 
     def remedy(self, command: str) -> list[str]:
-        """Carry out one command and say what happened, line by line."""
+        """Execute one command and return its output lines."""
         ...
 
 
 def play(script: str, runner: ScriptRunner) -> str:
-    """The script with what the stage says today."""
+    """Return the script with the current output."""
     return "\n".join(_played(script.splitlines(), runner)) + "\n"
 
 

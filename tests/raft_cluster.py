@@ -1,9 +1,9 @@
-"""The in-memory cluster the Raft tests talk to: replicas, disks that forget what was not synced, a slow network.
+"""The in-memory cluster of the Raft tests: replicas, disks that lose unsynced writes, and a network.
 
-Nothing happens by itself. Messages lie in `lab.mail` until somebody delivers, drops or repeats them; writes lie in a
-disk's queue until it syncs, and the replica hears of it only when it is notified; clocks stand still until `pass_time`.
-Whoever drives the lab (a golden script, a test of one sentence, a storm of random events) decides the order.
-`watch` is asked after every step and objects to a broken law (tests/replication/raft/invariants.py).
+Nothing happens by itself. Messages stay in `in_flight` until the test delivers, drops or repeats them. Writes stay in a
+disk's queue until it syncs, and the replica learns of that only when it is notified. Clocks stand still until
+`pass_time`. So the driver (a golden script, a test, a random run) decides the order. `observer` is called after every
+step and checks the invariants (tests/replication/raft/invariants.py).
 """
 
 from collections.abc import Iterable
@@ -37,7 +37,7 @@ _encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(tup
 
 
 class Observer:
-    """Sees everything and may object. This one never does."""
+    """Is called after every step and may raise. This base class never does."""
 
     def stepped(self, cluster: "RaftCluster", node: "Node", event: Event, effects: Effects) -> None: ...
 
@@ -46,7 +46,7 @@ class Observer:
 
 @dataclass(slots=True)
 class Envelope:
-    """A message under way."""
+    """A message in flight."""
 
     sender: NodeId
     to: NodeId
@@ -110,7 +110,7 @@ class Disk:
 
 
 class Node:
-    """One place in the cluster: a disk that stays, and a replica while the process lives."""
+    """One node of the cluster: a disk that persists, and a replica while its process runs."""
 
     def __init__(self, name: NodeId) -> None:
         self.name = name
@@ -132,7 +132,7 @@ class Node:
 
 
 class RaftCluster:
-    """A cluster in a box."""
+    """Raft replicas in memory, driven by the test."""
 
     def __init__(
         self,
@@ -161,7 +161,7 @@ class RaftCluster:
     # --- lives ---
 
     def start(self, name: str) -> None:
-        """A process begins: all it knows is on its disk."""
+        """Start a process from the state on its disk."""
         node = self.nodes[NodeId(name)]
         disk = node.disk
         assert node.replica is None, f"{name} runs already"
@@ -198,11 +198,11 @@ class RaftCluster:
     # --- time ---
 
     def clock(self, node: Node) -> Millis:
-        """Its monotonic clock: another origin and perhaps another speed than ours."""
+        """Return the monotonic clock of a node, which has its own origin and perhaps its own rate."""
         return Millis(int(self.now * node.clock_rate) + node.clock_offset)
 
     def pass_time(self, ms: int) -> None:
-        """Let time pass, stepping every replica that wants to be woken, each at its instant."""
+        """Let time pass, and step every replica at the instant of its timer."""
         end = self.now + ms
         while True:
             due = [(self.wake_time(node), node.name) for node in self.nodes.values()]
@@ -214,11 +214,11 @@ class RaftCluster:
             self.step(name, TimePassed())
 
     def pass_time_of(self, node: Node) -> None:
-        """This node's alarm goes off."""
+        """Let time pass until the timer of this node fires."""
         self.step(node.name, TimePassed())
 
     def wake_time(self, node: Node) -> int | None:
-        """When our clock shows what the replica waits for on its own."""
+        """Return the time of the cluster at which the timer of this replica fires."""
         if node.replica is None or node.replica.wake_at is None:
             return None
         when = int((node.replica.wake_at - node.clock_offset) / node.clock_rate)
@@ -227,7 +227,7 @@ class RaftCluster:
     # --- events ---
 
     def step(self, name: str, event: Event) -> Effects:
-        """One event, and everything its effects ask for that need not wait."""
+        """Handle one event, and execute all effects that need not wait."""
         node = self.nodes[NodeId(name)]
         effects = node.alive.step(self.clock(node), event)
         self.observer.stepped(self, node, event, effects)
@@ -263,12 +263,12 @@ class RaftCluster:
                 node.reads.append((context, index))
 
     def sync(self, name: str, count: int | None = None) -> None:
-        """The disk catches up, and the replica hears of it."""
+        """Sync the disk and notify the replica."""
         self.nodes[NodeId(name)].disk.sync(count)
         self.notify(name)
 
     def notify(self, name: str) -> None:
-        """The replica hears what its disk has done: promises leave, and the log counts as persisted."""
+        """Notify the replica of its disk's progress: messages that waited are sent, and the log counts as persisted."""
         node = self.nodes[NodeId(name)]
         synced, node.disk.synced = node.disk.synced, []
         end = None
@@ -319,7 +319,7 @@ class RaftCluster:
         self.in_flight.append(Envelope(sender, to, message))
 
     def deliver(self, letter: Envelope) -> bool:
-        """Hand over one letter. False if it was lost: the way is cut or the node is down."""
+        """Deliver one message. Return False if it was lost because the link is cut or the node is down."""
         self.in_flight.remove(letter)
         if (letter.sender, letter.to) in self.cuts or self.nodes[letter.to].replica is None:
             return False
@@ -340,21 +340,21 @@ class RaftCluster:
     # --- shortcuts ---
 
     def settle(self, rounds: int = 20_000) -> None:
-        """Deliver everything until nobody has anything to say."""
+        """Deliver messages until none is in flight."""
         while self.in_flight:
             self.deliver(self.in_flight[0])
             rounds -= 1
             assert rounds, "they never stop talking"
 
     def run(self, ms: int, step_ms: int = 5) -> None:
-        """Let time pass and mail flow."""
+        """Let time pass, and deliver all messages."""
         end = self.now + ms
         while self.now < end:
             self.pass_time(min(step_ms, end - self.now))
             self.settle()
 
     def elect(self, name: str) -> RaftReplica:
-        """Make this node the leader: the others are patient."""
+        """Make this node the leader; the timers of the others do not fire."""
         node = self.nodes[NodeId(name)]
         self.run(self.settings.election_timeout_ms_min)  # until nobody is loyal to a leader that is gone
         replica = node.alive

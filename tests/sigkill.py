@@ -1,4 +1,4 @@
-"""A program that says numbers, one a line, until it is killed with SIGKILL."""
+"""A program that prints numbers, one a line, until it is killed with SIGKILL."""
 
 import subprocess
 import sys
@@ -9,9 +9,9 @@ ROOT = Path(__file__).parents[1]
 
 
 def last_output(program: str, *args: str, lines: int, before: int) -> int:
-    """Run Python text until it has said so many lines, kill it, and return the last number it said whole.
+    """Run Python text until it has printed this number of lines, kill it, and return its last complete number.
 
-    What it still said before it died counts. `before`: what earlier runs said last.
+    Output up to its death counts. `before`: the last number of earlier runs.
     """
     output = before
     command = [sys.executable, "-c", dedent(program), *args]

@@ -1,4 +1,4 @@
-"""Anti-entropy is measured for real, on a few keys."""
+"""The anti-entropy benchmark, run on a few keys."""
 
 import json
 from dataclasses import asdict

@@ -1,4 +1,4 @@
-"""The floor: every line is measured for a moment, for real."""
+"""The baseline benchmark: every line is measured briefly."""
 
 import json
 from dataclasses import asdict

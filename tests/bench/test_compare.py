@@ -1,4 +1,4 @@
-"""Stores in turn: order, rounds and ratios, with stores that only pretend; and what the command says."""
+"""`bench compare` with fake stores: order, rounds, ratios and output."""
 
 import json
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ class FakeStore:
         self.speed = next(speeds)
 
     def lags(self) -> None:
-        """Nobody asks."""
+        """Not called by these tests."""
 
     def settle(self) -> None:
         raise AssertionError("not measured here")
@@ -83,7 +83,7 @@ def test_stores_take_turns_and_odd_rounds_go_backwards() -> None:
 
 
 @pytest.mark.usefixtures("fake")
-def test_rows_stand_side_by_side_in_the_order_asked() -> None:
+def test_rows_are_in_the_requested_order() -> None:
     ours, theirs = iter(range(1, 9)), iter(range(1, 9))
     starters = [lambda: FakeStore("etcd", theirs), lambda: FakeStore("kvstore", ours)]
     asks = [measurement("put", 64), measurement("put", 1), measurement("get", 64)]
@@ -158,7 +158,7 @@ def test_the_command_in_json() -> None:
 
 
 @pytest.mark.usefixtures("both_fake")
-def test_the_command_for_people() -> None:
+def test_the_command_prints_a_table() -> None:
     status, out, _ = run("compare")
     assert status == 0
     head, ours, theirs, facts = out.splitlines()

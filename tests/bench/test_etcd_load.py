@@ -1,4 +1,4 @@
-"""The generator against a real etcd for a moment, and against servers that misbehave."""
+"""The load generator against a real etcd, and against faulty servers."""
 
 import itertools
 import shutil
@@ -30,7 +30,7 @@ needs_etcd = pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is no
 @needs_etcd
 @pytest.mark.cluster
 def test_a_second_of_everything_on_a_real_etcd(tmp_path: Path) -> None:
-    """The generator itself reads back what it wrote, and holds acknowledgements against etcd's revision."""
+    """The generator reads back its writes, and compares acknowledgements with etcd's revision."""
     with EtcdCluster(folder=tmp_path) as cluster:
 
         def loaded(op: str, preload: bool, seconds: float) -> LoadPlan:
@@ -82,8 +82,8 @@ class Conflicts(Tally):
 
 @needs_etcd
 @pytest.mark.cluster
-def test_who_was_too_late_rewrites_the_key_again(tmp_path: Path) -> None:
-    """Eight read the key at once, so seven are too late, at least once each."""
+def test_a_failed_compare_and_set_rewrites_the_key_again(tmp_path: Path) -> None:
+    """Eight clients read the key at once, so seven conflict at least once each."""
     with EtcdCluster(nodes=1, folder=tmp_path) as cluster:
         load, tally = EtcdLoad(cluster.endpoints[0], connections=1), Conflicts()
         values = [bytes([number]) * 100 for number in range(8)]
@@ -109,7 +109,7 @@ def ok(stream: int) -> bytes:
 
 
 class Script:
-    """A server that answers its first calls, does something, and treats the next connections the same."""
+    """A server that answers the first calls of each connection and then performs an action."""
 
     def __init__(self, answered: int, then: bytes, connections: int) -> None:
         self._answered, self._then, self._connections = answered, then, connections
@@ -160,7 +160,7 @@ def test_a_lost_connection_costs_its_calls_and_is_replaced() -> None:
     assert tally.first_error == "etcd closed the connection"
 
 
-def test_goaway_is_obeyed() -> None:
+def test_goaway_moves_calls_to_a_new_connection() -> None:
     """The server names the last stream it answers, 5, and closes; what came after goes to a new connection."""
     goaway = frame(GOAWAY, 0, 0, (5).to_bytes(4, "big") + bytes(4) + b"restart")
     with serving(Script(answered=3, then=goaway, connections=2)) as endpoint:
@@ -171,7 +171,7 @@ def test_goaway_is_obeyed() -> None:
     assert tally.first_error == "the server closes the connection: restart"
 
 
-def test_a_call_may_be_of_several_requests() -> None:
+def test_a_call_may_consist_of_several_requests() -> None:
     with serving(Script(answered=9, then=b"", connections=1)) as endpoint:
         load, tally = EtcdLoad(endpoint, connections=1), Tally()
         (last,) = requests(load, 1)
@@ -192,7 +192,7 @@ def test_a_call_is_lost_if_the_server_goes_away_in_the_middle() -> None:
     assert tally.first_error == "the server closes the connection: restart"
 
 
-def test_a_server_that_only_hangs_up_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_that_closes_every_connection_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(etcd_load, "RECONNECTS_MAX", 2)
     with serving(Script(answered=0, then=b"", connections=3)) as endpoint:
         load = EtcdLoad(endpoint, connections=1)
@@ -201,7 +201,7 @@ def test_a_server_that_only_hangs_up_ends_the_load(monkeypatch: pytest.MonkeyPat
         load.close()
 
 
-def test_silence_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_without_responses_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(etcd_load, "SILENCE_S_MAX", 0.1)
     with serving(Script(answered=5, then=b"", connections=1)) as endpoint:
         load = EtcdLoad(endpoint, connections=1)
@@ -212,7 +212,7 @@ def test_silence_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
         load.close()
 
 
-def test_acknowledgements_without_revisions_are_not_believed() -> None:
+def test_acknowledgements_without_revisions_are_rejected() -> None:
     etcd_load._check_revisions(revisions=10, acknowledged=10)
     with pytest.raises(LoadFailed, match="acknowledged 10 writes, its revision advanced by 9"):
         etcd_load._check_revisions(revisions=9, acknowledged=10)

@@ -1,4 +1,4 @@
-"""Protobuf by hand, against bytes worked out from the wire format, and against a slow writer."""
+"""The protobuf encoder and decoder, against bytes derived from the wire format and against a reference encoder."""
 
 import pytest
 from hypothesis import given
@@ -34,12 +34,12 @@ def test_a_transaction_with_a_condition() -> None:
 
 
 @given(st.integers(0, 2**63 - 1))
-def test_varints_come_back(value: int) -> None:
+def test_varints_round_trip(value: int) -> None:
     assert list(fields(b"\x18" + encode_varint(value))) == [(3, value)]
 
 
 @given(st.binary(max_size=300), st.binary(max_size=300))
-def test_puts_come_back(key: bytes, value: bytes) -> None:
+def test_puts_round_trip(key: bytes, value: bytes) -> None:
     assert list(fields(etcd_messages.put_request(key, value))) == [(1, key), (2, value)]
 
 
@@ -57,7 +57,7 @@ def test_a_response_is_read() -> None:
     assert etcd_messages.mod_revision_in_range_response(header(1)) == 0
 
 
-def test_who_was_too_late_is_told() -> None:
+def test_a_failed_comparison_is_reported() -> None:
     assert etcd_messages.has_succeeded(header(41) + b"\x10\x01" + encode_field(3, b""))
     assert not etcd_messages.has_succeeded(header(41))
 

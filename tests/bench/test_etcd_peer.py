@@ -1,4 +1,4 @@
-"""Three real etcd members: started, found, restarted, gone. Skipped where etcd is not installed."""
+"""Starts, finds, restarts and stops three real etcd members. Skipped where etcd is not installed."""
 
 import http.client
 import shutil
@@ -29,14 +29,16 @@ def test_members_start_settle_and_leave_no_trace(tmp_path: Path) -> None:
             http.client.HTTPConnection(endpoint, timeout=5).request("GET", "/health")
 
 
-def test_an_absent_etcd_is_named_with_its_remedy(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_missing_etcd_is_reported_with_advice(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(StoreAbsent, match="apt-get install etcd-server") as reported:
         EtcdCluster()
     assert reported.value.exit_code == 2
 
 
-def test_a_member_that_ends_is_an_error_with_its_last_words(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_member_that_exits_is_an_error_with_the_end_of_its_log(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     program = tmp_path / "bin" / "etcd"
     program.parent.mkdir()
     program.write_text("#!/bin/sh\necho no disk left >&2\nexit 1\n")

@@ -1,4 +1,4 @@
-"""Hedged reads in the simulator: they take the slowest away, and cost no more than their budget."""
+"""Hedged reads in the simulator: they cut the tail latency and stay within their budget."""
 
 import json
 
@@ -10,13 +10,13 @@ from bench.hedging import SCENARIOS, measure
 from kvstore.replication.leaderless.hedging import RESERVE
 
 
-def test_a_node_that_stops_now_and_then_is_not_waited_for() -> None:
+def test_reads_do_not_wait_for_a_node_that_pauses() -> None:
     without, hedged = (measure("stops", budget, reads=2_000, seed=1) for budget in (0, 10))
     assert hedged.p99_ms < without.p99_ms / 2 and hedged.p50_ms < without.p50_ms * 1.1
     assert without.asked == 0 < hedged.won <= hedged.asked
 
 
-def test_where_everybody_is_slow_the_budget_holds() -> None:
+def test_the_budget_holds_if_all_nodes_are_slow() -> None:
     figure = measure("all slow", 5, reads=3_000, seed=1)
     assert figure.refused > 0 and figure.asked <= 2 * RESERVE + 3_000 * 5 / 100, "two nodes take reads"
 

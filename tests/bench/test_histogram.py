@@ -1,4 +1,4 @@
-"""Percentiles against the definition, counted the slow way."""
+"""Percentiles, compared with their definition."""
 
 import math
 
@@ -12,7 +12,7 @@ SHARES = st.sampled_from([0.001, 0.1, 0.25, 0.5, 0.9, 0.99, 0.999, 1.0])
 
 
 def percentile_slowly(seen: list[int], thousandths: int) -> int:
-    """The smallest value that enough of all do not exceed, by counting."""
+    """Return the smallest value that the given share of all values does not exceed, by counting."""
     needed = math.ceil(thousandths * len(seen) / 1_000)
     return min(value for value in seen if sum(other <= value for other in seen) >= needed)
 
@@ -28,14 +28,14 @@ def test_a_rank_that_is_whole_is_taken_as_it_is() -> None:
     assert Latencies(range(1, 1_001)).percentile(0.999) == 999
 
 
-def test_adding_after_asking() -> None:
+def test_values_can_be_added_after_a_query() -> None:
     seen = Latencies([5])
     assert seen.percentile(1.0) == 5
     seen.add(7)
     assert (len(seen), seen.percentile(1.0)) == (2, 7)
 
 
-def test_nothing_seen() -> None:
+def test_an_empty_histogram() -> None:
     assert Latencies().percentile(0.5) == 0
 
 

@@ -24,7 +24,7 @@ def test_integers_of_the_rfc(value: int, prefix_bits: int, encoded: str) -> None
 
 
 @given(st.integers(0, 2**28), st.integers(1, 8))
-def test_integers_come_back(value: int, prefix_bits: int) -> None:
+def test_integers_round_trip(value: int, prefix_bits: int) -> None:
     encoded = encode_integer(value, prefix_bits)
     assert decode_integer(encoded, 0, prefix_bits) == (value, len(encoded))
 
@@ -76,7 +76,7 @@ VALUES = st.text(st.characters(min_codepoint=0x20, max_codepoint=0x7E))
 
 
 @given(st.dictionaries(NAMES, VALUES))
-def test_spelled_out_fields_come_back(headers: dict[str, str]) -> None:
+def test_literal_fields_round_trip(headers: dict[str, str]) -> None:
     assert decode_block(encode_block(headers.items())) == headers
 
 

@@ -1,4 +1,4 @@
-"""Frames by hand, and a connection against a server made of bytes."""
+"""HTTP/2 frames, and a connection against a scripted server."""
 
 import pytest
 from hypothesis import given
@@ -56,7 +56,7 @@ def refusal(stream: int, status: int, text: str) -> bytes:
 
 
 def frames(data: bytes) -> list[tuple[int, int, int, bytes]]:
-    """Kind, flags, stream and payload of every frame, read the slow way."""
+    """Return kind, flags, stream and payload of every frame, by a reference parser."""
     found = []
     while data:
         size = int.from_bytes(data[:3], "big")
@@ -139,7 +139,7 @@ def test_cuts_in_the_stream_of_bytes_do_not_matter(messages: list[bytes], step: 
     assert replies == [(stream, message, 0) for stream, message in zip(streams, messages, strict=True)]
 
 
-def test_a_message_in_many_frames_with_trimmings() -> None:
+def test_a_message_in_many_frames_with_padding_and_priority() -> None:
     """Padding, a priority, a header block in two parts: all legal, all rare."""
     connection = opened()
     stream = connection.call(BLOCK, b"x")
@@ -164,7 +164,7 @@ def test_pings_and_settings_are_acknowledged() -> None:
 
 
 def test_requests_wait_for_the_window() -> None:
-    """65,535 bytes may be under way to a server that has not widened its window: 6 requests of 10,005."""
+    """A server that has not widened its window accepts 65,535 bytes in flight: 6 requests of 10,005."""
     connection = opened()
     streams = [connection.call(BLOCK, bytes(10_000)) for _ in range(9)]
 
@@ -200,7 +200,7 @@ def test_a_request_larger_than_a_frame_is_refused() -> None:
 
 
 def test_our_window_is_topped_up() -> None:
-    """The server may send 2 GiB before it must hear from us; it hears after one."""
+    """The server may send 2 GiB without a window update; the client sends one after 1 GiB."""
     connection = opened()
     stream = connection.call(BLOCK, b"x")
     connection.data_to_send()
@@ -240,7 +240,7 @@ def test_goaway_fails_what_will_not_be_answered() -> None:
     ],
     ids=["compressed", "two messages", "push", "block interrupted", "continuation of nothing"],
 )
-def test_what_breaks_the_protocol_is_refused(sent: bytes) -> None:
+def test_protocol_violations_are_refused(sent: bytes) -> None:
     connection = opened()
     assert connection.call(BLOCK, b"x") == 1
     with pytest.raises(ProtocolError):

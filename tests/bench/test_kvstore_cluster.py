@@ -1,4 +1,4 @@
-"""Our own cluster as the bench sees it, with a local cluster that is only pretended."""
+"""The kvstore cluster of the benchmarks, with a fake local cluster."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,7 +13,7 @@ from kvstore.local.topology import Topology
 
 
 class FakeLocalCluster:
-    """What LocalCluster shows of itself; `alive` of its nodes run."""
+    """The part of LocalCluster that benchmarks use; `alive` of its nodes run."""
 
     def __init__(self, topology: Topology, folder: str, alive: int) -> None:
         nodes = [SimpleNamespace(client=f"127.0.0.1:{7_400 + i}") for i, _ in enumerate(topology.nodes, 1)]
@@ -47,13 +47,15 @@ def test_a_cluster_is_started_named_and_stopped(monkeypatch: pytest.MonkeyPatch,
         _ = cluster.endpoints
 
 
-def test_a_node_that_ended_spoils_the_measurement(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_node_that_exits_fails_the_measurement(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     fake_cluster(monkeypatch, alive=2)
     with KvstoreCluster(nodes=3, folder=tmp_path) as cluster, pytest.raises(StoreFailed, match="1 of 3"):
         _ = cluster.pids
 
 
-def test_a_node_that_is_to_die_dies_once_and_is_not_missed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_node_that_is_killed_on_purpose_does_not_fail_the_measurement(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     fake_cluster(monkeypatch, alive=3)
     with KvstoreCluster(nodes=3, folder=tmp_path, dead_node=True) as cluster:
         assert cluster.loads_first

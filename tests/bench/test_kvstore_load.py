@@ -1,4 +1,4 @@
-"""The closed loop over a client, with a client in memory that can refuse, forget and fall silent."""
+"""The closed-loop load, with an in-memory client that can refuse calls, lose values or hang."""
 
 import asyncio
 import itertools
@@ -14,7 +14,7 @@ from kvstore.core.errors import Overloaded
 
 
 class Memory:
-    """A database of this process: every third call refused if told so, values forgotten if told so."""
+    """An in-memory database that can refuse every third call, or lose values."""
 
     def __init__(self, refuses: bool = False, forgets: bool = False) -> None:
         self.rows: dict[bytes, bytes] = {}
@@ -48,7 +48,7 @@ class Memory:
 
 
 class Silent(Memory):
-    """Answers nothing, ever."""
+    """Never responds."""
 
     async def _take_part(self) -> None:
         await asyncio.Event().wait()
@@ -101,26 +101,26 @@ async def test_a_get_that_finds_nothing_is_an_error() -> None:
     assert "a get found None" in result.first_error
 
 
-async def test_refused_calls_are_counted_and_the_load_goes_on() -> None:
+async def test_refused_calls_are_counted_and_the_load_continues() -> None:
     result = await measure(Memory(refuses=True), workload(), plan())
     assert result.errors > 0
     assert result.ops > 0
     assert result.first_error == "Overloaded: no room"
 
 
-async def test_a_store_that_forgets_is_not_measured() -> None:
+async def test_a_store_that_loses_values_is_not_measured() -> None:
     await check_read_after_write(Memory(), workload())
     with pytest.raises(LoadFailed, match="read back None"):
         await check_read_after_write(Memory(forgets=True), workload())
 
 
-async def test_silence_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_store_without_responses_ends_the_load(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kvstore_load, "DRAIN_S_MAX", 0.05)
     with pytest.raises(LoadFailed, match="unanswered"):
         await measure(Silent(), workload(), plan())
 
 
-async def test_a_node_that_ends_ends_the_load() -> None:
+async def test_a_node_that_exits_ends_the_load() -> None:
     with pytest.raises(ProcessGone):
         await measure(Memory(), workload(), plan(node_pids=(2**22 + 1,)))
 

@@ -1,4 +1,4 @@
-"""What the transactions do, with a database in memory where somebody else may be faster; and which keys they take."""
+"""The transaction workloads and their keys, with an in-memory database that can report conflicts."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -15,7 +15,7 @@ A, B, C = (letter * 100 for letter in (b"a", b"b", b"c"))
 
 
 class Ledger:
-    """Runs each transaction once more than somebody else is faster, and keeps only what the last try wrote."""
+    """Runs each transaction once more than it conflicts, and keeps only the writes of the last attempt."""
 
     def __init__(self, conflicts: int = 0) -> None:
         self.rows: dict[bytes, bytes] = {}
@@ -34,7 +34,7 @@ class Ledger:
 
 
 class Page:
-    """One try."""
+    """One attempt."""
 
     def __init__(self, rows: dict[bytes, bytes]) -> None:
         self._rows, self.written = rows, dict[bytes, bytes]()
@@ -48,7 +48,7 @@ class Page:
         self.written[key] = value
 
 
-async def test_what_they_write() -> None:
+async def test_the_writes_of_each_workload() -> None:
     db = Ledger()
     db.rows = {b"1": A, b"2": B}
     await commit(db, "", Tally(), transfer, b"1", b"2")

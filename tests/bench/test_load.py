@@ -1,4 +1,4 @@
-"""One measurement from start to stop: the order of things, and how a generator's failure is told."""
+"""One measurement from start to stop: the order of its steps, and the report of a failed generator."""
 
 import json
 import socket
@@ -31,7 +31,7 @@ RESULT = LoadResult(
 
 
 class RecordingStore:
-    """A store that writes down what is done with it, and changes its pids when it settles."""
+    """A store that records the calls to it, and changes its pids when it settles."""
 
     name = "noted"
     generator = "noted.generator"
@@ -46,7 +46,7 @@ class RecordingStore:
         self.pids: tuple[int, ...] = (1, 2)
 
     def lags(self) -> None:
-        """Nobody asks."""
+        """Not called by these tests."""
 
     def settle(self) -> None:
         self.story.append("settle")
@@ -119,7 +119,7 @@ def test_a_generator_that_hangs_is_ended(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def shown(monkeypatch: pytest.MonkeyPatch, *words: str, errors: int = 0) -> tuple[int, str]:
-    """What `bench load` says of a measurement that is only pretended."""
+    """Return the output of `bench load` for a fake measurement."""
     from bench.report import row_of
 
     def fake(_store: Store, requested: Measurement) -> Row:
@@ -151,7 +151,7 @@ def test_the_command_in_json(monkeypatch: pytest.MonkeyPatch) -> None:
     assert reported["machine"]["cores"].isdigit()
 
 
-def test_the_command_for_people(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_command_prints_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
     status, out = shown(monkeypatch, errors=7)
     assert status == 0
     head, row, remark, _facts = out.splitlines()

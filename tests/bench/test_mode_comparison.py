@@ -1,4 +1,4 @@
-"""A leaderless keyspace beside leader mode: which measurements, in which order, and what their ratios say."""
+"""A leaderless keyspace beside leader mode: the measurements, their order and their ratios."""
 
 import json
 from dataclasses import replace
@@ -31,7 +31,7 @@ def row(store: str, op: str = "put", **changed: object) -> Row:
 
 @pytest.fixture
 def measured(monkeypatch: pytest.MonkeyPatch) -> list[KvstoreCluster]:
-    """The clusters that were to be measured, with results that are only pretended."""
+    """Return the clusters that would have been measured; the results are fake."""
     clusters: list[KvstoreCluster] = []
 
     def fake(store: Store, measurement: Measurement) -> Row:
@@ -59,14 +59,14 @@ def test_leader_mode_is_measured_in_the_same_run(measured: list[KvstoreCluster])
     assert [row.ops_per_s_ratio for row in rows] == [1.0, 1.0]
 
 
-def test_a_dead_node_is_measured_beside_the_living(measured: list[KvstoreCluster]) -> None:
+def test_a_cluster_with_a_dead_node_is_measured_too(measured: list[KvstoreCluster]) -> None:
     rows = measure_with_leader_mode(replace(W2, dead_node=True), measurement(), 2, None, lambda _: None)
     assert [row.store for row in rows] == [HEALTHY, DEAD, LEADER]
     assert [store.name for store in measured] == [HEALTHY, DEAD, LEADER, LEADER, DEAD, HEALTHY]
     assert [store.loads_first for store in measured[:3]] == [False, True, False]
 
 
-def test_ratios_are_told_with_what_is_wanted() -> None:
+def test_ratios_are_reported_with_their_targets() -> None:
     rows = [row(HEALTHY, ops_per_s=900.0), row(DEAD, p99_ms=3.0), row(LEADER)]
     assert ratio_lines(replace(W2, dead_node=True), rows) == [
         "put R=1 W=2: 0.90 of leader mode's ops/s, wanted 1",
@@ -74,7 +74,7 @@ def test_ratios_are_told_with_what_is_wanted() -> None:
     ]
 
 
-def test_nothing_is_wanted_where_the_issue_says_nothing() -> None:
+def test_a_ratio_without_a_target_has_none_shown() -> None:
     rows = [row(HEALTHY, "get", ops_per_s=3_000.0), row(LEADER, "get")]
     assert ratio_lines(W2, rows) == ["get R=1 W=2: 3.00 of leader mode's ops/s, wanted 1.5"]
     assert ratio_lines(replace(W2, read=3), rows) == ["get R=3 W=2: 3.00 of leader mode's ops/s"]
@@ -91,7 +91,7 @@ def test_the_command_in_json(measured: list[KvstoreCluster]) -> None:
     assert len(reported["ratios"]) == 2
 
 
-def test_the_command_for_people(measured: list[KvstoreCluster]) -> None:
+def test_the_command_prints_a_table(measured: list[KvstoreCluster]) -> None:
     done = CliRunner().invoke(main, ["load", "--mode", "leaderless"])
     head, ours, leader, ratio, _facts = done.stdout.splitlines()
     assert head.split()[:2] == ["store", "op"]
@@ -114,7 +114,7 @@ def test_what_cannot_be_measured_is_wrong_usage(words: tuple[str, ...], tmp_path
     assert list(tmp_path.iterdir()) == []
 
 
-def test_puts_of_one_disk_are_to_be_half_as_many_again() -> None:
+def test_the_target_for_puts_to_one_disk_is_one_and_a_half_times_leader_mode() -> None:
     alone = Quorums(nodes=3, read=1, write=1, conflicts="siblings", mode="multileader")
     assert alone.settings == {"mode": "multileader", "replicas": 3, "write_quorum": 1, "conflicts": "siblings"}
     (line,) = ratio_lines(alone, [row("multileader", ops_per_s=2_000.0), row(LEADER)])

@@ -1,4 +1,4 @@
-"""How writes spread, measured on real processes for a moment; and what is said of it."""
+"""Replication of multileader writes, measured briefly on real processes, and its report."""
 
 import json
 from pathlib import Path
@@ -34,12 +34,12 @@ def test_lags_and_bytes_of_all_topologies(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-def test_a_leader_that_was_away_catches_up(tmp_path: Path) -> None:
+def test_a_leader_that_was_down_catches_up(tmp_path: Path) -> None:
     caught_up = measure_catch_up(500, 1, 3, tmp_path)
     assert caught_up.ops == 500 and caught_up.seconds > 0
 
 
-def test_what_is_said() -> None:
+def test_the_report() -> None:
     assert str(CaughtUp(ops=100_000, seconds=4.0)) == (
         "after a partition a leader caught up with 100,000 writes in 4.00 s: 25,000 a second, wanted 20,000"
     )
@@ -61,7 +61,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("fake")
-def test_the_command_tells_it_of_puts_to_leaders() -> None:
+def test_the_command_reports_replication_of_puts_to_leaders() -> None:
     done = CliRunner().invoke(main, ["load", "--mode", "multileader", "--keys", "1000"])
     assert done.exit_code == 0 and "writer's leader" in done.stdout
     assert "caught up with 1,000 writes in 2.00 s: 500 a second, wanted 20,000" in done.stdout

@@ -47,7 +47,7 @@ def test_where_quorums_overlap_every_read_is_consistent(
 
 
 @given(trials, levels, st.integers(1, REPLICAS - 1), ways, st.integers(0, 99))
-def test_who_waits_for_more_replicas_is_slower_and_never_less_consistent(
+def test_larger_quorums_are_slower_and_never_less_consistent(
     trial: Trial, level: int, other: int, way: Any, seed: int
 ) -> None:
     fewer, more = way(trial, other, level, Random(seed)), way(trial, other, min(level + 1, REPLICAS), Random(seed))
@@ -57,10 +57,10 @@ def test_who_waits_for_more_replicas_is_slower_and_never_less_consistent(
 
 
 def slowly(trial: Trial, write: int, after_ms: float) -> bool:
-    """Whether a read of one replica finds the write, step by step as the paper tells it.
+    """Return whether a read of one replica finds the write, step by step as in the paper.
 
-    Of answers that are back at the same instant the model does not say which is first: here, as in `of_paper`, that of
-    the replica which was asked first, then of the one that had the write first.
+    The model does not order responses that arrive at the same instant. Here, as in `of_paper`, the replica that was
+    queried first comes first, then the one that had the write first.
     """
     acknowledged = sorted(trial.w[i] + trial.a[i] for i in range(REPLICAS))
     first = min(range(REPLICAS), key=lambda i: (trial.r[i] + trial.s[i], trial.r[i], trial.w[i]))
@@ -69,13 +69,13 @@ def slowly(trial: Trial, write: int, after_ms: float) -> bool:
 
 @given(trials, levels, st.floats(0, 2_000))
 @example(Trial([2.0, 0.0, 0.0], [0.0] * 3, [0.0] * 3, [0.0] * 3), 1, 1.0)
-def test_a_read_is_consistent_from_the_instant_that_is_told(trial: Trial, write: int, after_ms: float) -> None:
+def test_a_read_is_consistent_from_the_predicted_instant(trial: Trial, write: int, after_ms: float) -> None:
     visible = of_paper(trial, 1, write, Random(0)).visible_ms
     if abs(after_ms - visible) > 1e-6:
         assert slowly(trial, write, after_ms) == (after_ms > visible)
 
 
-def test_our_coordinators_are_replicas() -> None:
+def test_kvstore_coordinators_are_replicas() -> None:
     trial = Trial([1.0] * 3, [1.0] * 3, [1.0] * 3, [1.0] * 3)
     reported = [of_ours(trial, 1, 1, Random(seed)) for seed in range(300)]
     assert {(one.write_ms, one.read_ms) for one in reported} == {(0.0, 0.0)}, "nobody else is waited for"
@@ -93,7 +93,7 @@ def test_our_coordinators_are_replicas() -> None:
         (Samples((1.0, 2.0, 6.0)), 3.0),
     ],
 )
-def test_laws_have_the_means_of_the_textbook(law: DelayDistribution, mean: float) -> None:
+def test_distributions_have_their_theoretical_means(law: DelayDistribution, mean: float) -> None:
     rng = Random(7)
     drawn = [law.sample(rng) for _ in range(40_000)]
     assert min(drawn) >= 0
@@ -110,7 +110,7 @@ def test_distant_replicas_are_slower() -> None:
     assert (reported.write_ms, reported.read_ms) == (0.0, 0.0), "our coordinators are the local replicas"
 
 
-def test_a_prediction_is_of_its_seed_and_never_falls() -> None:
+def test_a_prediction_depends_on_its_seed_and_is_monotonic() -> None:
     model = MODELS["LNKD-DISK"]
     one, again, other = (Prediction(model, 1, 1, trials=2_000, seed=seed) for seed in (1, 1, 2))
     reported = [one.consistent_at(after / 2) for after in range(200)]
@@ -151,8 +151,8 @@ def test_the_figures_of_another_program(name: str) -> None:
 
 
 @needs_shared
-def test_delays_that_were_sampled_give_what_their_law_gives() -> None:
-    """The file holds draws from the YMMR laws, a thousand of each kind."""
+def test_sampled_delays_give_the_result_of_their_distribution() -> None:
+    """The file holds a thousand samples of each YMMR distribution."""
     kinds: dict[str, list[float]] = {}
     for line in (SHARED / "generatedyammer.latencymodel").read_text().splitlines():
         kind, _, rest = line.partition(" ")

@@ -12,7 +12,7 @@ from bench.pouchdb_load import Documents
 
 
 class Revisions:
-    """Documents with revisions: who does not name the latest one is refused."""
+    """Documents with revisions. A write that does not name the latest revision is refused."""
 
     def __init__(self) -> None:
         self.documents: dict[str, dict[str, str]] = {}
@@ -64,7 +64,7 @@ def against(server: Revisions, scenario: Callable[[Documents, Documents], Awaita
     asyncio.run(play())
 
 
-def test_who_was_overtaken_writes_again() -> None:
+def test_a_conflicting_write_is_repeated() -> None:
     async def scenario(one: Documents, other: Documents) -> None:
         assert await one.get(b"a") is None
         assert await one.put(b"a", b"\x00\xff") == "1-x" and await one.put(b"a", b"2") == "2-x"
@@ -77,7 +77,7 @@ def test_who_was_overtaken_writes_again() -> None:
     against(Revisions(), scenario)
 
 
-def test_an_error_is_none_of_the_load() -> None:
+def test_a_server_error_is_raised() -> None:
     server = Revisions()
 
     async def scenario(one: Documents, _: Documents) -> None:

@@ -1,4 +1,4 @@
-"""Two real PouchDB servers: skipped where there are none. And what is said where they cannot be had."""
+"""Two real PouchDB servers, skipped if there are none; and the errors when they cannot be installed."""
 
 import shutil
 from pathlib import Path
@@ -16,7 +16,7 @@ needs_pouchdb = pytest.mark.skipif(
 
 @needs_pouchdb
 @pytest.mark.cluster
-def test_what_is_written_at_one_comes_to_the_other(tmp_path: Path) -> None:
+def test_a_write_to_one_server_reaches_the_other(tmp_path: Path) -> None:
     with pouchdb(tmp_path) as program:
         measurement = Measurement(op="put", outstanding=4, seconds=0.5, warmup_s=0.0, key_count=100)
         row = measure(PouchdbPair(program, tmp_path), measurement)
@@ -31,14 +31,14 @@ def program(folder: Path, name: str, text: str) -> None:
     path.chmod(0o755)
 
 
-def test_without_node_it_says_what_to_install(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_missing_node_js_is_reported_with_advice(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(StoreAbsent, match=r"needs node and npm.*apt-get install npm") as reported, pouchdb(None):
         raise AssertionError("there is none")
     assert reported.value.exit_code == 2
 
 
-def test_a_registry_out_of_reach_is_an_error_with_its_words(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_an_unreachable_registry_is_an_error_with_its_output(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("PATH", f"{tmp_path}:/bin")
     program(tmp_path, "node", "true")
     program(tmp_path, "npm", 'echo "getaddrinfo EAI_AGAIN" >&2; exit 1')
@@ -48,7 +48,7 @@ def test_a_registry_out_of_reach_is_an_error_with_its_words(monkeypatch: pytest.
     assert list((tmp_path / "data").iterdir()) == [], "what was installed is gone"
 
 
-def test_a_server_that_ends_is_an_error_with_its_last_words(tmp_path: Path) -> None:
+def test_a_server_that_exits_is_an_error_with_the_end_of_its_log(tmp_path: Path) -> None:
     program(tmp_path, "pouchdb-server", "echo no disk left >&2; exit 1")
     (tmp_path / "data").mkdir()
     with (

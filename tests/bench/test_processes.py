@@ -17,7 +17,7 @@ IGNORES_SIGTERM = (
 
 
 def burn(seconds: float) -> None:
-    """Until this thread has used so much more CPU: how long that takes is the machine's affair."""
+    """Compute until this thread has used this much more CPU time."""
     end = time.thread_time() + seconds
     while time.thread_time() < end:
         sum(range(10_000))
@@ -31,7 +31,7 @@ def test_all_threads_of_a_process_count() -> None:
     assert cpu_seconds([os.getpid()]) - before >= 0.15, "an ended thread still counts"
 
 
-def test_the_machine_is_at_least_as_busy_as_we_are() -> None:
+def test_the_machine_is_at_least_as_busy_as_this_process() -> None:
     before, ours = machine_cpu(), cpu_seconds([os.getpid()])
     burn(0.3)
     spent = machine_cpu().since(before)
@@ -48,7 +48,7 @@ def test_a_process_that_is_gone_is_an_error() -> None:
         cpu_seconds([process.pid])
 
 
-def test_a_deaf_process_is_killed(tmp_path: Path) -> None:
+def test_a_process_that_ignores_sigterm_is_killed(tmp_path: Path) -> None:
     log = tmp_path / "log"
     process = spawn([sys.executable, "-c", IGNORES_SIGTERM], log)
     while "deaf" not in last_lines(log):

@@ -1,4 +1,4 @@
-"""Samples beside a load: from its start to its end, and never none."""
+"""Lag samples are taken from the start to the end of a load, and at least once."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Rows, ratios, tables: the figures people will quote."""
+"""Rows, ratios and tables of reports."""
 
 import json
 from dataclasses import replace
@@ -40,13 +40,13 @@ def row(store: str, ops_per_s: float, **changed: object) -> Row:
     return replace(row_of(store, "put", 64, RESULT), ops_per_s=ops_per_s, **changed)  # type: ignore[arg-type]
 
 
-def test_a_result_in_the_units_people_read() -> None:
+def test_a_result_is_converted_to_readable_units() -> None:
     made = row_of("etcd", "put", 64, RESULT)
     assert (made.ops_per_s, made.p50_ms, made.p99_ms, made.p999_ms) == (10_000.0, 1.5, 4.0, 9.999)
     assert (made.node_cpu_us_per_op, made.client_cpu_us_per_op) == (150.0, 10.0)
 
 
-def test_nothing_done_divides_by_nothing() -> None:
+def test_no_operations_cause_no_division_by_zero() -> None:
     made = row_of("etcd", "put", 64, replace(RESULT, ops=0, calls=0))
     assert (made.ops_per_s, made.node_cpu_us_per_op) == (0.0, 3_000_000.0)
 
@@ -58,7 +58,7 @@ def test_the_median_round_is_shown_whole() -> None:
     assert median_round([row("etcd", 1.0), row("etcd", 2.0)]).ops_per_s == 1.0
 
 
-def test_ratios_are_ours_by_theirs_under_the_same_load() -> None:
+def test_ratios_compare_stores_under_the_same_load() -> None:
     rows = [
         row("kvstore", 20_000.0, p50_ms=0.75),
         row("etcd", 10_000.0),

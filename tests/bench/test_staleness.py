@@ -1,4 +1,4 @@
-"""Reads of whole nodes in the simulator: as stale as the model says, and never where quorums overlap."""
+"""Reads of whole nodes in the simulator: as stale as the model predicts, and never where quorums overlap."""
 
 import json
 from dataclasses import replace
@@ -39,8 +39,8 @@ def test_where_quorums_overlap_no_read_is_stale(read: int, write: int) -> None:
     assert (point.after_ms, point.measured, point.predicted, point.of_paper) == (0.0, 1.0, 1.0, 1.0)
 
 
-def test_what_takes_how_long_is_seen_to_the_microsecond() -> None:
-    """The write is at the others 20 ms after it is acknowledged by the one that took it."""
+def test_delays_are_exact_to_the_microsecond() -> None:
+    """The write reaches the other replicas 20 ms after its coordinator has acknowledged it."""
     before, after = SimulatedStore(fixed(20, 1, 1, 1), 1, 1, seed=1).consistent([19.999, 20.001], reads=100)
     assert before < 0.6 and after == 1.0
 
@@ -63,7 +63,7 @@ def test_the_same_seed_measures_the_same() -> None:
     assert reported(1) == reported(1) != reported(2)
 
 
-def test_reads_that_are_never_answered_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unanswered_reads_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("bench.staleness.REQUEST_TIMEOUT_MS", 5_000)
     with pytest.raises(SimulationFailed, match=r"a write ended with|never answered"):
         SimulatedStore(fixed(20_000, 1, 1, 1), 1, 2, seed=1).consistent([0.0], reads=1)

@@ -1,4 +1,4 @@
-"""What `bench txn` asks for and says, with results that are only pretended; and on real processes for a moment."""
+"""The plans and output of `bench txn`, with fake results, and briefly on real processes."""
 
 import json
 from dataclasses import replace
@@ -38,7 +38,8 @@ class FakeStore(SimpleNamespace):
 
 @pytest.fixture
 def requested(monkeypatch: pytest.MonkeyPatch) -> list[LoadPlan]:
-    """What the generators were told. Transfers have half the throughput of puts, between partitions a fifth."""
+    """Return the plans given to the generators. Transfers have half the throughput of puts, between partitions a fifth.
+    """
     plans: list[LoadPlan] = []
     ops = {"transfer": 500, "transfer-apart": 200}
 
@@ -52,7 +53,7 @@ def requested(monkeypatch: pytest.MonkeyPatch) -> list[LoadPlan]:
 
 
 @pytest.mark.cluster
-def test_every_scene_on_real_processes(tmp_path: Path) -> None:
+def test_every_scenario_on_real_processes(tmp_path: Path) -> None:
     rows = measure_scenarios(SCENARIOS, ASK, 1, tmp_path, lambda _: None)
     assert list(rows) == [scenario.name for scenario in SCENARIOS]
     for row in rows.values():
@@ -79,7 +80,7 @@ def test_hot_keys_are_some_of_those_that_were_loaded(requested: list[LoadPlan]) 
     ]
 
 
-def test_ratios_are_told_with_what_is_wanted(requested: list[LoadPlan]) -> None:
+def test_ratios_are_reported_with_their_targets(requested: list[LoadPlan]) -> None:
     rows = measure_scenarios(SCENARIOS, ASK, 1, None, lambda _: None)
     head, cells = cost_table(rows)
     assert head[-2:] == ["÷ put", "wanted"]
@@ -91,7 +92,7 @@ def test_ratios_are_told_with_what_is_wanted(requested: list[LoadPlan]) -> None:
     assert cells[-1] == ["pessimistic, 10 hot keys", "1,000", "1.00", "2.00", "0.250"]
 
 
-def test_nothing_is_divided_by_nothing() -> None:
+def test_zero_throughput_causes_no_division_by_zero() -> None:
     rows = {scenario.name: row_of(scenario.name, scenario.op, 8, replace(RESULT, ops=0)) for scenario in SCENARIOS}
     assert cost_table(rows)[1][1][-2:] == ["–", "–"]
     assert contention_table(rows)[1][0][-1] == "–"

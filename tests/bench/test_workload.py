@@ -1,4 +1,4 @@
-"""What the generators are told, what they draw, and when the window counts."""
+"""Load plans, the requests drawn from them, and the measurement window."""
 
 import itertools
 import os
@@ -32,12 +32,12 @@ def test_a_plan_survives_the_command_line() -> None:
         {"op": "transfer-apart", "partitions": 1},
     ],
 )
-def test_a_plan_that_makes_no_sense_is_not_built(changed: dict[str, object]) -> None:
+def test_an_invalid_plan_is_refused(changed: dict[str, object]) -> None:
     with pytest.raises(ValueError):
         plan(**changed)
 
 
-def test_keys_and_values_have_the_sizes_promised() -> None:
+def test_keys_and_values_have_the_configured_sizes() -> None:
     workload = Workload("put", 1_000, seed=3)
     for key, value in itertools.islice(workload.operations(), 2_000):
         assert len(key) == 16
@@ -45,7 +45,7 @@ def test_keys_and_values_have_the_sizes_promised() -> None:
         assert len(value) == 100
 
 
-def test_the_same_seed_asks_the_same() -> None:
+def test_the_same_seed_draws_the_same_requests() -> None:
     def requested(seed: int) -> list[object]:
         return list(itertools.islice(Workload("mixed", 500, seed).operations(), 50))
 
@@ -58,7 +58,7 @@ def test_mixed_is_half_puts() -> None:
     assert 1_800 < puts < 2_200, "a fixed seed: 6 standard deviations wide"
 
 
-def test_hot_keys_are_drawn_by_the_zipfian_law() -> None:
+def test_hot_keys_follow_the_zipfian_distribution() -> None:
     workload = Workload("rmw", 10, seed=1, skew=1.0)
     drawn = Counter(workload.key() for _ in range(20_000))
     for number in range(1, 10):
@@ -83,7 +83,7 @@ def test_every_key_is_loaded_once() -> None:
     assert keys == [b"key:%012d" % number for number in range(250)]
 
 
-def test_the_window_counts_what_ends_inside() -> None:
+def test_the_window_counts_operations_that_end_inside_it() -> None:
     window = Window(plan(warmup_s=1.0, node_pids=(os.getpid(),)))
     window.begin(0)
     for now, latency_us in ((S // 2, 1), (S, 10), (2 * S, 20), (3 * S - 1, 30), (3 * S, 5), (4 * S, 6)):

@@ -49,7 +49,7 @@ def version(number: int) -> Version:
 
 @dataclass
 class Store:
-    """What all views of one fake client share."""
+    """The state that all views of one fake client share."""
 
     keyspaces: dict[str, dict[bytes, tuple[bytes, Version]]] = field(default_factory=lambda: {"default": {}})
     writes: int = 0
@@ -61,11 +61,11 @@ class Store:
     expiries: dict[bytes, datetime | None] = field(default_factory=dict)
     outcomes: dict[str, Outcome] = field(default_factory=dict)
     leaderless: dict[str, Any] = field(default_factory=dict)
-    """What `explain` says of every keyspace."""
+    """The result of `explain` for every keyspace."""
     comparisons: list[RepairResult] = field(default_factory=list)
     scrubbings: list[ScrubResult] = field(default_factory=list)
     objections: dict[str, str] = field(default_factory=dict)
-    """To collecting a tombstone."""
+    """Reasons why a tombstone is not collected."""
     forgotten: list[str] = field(default_factory=list)
     """Offline leaders."""
     holds_level: list[bool] = field(default_factory=list)

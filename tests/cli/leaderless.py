@@ -1,4 +1,4 @@
-"""A command line on a keyspace of any mode: the real client, over links to the client tests' fake cluster."""
+"""A command line on a keyspace of any mode: the real client, connected to the fake cluster of the client tests."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -33,4 +33,4 @@ class _SharedClient:
         return getattr(self._db, name)
 
     def close(self) -> None:
-        """Whoever made it closes it."""
+        """The test that created the client closes it."""

@@ -16,7 +16,7 @@ class SharedClient:
         return getattr(self._db, name)
 
     def close(self) -> None:
-        """It is for the next command, too."""
+        """Keep the client open for the next command."""
 
 
 def command_line_on(db: kvstore.Client) -> CommandLine:

@@ -1,4 +1,4 @@
-"""Output that nobody takes: writes go on, and the exit code is that of the command, or says that output is missing."""
+"""Output without a reader: writes continue, and the exit code is that of the command, or reports missing output."""
 
 import io
 import os
@@ -19,7 +19,7 @@ PAIRS = b"nonsense\n" * 3_000 + b"".join(b'{"key":"%d","value":""}\n' % number f
 
 @contextmanager
 def closed_pipe() -> Iterator[BinaryIO]:
-    """What `| head` leaves behind."""
+    """A pipe without a reader, as after `| head`."""
     read, write = os.pipe()
     os.close(read)
     with os.fdopen(write, "wb") as file:
@@ -37,7 +37,7 @@ def kvstore() -> CommandLine:
     return CommandLine()
 
 
-def test_an_import_goes_on_when_its_messages_are_not_read(kvstore: CommandLine) -> None:
+def test_an_import_continues_when_its_messages_are_not_read(kvstore: CommandLine) -> None:
     for taken in (closed_pipe, full_disk):
         kvstore.client.rows.clear()
         with taken() as out:
@@ -46,7 +46,7 @@ def test_an_import_goes_on_when_its_messages_are_not_read(kvstore: CommandLine) 
         assert len(kvstore.client.rows) == 5_000
 
 
-def test_a_script_goes_on_when_its_output_is_not_read(kvstore: CommandLine) -> None:
+def test_a_script_continues_when_its_output_is_not_read(kvstore: CommandLine) -> None:
     script = b"put a 1\nget a\n\\? \nget a | cat\n3 get a\nput b 2\ntxnn\n"
     with closed_pipe() as out:
         terminal, err = Terminal(io.BytesIO(script), out, io.BytesIO()), io.BytesIO()
@@ -56,7 +56,7 @@ def test_a_script_goes_on_when_its_output_is_not_read(kvstore: CommandLine) -> N
     assert err.getvalue().startswith(b"error: no such command")
 
 
-def test_what_an_exit_code_says(kvstore: CommandLine) -> None:
+def test_exit_codes_with_a_closed_output(kvstore: CommandLine) -> None:
     kvstore("put", "a", "1")
     cases = (
         (closed_pipe, ["put", "b", "1"], 0, b""),

@@ -1,4 +1,4 @@
-"""What all reports say together: nodes, partitions, lags, problems."""
+"""The combined status reports: nodes, partitions, lags, problems."""
 
 from typing import Any
 
@@ -37,7 +37,7 @@ def test_a_node_that_does_not_answer() -> None:
     assert view.under_replicated == 1
 
 
-def test_a_silent_node_nobody_misses_is_still_named() -> None:
+def test_a_node_without_a_report_is_listed_even_if_no_peer_reports_it_down() -> None:
     view = combine_reports([report("n1"), report("n2"), silent("n3")], healthy=False)
     assert view.problems == (("n3", "does not answer"),)
 
@@ -63,23 +63,23 @@ def test_a_follower_that_lags_is_counted_by_its_leader() -> None:
     assert combine_reports([first, report("n2"), report("n3")], healthy=True).data[0].lag == 5
 
 
-def test_a_node_that_runs_and_is_not_ready_is_up_all_the_same() -> None:
+def test_a_running_node_that_is_not_ready_counts_as_up() -> None:
     view = combine_reports([report("n1", ready=False), silent("n2")], healthy=False)
     assert ([node.state for node in view.nodes], view.up) == (["not ready", "DOWN"], 1)
 
 
-def test_nodes_stand_in_the_order_of_their_numbers() -> None:
+def test_nodes_are_sorted_by_number() -> None:
     view = combine_reports([silent(name) for name in ("n10", "n2", "b", "n1", "2")], healthy=False)
     assert [node.id for node in view.nodes] == ["2", "b", "n1", "n2", "n10"]
 
 
-def test_nobody_answers() -> None:
+def test_no_node_answers() -> None:
     view = combine_reports([silent("n1")], healthy=False)
     assert (view.cluster, view.up, view.partitions) == ("?", 0, ())
 
 
 def leaderless(node: str, **changed: Any) -> dict[str, Any]:
-    """The same report with one leaderless group besides; its log is the node's own."""
+    """Return the same report with one more group, a leaderless one; its log is the node's own."""
     group = {
         "group": 2, "keyspace": "carts", "partition": 0, "leader": None, "role": "replica", "term": 0, "commit": 5,
         "applied": 5 + int(node[1:]), "followers": [], "standing": "voter", "mode": "leaderless",
@@ -90,7 +90,7 @@ def leaderless(node: str, **changed: Any) -> dict[str, Any]:
     return whole
 
 
-def test_a_leaderless_partition_needs_nobody_who_leads() -> None:
+def test_a_leaderless_partition_needs_no_leader() -> None:
     view = combine_reports([leaderless(node) for node in NODES], healthy=True)
     carts = view.data[0]
     assert (carts.keyspace, carts.state, carts.up, carts.down) == ("carts", "ok", NODES, ())
@@ -100,7 +100,7 @@ def test_a_leaderless_partition_needs_nobody_who_leads() -> None:
     )
 
 
-def test_a_multileader_partition_tells_its_topology() -> None:
+def test_a_multileader_partition_shows_its_topology() -> None:
     star = {"mode": "multileader", "topology": "star", "hub": "n2"}
     assert combine_reports([leaderless(node, **star) for node in NODES], healthy=True).data[0].topology == "star n2"
     reports = [leaderless("n1", **star | {"hub": "n1"}), leaderless("n2", **star)]
@@ -121,7 +121,7 @@ def test_a_leaderless_partition_without_all_replicas_and_the_hints_for_them() ->
     assert view.under_replicated == 1
 
 
-def test_a_node_is_as_suspect_as_any_that_hears_it_says() -> None:
+def test_the_suspicion_of_a_node_is_the_highest_that_a_peer_reports() -> None:
     first, second = report("n1"), report("n2")
     first["peers"]["n3"]["suspicion"], second["peers"]["n3"]["suspicion"] = 4.2, 0.3
     view = combine_reports([first, second, report("n3")], healthy=True)
@@ -131,7 +131,7 @@ def test_a_node_is_as_suspect_as_any_that_hears_it_says() -> None:
     assert combine_reports([{**first, "hedged": {"asked": 7}}, second], healthy=True).nodes[0].hedged == 7
 
 
-def test_hints_that_a_node_keeps_as_a_guest_count_too() -> None:
+def test_hints_of_fallback_nodes_count_too() -> None:
     kept = {"waiting": {"n3": 4}, "kept": {"n3": 2, "n2": 1}, "returned": 9, "dropped": 0, "refused": 0}
     view = combine_reports([{**leaderless("n1", hints={"n3": 4}), "hints": kept}, leaderless("n2")], healthy=False)
     assert [node.hints for node in view.nodes] == [7, 0]

@@ -1,4 +1,4 @@
-"""What the Tab key offers in the shell."""
+"""Completion in the shell."""
 
 from pathlib import Path
 
@@ -68,7 +68,7 @@ def test_candidates(text: str, expected: list[str] | None) -> None:
         assert sorted(found) == sorted(expected)
 
 
-def test_candidates_replace_what_was_begun() -> None:
+def test_candidates_replace_the_typed_prefix() -> None:
     assert [found.start for found in candidates(REGISTRY, "get us", NAMES)] == [4]
     assert [found.start for found in candidates(REGISTRY, 'get "two', NAMES)] == [4]
 

@@ -1,4 +1,4 @@
-"""The names of what a command is connected to."""
+"""Names of the cluster and keyspace that a command is connected to."""
 
 from typing import cast
 
@@ -33,7 +33,7 @@ def test_views_take_keyspace_and_levels(client: FakeClient, here: Connection) ->
     assert client.store.requested == [("carts", {"consistency": "leader"})]
 
 
-def test_names_are_asked_once(client: FakeClient, here: Connection) -> None:
+def test_names_are_fetched_once(client: FakeClient, here: Connection) -> None:
     assert (here.cluster_name(), here.keyspace_name(Settings()), here.mode_of("default")) == (
         "fake",
         "default",
@@ -87,7 +87,7 @@ def test_of_several_local_clusters_the_one_that_is_taken_is_named(monkeypatch: p
     assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)) == ""
 
 
-def test_connecting_fails_fast_where_nobody_listens() -> None:
+def test_connecting_to_a_closed_port_fails_fast() -> None:
     with pytest.raises(NotConnected):
         connect(Settings(cluster="kv://127.0.0.1:1", timeout=20.0))
     assert connection.HEALTH_TIMEOUT_S < 5

@@ -16,7 +16,7 @@ def kvstore() -> CommandLine:
     return CommandLine()
 
 
-def test_options_stand_before_or_after_the_verb(kvstore: CommandLine) -> None:
+def test_options_may_precede_or_follow_the_verb(kvstore: CommandLine) -> None:
     kvstore("put", "61", "v", "--key-format", "hex")
     for words in (
         ["-o", "json", "--key-format=hex", "get", "61"],
@@ -92,7 +92,9 @@ USAGE = [
 
 
 @pytest.mark.parametrize(("words", "output"), USAGE, ids=[" ".join(words) for words, _ in USAGE])
-def test_wrong_usage_ends_with_2_and_says_what_is_right(kvstore: CommandLine, words: list[str], output: str) -> None:
+def test_wrong_usage_exits_with_2_and_shows_the_right_usage(
+    kvstore: CommandLine, words: list[str], output: str
+) -> None:
     run = kvstore(*words)
     assert run.code == 2
     assert run.out == b""
@@ -114,7 +116,7 @@ def test_every_error_ends_with_its_exit_code(kvstore: CommandLine, code: str) ->
 
 
 @pytest.mark.parametrize("code", sorted(BY_CODE))
-def test_reading_leaves_no_question(kvstore: CommandLine, code: str) -> None:
+def test_a_failed_read_is_not_reported_as_maybe_applied(kvstore: CommandLine, code: str) -> None:
     kvstore.client.store.error = BY_CODE[code]("something happened")
     run = kvstore("get", "a")
     assert run.code == BY_CODE[code].exit_code
@@ -151,7 +153,7 @@ def test_help_needs_no_cluster(kvstore: CommandLine) -> None:
     assert kvstore("help", "begin").text.startswith("Only in the shell:\n\nbegin [LEVEL|STRATEGY...]\n")
 
 
-def test_help_for_people_has_headings_in_bold(kvstore: CommandLine) -> None:
+def test_help_on_a_terminal_has_bold_headings(kvstore: CommandLine) -> None:
     assert "\x1b[1mdata\x1b[0m" in kvstore("help", is_terminal=True, color=True).text
     assert "\x1b[1mdata\x1b[0m" in kvstore("--help", is_terminal=True, color=True).text
     assert "\x1b" not in kvstore("help", "--no-color", is_terminal=True, color=True).text
@@ -204,7 +206,9 @@ def test_a_reader_that_went_away_is_no_error(kvstore: CommandLine) -> None:
         terminal.print_line("what is written at exit finds a place")
 
 
-def test_ctrl_c_during_a_write_leaves_a_question(kvstore: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ctrl_c_during_a_write_reports_an_unknown_outcome(
+    kvstore: CommandLine, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def interrupt(*_: object, **__: object) -> None:
         raise KeyboardInterrupt
 
@@ -223,7 +227,7 @@ def test_arguments_are_bytes(kvstore: CommandLine) -> None:
     assert kvstore("scan").text == "caf\\xe9\tx\n"
 
 
-def test_main_hands_over_the_words_of_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_main_passes_on_the_arguments_of_the_process(monkeypatch: pytest.MonkeyPatch) -> None:
     from kvstore import cli
     from kvstore.cli import entry_point
 

@@ -1,4 +1,4 @@
-"""What is said when something went wrong."""
+"""Error messages and their advice."""
 
 import io
 
@@ -35,13 +35,13 @@ def test_remedies_are_for_errors_that_exist() -> None:
 
 @pytest.mark.parametrize("code", sorted(BY_CODE))
 def test_every_error_has_a_remedy(code: str) -> None:
-    """Only a key that is not there needs no advice."""
+    """Only a missing key needs no advice."""
     assert bool(remedy_for(BY_CODE[code]("x"))) == (BY_CODE[code] is not NotFound)
 
 
-def test_a_class_without_a_line_has_its_parents() -> None:
+def test_a_class_without_a_remedy_inherits_that_of_its_parent() -> None:
     class Busier(BY_CODE["Overloaded"], definite=True):  # type: ignore[misc,name-defined]
-        """Even busier."""
+        """A subclass without a remedy of its own."""
 
     try:
         assert remedy_for(Busier("x")) == REMEDIES["Overloaded"]
@@ -49,7 +49,7 @@ def test_a_class_without_a_line_has_its_parents() -> None:
         del BY_CODE["Busier"]
 
 
-def test_a_command_may_know_better() -> None:
+def test_a_command_can_override_a_remedy() -> None:
     verify, where = REGISTRY.get("node", "verify"), REGISTRY.get("where")
     assert "check-config" in remedy_for(ConfigError("x"), verify)
     assert remedy_for(NotReady("x"), verify) == REMEDIES["NotReady"]
@@ -59,12 +59,12 @@ def test_a_command_may_know_better() -> None:
     assert remedy_for(InvalidRequest("x")) == "see: kvstore help"
 
 
-def test_a_sentence_that_says_it_already_is_not_repeated() -> None:
+def test_a_remedy_that_the_message_contains_is_not_repeated() -> None:
     output = "the node starts; nothing was written"
     assert error_lines(NotReady(output), PUT)[0] == output
 
 
-def test_doubt_is_said_with_the_question_that_settles_it() -> None:
+def test_an_unknown_outcome_names_the_command_that_resolves_it() -> None:
     error = DeadlineExceeded("no answer within 5 s", operation="c-9")
     assert error_lines(error, PUT)[:2] == [
         "no answer within 5 s. The write may have happened.",
@@ -80,7 +80,7 @@ def test_verbose_names_the_error_and_its_facts() -> None:
     assert kvstore("get", "k", "-v").err.endswith("\n  ConflictError key=k\n")
 
 
-def test_errors_are_red_only_where_somebody_sees_it() -> None:
+def test_errors_are_red_only_on_a_terminal() -> None:
     for is_terminal in (True, False):
         err = io.BytesIO()
         terminal = Terminal(io.BytesIO(), io.BytesIO(), err, stderr_is_terminal=is_terminal, color=True)
@@ -88,12 +88,12 @@ def test_errors_are_red_only_where_somebody_sees_it() -> None:
         assert (err.getvalue() == b"\x1b[31;1merror:\x1b[0m no\n  do\n") == is_terminal
 
 
-def test_an_error_without_words_has_its_name() -> None:
+def test_an_error_without_a_message_shows_its_name() -> None:
     assert error_lines(KvError(" "))[0] == "KvError"
 
 
 @pytest.mark.parametrize("key", [b"a", b"it's", b'"q"', b"both ' and \"", b"caf\xe9 \\ b'x'", "Grüße".encode(), b"\n"])
-def test_a_key_is_never_shown_as_python_has_it(key: bytes) -> None:
+def test_a_key_is_never_shown_as_a_python_literal(key: bytes) -> None:
     shown = printable(key)
     for error in (LockHeld(f"{key!r} is held by x", key=key), InvalidRequest(f"twice in a batch: {key!r}")):
         (first, *_) = error_lines(error)

@@ -1,4 +1,4 @@
-"""The line about time and acknowledgements, and what becomes of errors while a result is shown."""
+"""The footer with time and acknowledgements, and errors that occur while a result is printed."""
 
 from collections.abc import Iterator
 
@@ -38,7 +38,7 @@ def test_an_error_in_the_middle_of_a_stream_ends_it_with_its_code(monkeypatch: p
     assert run.err.startswith("error: the node is gone\n")
 
 
-def test_stale_reads_say_where_they_come_from(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stale_reads_name_their_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     from dataclasses import replace
 
     from tests.cli import fake_client

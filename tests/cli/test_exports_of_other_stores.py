@@ -38,7 +38,7 @@ def read(data: bytes) -> list[Pair | BadLine | Note]:
 
 
 def read_export(name: str, expiring: bytes = b"") -> tuple[dict[bytes, Any], list[str]]:
-    """Return the values, decoded if they are JSON, and what is said about the file. One key expires."""
+    """Return the values, decoded if they are JSON, and the notes about the file. One key expires."""
     values, texts = {}, []
     for entry in read((EXPORTS / name).read_bytes()):
         if isinstance(entry, Pair):

@@ -1,4 +1,4 @@
-"""Import and export files: what was written is read back, and what is wrong is named by its line."""
+"""Import and export files: exported data is read back, and errors name their line."""
 
 import gzip
 import io
@@ -67,7 +67,7 @@ def test_csv_looks_like_this() -> None:
     assert written.decode() == 'key,value\nuser:1,"{""a"": 1}"\nk,"{""b64"":""/w==""}"\n'
 
 
-def test_other_json_stands_for_its_text() -> None:
+def test_other_json_values_are_imported_as_their_text() -> None:
     line = b'{"key": "k", "value": {"name": "Ada", "age": 36}}\n'
     assert read(line, "jsonl") == [Pair(1, b"k", b'{"name":"Ada","age":36}')]
 

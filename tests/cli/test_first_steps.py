@@ -100,12 +100,12 @@ def test_a_pattern_is_no_prefix() -> None:
     assert kvstore("scan", "user:*").err == ""
 
 
-def test_help_has_what_is_particular_before_the_general_options() -> None:
+def test_help_lists_specific_options_before_global_ones() -> None:
     page = CommandLine()("help", "get").text
     assert page.index("--as-of") < page.index("examples") < page.index("global options")
 
 
-def test_history_is_never_rounded_to_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_history_duration_is_never_rounded_to_zero(monkeypatch: pytest.MonkeyPatch) -> None:
     from tests.cli.fake_client import FakeClient
 
     made: list[Any] = []
@@ -193,6 +193,6 @@ def test_folders_of_others_are_left_alone(tmp_path: Path) -> None:
     [("./data", True), (".", True), ("~/kv", True), ("a/b", True), ("/a:b", True), ("demo", False),
      ("kv://h/carts", False), ("h:7401/carts", False), ("h:7401", False)],
 )  # fmt: skip
-def test_what_names_a_folder(where: str, expected: bool) -> None:
+def test_arguments_that_name_a_folder(where: str, expected: bool) -> None:
     assert connection.is_folder is is_folder
     assert is_folder(where) == expected

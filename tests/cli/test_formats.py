@@ -1,4 +1,4 @@
-"""Cells: what goes out can come back, and numbers look as people expect."""
+"""Cells: formatted values can be parsed again, and numbers are readable."""
 
 import csv
 import io
@@ -17,13 +17,13 @@ ANY = st.binary() | st.text(st.characters(codec="utf-8")).map(str.encode)
 
 @given(ANY)
 @example(b'{"b64":"AA=="}')
-def test_bytes_come_back_from_json_and_csv(data: bytes) -> None:
+def test_bytes_round_trip_through_json_and_csv(data: bytes) -> None:
     assert formats.bytes_from(msgspec.json.decode(msgspec.json.encode(formats.json_bytes(data)))) == data
     assert formats.bytes_from_csv(formats.csv_bytes(data)) == data
 
 
 @given(ANY, st.sampled_from(formats.KEY_FORMATS))
-def test_keys_come_back_from_every_key_format(key: bytes, key_format: str) -> None:
+def test_keys_round_trip_through_every_key_format(key: bytes, key_format: str) -> None:
     if key_format == "text":
         assert formats.key_from(key.decode("utf-8", "surrogateescape"), "text") == key
     else:
@@ -31,7 +31,7 @@ def test_keys_come_back_from_every_key_format(key: bytes, key_format: str) -> No
 
 
 @given(st.lists(st.text(st.characters(codec="utf-8")), min_size=1))
-def test_any_reader_of_csv_understands_our_rows(cells: list[str]) -> None:
+def test_a_standard_csv_reader_parses_the_rows(cells: list[str]) -> None:
     text = formats.csv_row(cells).decode()
     assert list(csv.reader(io.StringIO(text, newline=""))) == [cells]
 
@@ -67,7 +67,7 @@ def test_cells(shape: Shape, cell: object, people: str, lines: str, in_csv: str,
     assert formats.for_programs(column, cell, "text") == programs
 
 
-def test_times_are_local_for_people_and_utc_for_programs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_times_are_local_on_a_terminal_and_utc_in_documents(monkeypatch: pytest.MonkeyPatch) -> None:
     column, cell = Column("x", Shape.TIME), 1_700_000_000_123
     assert formats.for_programs(column, cell, "text") == "2023-11-14T22:13:20.123Z"
     assert formats.for_people(column, cell, "text").endswith(".123")

@@ -1,4 +1,4 @@
-"""Global options and what their texts mean."""
+"""Global options and the parsing of their values."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from kvstore.cli.registry import Kind, Option
 
 
 @pytest.mark.parametrize(("wrong", "convert"), [("-3", number_from), ("1.5", number_from), ("maybe", flag_from)])
-def test_nonsense_is_named(wrong: str, convert: object) -> None:
+def test_an_invalid_value_is_named(wrong: str, convert: object) -> None:
     assert callable(convert)
     with pytest.raises(ValueError, match=wrong):
         convert(wrong)
@@ -19,7 +19,7 @@ def test_settings_from_variables() -> None:
     assert Settings.from_environment({}) == Settings()
 
 
-def test_what_was_given_wins() -> None:
+def test_an_option_overrides_a_variable() -> None:
     assert Settings(output="json", quiet=True).with_given({"output": "csv", "quiet": None, "other": 1}) == Settings(
         output="csv", quiet=True
     )

@@ -1,4 +1,4 @@
-"""Words of a shell line: what is quoted comes back, what is open waits, what is wrong is named."""
+"""The lexer of the shell: quoting round-trips, incomplete lines wait for more, and errors are explained."""
 
 import pytest
 from hypothesis import example, given
@@ -24,14 +24,14 @@ def words(text: str) -> list[str]:
 
 @given(st.lists(st.binary(), min_size=1))
 @example([b"-x", b"@file", b"<<END", b"|", b"it's", b"{", b"", b"#", b"\\", b" "])
-def test_quoted_words_come_back(datas: list[bytes]) -> None:
+def test_quoted_words_round_trip(datas: list[bytes]) -> None:
     line = split(" ".join(map(quote, datas)))
     assert [word.data for word in line.words] == datas
     assert line.pipe is None
 
 
 @given(st.text(st.characters(codec="utf-8")))
-def test_text_in_double_quotes_comes_back(text: str) -> None:
+def test_text_in_double_quotes_round_trips(text: str) -> None:
     assert words(f'"{escape(text.encode(), special=chr(34))}"') == [text]
 
 
@@ -43,7 +43,7 @@ def test_escaped_bytes_are_one_printable_line(data: bytes) -> None:
 
 
 @given(st.text())
-def test_any_line_is_words_or_a_named_reason(text: str) -> None:
+def test_any_line_gives_words_or_a_known_error(text: str) -> None:
     try:
         split(text)
     except (QuotingError, IncompleteInput) as reason:
@@ -103,7 +103,7 @@ def test_pipes(text: str, command: list[str], pipe: str | None) -> None:
         ("put k <<END", "a line with END alone"),
     ],
 )
-def test_open_lines_say_what_would_close_them(text: str, waiting_for: str) -> None:
+def test_incomplete_lines_name_the_missing_delimiter(text: str, waiting_for: str) -> None:
     with pytest.raises(IncompleteInput) as unfinished:
         split(text)
     assert unfinished.value.missing == waiting_for
@@ -118,7 +118,7 @@ def test_open_lines_say_what_would_close_them(text: str, waiting_for: str) -> No
         ("put k <<END\nEND\nmore", "no text may follow"),
     ],
 )
-def test_wrong_lines_say_why(text: str, reason: str) -> None:
+def test_invalid_lines_give_the_reason(text: str, reason: str) -> None:
     with pytest.raises(QuotingError, match=reason.replace("\\", "\\\\")):
         split(text)
 
@@ -159,7 +159,7 @@ def test_half_typed_lines(text: str, before: list[str], begun: str, quoted: str)
     )
 
 
-def test_behind_a_pipe_nothing_is_ours() -> None:
+def test_text_after_a_pipe_is_not_parsed() -> None:
     assert parse_partial("get a | jq .na").piped
 
 

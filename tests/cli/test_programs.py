@@ -1,4 +1,4 @@
-"""Programs of the user: all of them end when kvstore does, and a terminal is theirs while they run."""
+"""Programs of the user: all of them end when kvstore does, and they own the terminal while they run."""
 
 import os
 import pty
@@ -45,7 +45,7 @@ def pids_in(folder: Path) -> list[int]:
 
 
 def runs(pid: int) -> bool:
-    """A zombie that nothing waits for does not run."""
+    """A zombie counts as ended."""
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] not in "ZX"
     except OSError:
@@ -81,7 +81,7 @@ def test_all_programs_have_ended_when_the_time_is_up(tmp_path: Path) -> None:
         assert not any(map(runs, pids))
 
 
-def test_what_a_command_leaves_in_the_background_goes_on(tmp_path: Path) -> None:
+def test_background_programs_of_a_command_keep_running(tmp_path: Path) -> None:
     code, output = run_line(f"cd {tmp_path}; sleep 60 > /dev/null & echo $!; exit 3", captured=True)
     assert code == 3 and runs(int(output))
     os.kill(int(output), signal.SIGKILL)
@@ -97,8 +97,8 @@ def test_a_line_has_its_input_and_output() -> None:
         running.wait()
 
 
-def test_a_program_can_read_the_terminal_and_ctrl_c_is_for_it() -> None:
-    """As `kvstore lock x -- bash` has it: kvstore stands between a terminal and an interactive program."""
+def test_a_program_can_read_the_terminal_and_receives_ctrl_c() -> None:
+    """As in `kvstore lock x -- bash`: kvstore is between a terminal and an interactive program."""
     script = "trap 'echo caught' INT; read a; echo got $a; until read b; do :; done; echo got $b"
     pid, terminal = pty.fork()
     if pid == 0:

@@ -1,4 +1,4 @@
-"""One definition makes four things: click's parser, help, completion and the shell. They must agree."""
+"""Click's parser, help, completion and the shell are derived from one definition, and agree."""
 
 from dataclasses import replace
 
@@ -21,7 +21,7 @@ IN_SHELL = pytest.mark.parametrize("command", list(REGISTRY.at(Availability.SHEL
 
 
 @ALL
-def test_every_command_says_what_it_does(command: Command) -> None:
+def test_every_command_has_a_summary(command: Command) -> None:
     assert command.summary
     assert not command.summary.endswith(".")
     assert command.section in helping.SECTIONS
@@ -39,7 +39,7 @@ def test_the_syntax_names_every_word_and_option(command: Command) -> None:
 
 
 @IN_CLI
-def test_click_knows_what_the_registry_says(command: Command) -> None:
+def test_click_has_the_options_of_the_registry(command: Command) -> None:
     program: click.Command = Verbs(REGISTRY, lambda *_: 0)
     for name in command.path:
         assert isinstance(program, click.Group)
@@ -96,7 +96,7 @@ def test_the_shell_completes_every_command_and_option(command: Command) -> None:
 
 @ALL
 def test_examples_parse(command: Command) -> None:
-    """What help shows can be typed."""
+    """Every example in help is a valid command."""
     for example in command.examples:
         line = example.line.split(" > ")[0].split(" < ")[0]
         words = split(line).words
@@ -116,7 +116,7 @@ def test_every_global_option_has_a_variable() -> None:
         assert option.variables[0] == f"KVSTORE_{option.name.upper()}"
 
 
-def test_verbs_of_later_steps_are_absent() -> None:
+def test_unimplemented_verbs_are_absent() -> None:
     heads = {command.path[0] for command in COMMANDS}
     assert not heads & {"trace", "chaos", "demo", "bench"}
 

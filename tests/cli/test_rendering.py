@@ -1,4 +1,4 @@
-"""Results become bytes: every shape in every format, streams without holding them, footers where they fit."""
+"""Rendering of results: every shape in every format, streams without buffering, and footers."""
 
 import io
 import json
@@ -82,7 +82,7 @@ def test_a_table_of_a_report_is_its_csv() -> None:
     assert shown(Report(blocks=[Line("head"), table(1)], document={}), "csv") == "key,n,hidden\nk0,0,x\n"
 
 
-def test_a_receipt_goes_with_what_was_done() -> None:
+def test_a_receipt_is_part_of_the_result() -> None:
     done = Done(message="OK", facts={"a": 1}, response_info=ResponseInfo(facts={"node": "n1"}))
     assert json.loads(shown(done, "json")) == {"a": 1, "receipt": {"node": "n1"}}
 
@@ -109,7 +109,7 @@ def test_expanded_records() -> None:
     assert shown(table(1), "table", expanded=True) == "── 1 ────────────────────\nkey  k0\nn    0\n(1 row)\n"
 
 
-def test_footers_stand_at_the_right_or_below() -> None:
+def test_footers_are_at_the_right_or_below() -> None:
     assert shown(Done(message="OK"), "table", "1.9 ms", columns=20) == "OK" + " " * 12 + "1.9 ms\n"
     assert shown(Done(message="O" * 18), "table", "1.9 ms", columns=20) == "O" * 18 + "\n" + " " * 14 + "1.9 ms\n"
     assert shown(Value(key=b"k", value=b"a\nb"), "table", "1 ms", columns=8) == "a\nb\n    1 ms\n"
@@ -118,7 +118,7 @@ def test_footers_stand_at_the_right_or_below() -> None:
     assert shown(Done(message="OK"), "table", "1 ms", columns=8, color=True) == "OK  \x1b[2m1 ms\x1b[0m\n"
 
 
-def test_a_shape_nobody_knows_is_a_mistake() -> None:
+def test_an_unknown_shape_is_an_error() -> None:
     class Strange(Result):
         pass
 

@@ -40,7 +40,7 @@ COMMAND = click.Command(
         ("nothing", []),
     ],
 )
-def test_what_bash_inserts(
+def test_the_text_that_bash_inserts(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], line: str, inserted: list[str]
 ) -> None:
     monkeypatch.setenv("COMP_WORDS", f"kvstore {line}")

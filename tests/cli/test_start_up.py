@@ -1,4 +1,4 @@
-"""What a command must not load: a fresh interpreter starts for every one of them."""
+"""Modules that a command must not import, because every command starts a new interpreter."""
 
 import os
 import subprocess
@@ -42,11 +42,11 @@ def loaded(script: str) -> set[str]:
 @pytest.mark.parametrize(
     "words", ['"get", "a"', '"get", "a", is_terminal=True', '"put", "a", "b"', '"scan", "-o", "json"']
 )
-def test_get_loads_nothing_that_draws_serves_or_prompts(words: str) -> None:
+def test_get_imports_neither_rich_nor_aiohttp_nor_prompt_toolkit(words: str) -> None:
     assert loaded(GET.format(words=words)) & HEAVY == set()
 
 
-def test_a_table_for_people_loads_rich_and_no_more() -> None:
+def test_a_table_on_a_terminal_imports_only_rich() -> None:
     assert loaded(GET.format(words='"scan", is_terminal=True')) & HEAVY == {"rich"}
 
 
@@ -58,7 +58,7 @@ def test_help_loads_no_client(words: list[str], code: int) -> None:
 
 
 def test_a_real_get_loads_the_client_and_nothing_heavier() -> None:
-    """Against a port where nobody listens: connecting is as far as it comes."""
+    """Uses a closed port, so the command ends after trying to connect."""
     script = NO_CLUSTER.format(words=["-c", "kv://127.0.0.1:1", "get", "a"], code=8)
     assert loaded(script) & (HEAVY | CLIENT) >= {"grpc", "asyncio"}
     assert loaded(script) & HEAVY == set()

@@ -1,4 +1,4 @@
-"""Tables for people: aligned by what a terminal shows, cut only where it must be."""
+"""Tables on a terminal: aligned by display width, and cut only where necessary."""
 
 import io
 

@@ -13,12 +13,12 @@ def test_a_line_that_fits_stays_as_it_is() -> None:
     assert fold_line("  put KEY     write a key", 40) == ["  put KEY     write a key"]
 
 
-def test_the_second_column_goes_on_below_itself() -> None:
+def test_the_second_column_continues_below_itself() -> None:
     lines = fold_line("  keyspace    create | list | drop", 32)
     assert lines == ["  keyspace    create | list |", "              drop"]
 
 
-def test_prose_goes_on_a_little_to_the_right() -> None:
+def test_folded_prose_is_indented() -> None:
     assert fold_line("One word after the other", 12) == ["One word", "  after the", "  other"]
 
 

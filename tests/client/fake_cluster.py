@@ -1,7 +1,7 @@
-"""A cluster in this process, as a client sees one: nodes behind fake links, a dict for a store, faults on demand.
+"""A cluster in this process, as a client sees one: nodes behind fake transports, a dict as store, injected faults.
 
-Writes are remembered by operation id, as real replicas do it: a write sent twice happens once, and gets its first
-answer again.
+Writes are recorded by operation id, as in real replicas: a write that is sent twice is applied once, and gets its first
+result again.
 """
 
 import asyncio
@@ -39,7 +39,7 @@ def failure_of(error: KvError) -> pb.Failure:
 
 @dataclass
 class FakeGroup:
-    """One partition's state: what all its replicas agree on."""
+    """The state of one partition, shared by all its replicas."""
 
     number: int
     replicas: list[str]
@@ -52,7 +52,7 @@ class FakeGroup:
     """(answered_below, atomic, commands) of each batch that arrived."""
     stamp: int = 1_700_000_000_000 << 16
     ttls: dict[bytes, int] = field(default_factory=dict)
-    """What each key was last put for, in milliseconds."""
+    """The last ttl of each key, in milliseconds."""
     log: list[tuple[int, bytes, bytes | None]] = field(default_factory=list)
     """Stamp, key and value of every write, oldest first; None is a deletion."""
 
@@ -96,14 +96,14 @@ class FakeGroup:
         return Result(Status.WRITTEN, self.stamp)
 
     def rows_at(self, as_of: int) -> dict[bytes, tuple[int, bytes]]:
-        """What was there at that stamp; 0: what is there."""
+        """Return the rows as of that stamp; 0: the current ones."""
         newest = {key: (stamp, value) for stamp, key, value in self.log if stamp <= as_of}
         then = {key: (stamp, value) for key, (stamp, value) in newest.items() if value is not None}
         return then if as_of else self.rows
 
 
 def shortest(results: list[Result]) -> list[Result] | StampRun:
-    """As a node says it."""
+    """Encode answers as a node does."""
     first = results[0].stamp
     rising = [Result(Status.WRITTEN, first + place) for place in range(len(results))]
     return StampRun(first, len(results)) if results == rising else results
@@ -117,14 +117,16 @@ class FakeNode:
         self.up = True
         """Whether it can be connected to."""
         self.paused = False
-        """Whether it hears everything and says nothing."""
+        """Whether it receives messages without responding."""
         self.refusal: KvError | None = None
-        """What it answers to a hello, if it refuses."""
+        """The error with which it refuses a hello, if any."""
         self.links: list[FakeTransport] = []
         self.requests: list[pb.SessionRequest] = []
         self.hellos: list[pb.SessionHello] = []
         self.before: list[Callable[[pb.Call], Answer | bool]] = []
-        """Asked for each call, first come first served and then gone: an answer, or False to serve it as usual."""
+        """Each is called for one call, in order, and then removed. It returns an answer, or False to serve the call as
+        usual.
+        """
         self.always: Callable[[pb.Call], Answer | bool] | None = None
         """The same for every call."""
         self.latency_s = LATENCY_S
@@ -132,7 +134,7 @@ class FakeNode:
 
 
 class FakeCluster:
-    """Nodes, keyspaces, groups. `link` is what a client takes for connecting."""
+    """Nodes, keyspaces and groups. A client takes `link` as its transport factory."""
 
     def __init__(self, nodes: int = 3, partitions: int = 4, value_bytes_max: int = 1 << 20) -> None:
         self.nodes = {f"n{i}": FakeNode(f"n{i}", f"10.0.0.{i}:7401") for i in range(1, nodes + 1)}
@@ -144,10 +146,10 @@ class FakeCluster:
         self.keyspaces: dict[str, ring_pb2.RingKeyspace] = {}
         self.dials: list[str] = []
         self.lost: list[admin_pb2.LostValue] = []
-        """What the conflict ledgers have, the newest first."""
+        """The entries of the conflict ledgers, newest first."""
         self.lost_per_page = 1_000
         self.silent: list[str] = []
-        """Nodes whose ledgers are not heard."""
+        """Nodes whose ledgers do not answer."""
         self._ids, self._group_numbers = count(1), count(1)  # never reused
         self.add_keyspace("default", partitions, value_bytes_max)
 
@@ -291,7 +293,7 @@ def history_of(group: FakeGroup, requested: pb.History) -> pb.PageReply:
 
 
 class FakeTransport:
-    """A Link to a fake node: each way takes the node's latency, and one request at a time is on its way."""
+    """A transport to a fake node. Each direction takes the node's latency, and one request is in flight at a time."""
 
     def __init__(self, cluster: FakeCluster, address: str) -> None:
         self.cluster, self.address = cluster, address
@@ -356,7 +358,7 @@ class FakeTransport:
             self.push(message)
 
     def push(self, message: pb.SessionReply) -> None:
-        """A message of the node, after its latency."""
+        """Deliver a message of the node after its latency."""
         assert self.node is not None
         self._loop.call_later(self.node.latency_s, self._deliver, message)
 

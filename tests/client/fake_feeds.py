@@ -1,4 +1,4 @@
-"""A fake cluster whose partitions keep a log, and whose nodes tell it to who watches."""
+"""A fake cluster whose partitions keep a log, and whose nodes serve it to watches."""
 
 from kvstore.core.causality import Versions, decode_context, encode, encode_context
 from kvstore.core.change_feed import Change, encode_feed, encode_row
@@ -13,9 +13,9 @@ class FeedCluster(FakeCluster):
     def __init__(self, nodes: int = 3, partitions: int = 4) -> None:
         super().__init__(nodes, partitions)
         self.logs: dict[int, list[list[Change]]] = {number: [] for number in self.groups}
-        """Of each group what was written together, in its order."""
+        """For each group, the batches of writes in log order."""
         self.begins = dict.fromkeys(self.groups, 0)
-        """How much of its log is gone."""
+        """The number of compacted entries of each log."""
         self.behind_ms = 0
         self.changes_per_reply = 1_000
         self._parked: list[tuple[FakeNode, pb.Call]] = []
@@ -36,7 +36,7 @@ class FeedCluster(FakeCluster):
             self._send(node, call)
 
     def elect(self, group: int, to: str) -> None:
-        """Another leader; the old one knows that it is none any more."""
+        """Change the leader; the old one knows that it no longer leads."""
         self.move_leader(group, to, publish=False)
         parked, self._parked = self._parked, []
         for node, call in parked:
@@ -82,7 +82,7 @@ class FeedCluster(FakeCluster):
 
 
 class ReplicaCluster(FakeCluster):
-    """The same without a leader: each node tells what it knows itself, in the order in which it came to know it."""
+    """The same without a leader: each node serves its own records, in the order in which it received them."""
 
     def __init__(self) -> None:
         super().__init__(nodes=3, partitions=1)
@@ -92,7 +92,7 @@ class ReplicaCluster(FakeCluster):
         self._parked: list[tuple[FakeNode, pb.Call]] = []
 
     def learns(self, name: str, key: bytes, versions: Versions) -> None:
-        """A replica knows this of a key from now on."""
+        """Store a record on one replica."""
         self.logs[name].append((key, versions))
         parked, self._parked = self._parked, []
         for node, call in parked:
@@ -102,7 +102,7 @@ class ReplicaCluster(FakeCluster):
                 link.push(pb.SessionReply(replies=[answer]))
 
     def restart(self, name: str) -> None:
-        """It forgets its log."""
+        """Restart a replica, which loses its log."""
         self.kill(name)
         self.nodes[name].up = True
         self.starts[name] += 1

@@ -1,4 +1,4 @@
-"""The fake cluster without leaders: any replica takes writes, and all replicas know at once what one of them knows."""
+"""The fake cluster without leaders: any replica accepts writes, and all replicas have them at once."""
 
 from dataclasses import dataclass, field
 
@@ -32,11 +32,11 @@ SIBLINGS_MAX = 5
 
 @dataclass
 class LeaderlessGroup(FakeGroup):
-    """What the replicas of a partition know."""
+    """The records of a partition, shared by its replicas."""
 
     known: dict[bytes, Versions] = field(default_factory=dict)
     counters: dict[int, int] = field(default_factory=dict)
-    """How many writes each actor took."""
+    """The number of writes of each actor."""
 
     def take(self, actor: int, data: bytes, conflicts: str) -> list[Result]:
         batch = decode_batch(data)
@@ -79,7 +79,7 @@ class LeaderlessCluster(FakeCluster):
     """Its `default` keyspace, and every other, is leaderless."""
 
     starts = 0
-    """How often the nodes were started again: each time they are new actors."""
+    """The number of restarts; after each one the nodes are new actors."""
 
     def __init__(self, conflicts: str = "siblings") -> None:
         self._conflicts = conflicts
@@ -100,15 +100,15 @@ class LeaderlessCluster(FakeCluster):
         return group
 
     def coordinator_of(self, key: bytes) -> FakeNode:
-        """Who is asked first by the client of the tests."""
+        """Return the replica that the client of the tests tries first."""
         return self.nodes[self.requested(key)[0]]
 
     def requested(self, key: bytes) -> tuple[str, ...]:
-        """The replicas of a key in the order in which that client asks them."""
+        """Return the replicas of a key in the order in which that client tries them."""
         return preference_order(CLIENT, self.group(key).replicas)
 
     def calls(self, node: str) -> list[pb.Call]:
-        """All calls that a node was asked."""
+        """Return all calls that a node received."""
         return [call for request in self.nodes[node].requests for call in request.calls]
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:

@@ -1,4 +1,4 @@
-"""A real gRPC server on a port of the kernel's choice, serving a FakeCluster's node: what GrpcLink speaks to."""
+"""A real gRPC server on a free port that serves a node of a FakeCluster, as the peer of GrpcTransport."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -28,7 +28,7 @@ class FakeServicer(kv_pb2_grpc.KvServicer, admin_pb2_grpc.AdminServicer):
         self.cluster, self.node = cluster, node
         self.sessions: list[grpc.aio.ServicerContext[Any, Any]] = []
         self.abort: KvError | None = None
-        """What unary calls fail with."""
+        """The error of all unary calls."""
         self.requested = asyncio.Event()
         """A unary call has arrived."""
 

@@ -1,7 +1,7 @@
-"""What a put and a get cost in the client alone: `python -m tests.client.hot_path [OUTSTANDING …]`.
+"""The cost of a put and a get in the client alone: `python -m tests.client.hot_path [OUTSTANDING …]`.
 
-The node is a link that answers at once, in this process; its own share (decoding the call, encoding the answer) is
-measured apart and taken off. Prints CPU microseconds for one operation.
+The node is a transport in this process that answers at once. Its own share (decoding the call, encoding the answer) is
+measured separately and subtracted. Prints CPU microseconds for one operation.
 """
 
 import asyncio

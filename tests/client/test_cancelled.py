@@ -1,4 +1,4 @@
-"""Calls that are cancelled leave nothing behind that others would wait for."""
+"""Cancelled calls leave no locks or leases behind."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -24,7 +24,7 @@ async def db(tmp_path: Path) -> AsyncIterator[AsyncClient]:
 
 
 async def cancelled_after(turns: int, work: Any) -> bool:
-    """Whether it could be cancelled after so many turns of the loop."""
+    """Return whether the call could be cancelled after this number of turns of the loop."""
     task = asyncio.ensure_future(work)
     for _ in range(turns):
         await asyncio.sleep(0)
@@ -32,7 +32,7 @@ async def cancelled_after(turns: int, work: Any) -> bool:
     return isinstance((await asyncio.gather(task, return_exceptions=True))[0], asyncio.CancelledError)
 
 
-async def test_a_cancelled_acquire_gives_the_lock_back(db: AsyncClient) -> None:
+async def test_a_cancelled_acquire_releases_the_lock(db: AsyncClient) -> None:
     names = [f"lock{turns}" for turns in range(TURNS)]
     given = [name for turns, name in enumerate(names) if await cancelled_after(turns, db.lock(name).acquire())]
     assert len(given) > TURNS // 2
@@ -41,7 +41,7 @@ async def test_a_cancelled_acquire_gives_the_lock_back(db: AsyncClient) -> None:
             pass
 
 
-async def test_a_cancelled_release_gives_the_lock_back(db: AsyncClient) -> None:
+async def test_a_cancelled_release_releases_the_lock(db: AsyncClient) -> None:
     for turns in range(1, 10):
         lock = db.lock("report")
         await lock.acquire()
@@ -50,7 +50,7 @@ async def test_a_cancelled_release_gives_the_lock_back(db: AsyncClient) -> None:
             pass
 
 
-async def test_a_client_that_is_closed_gives_back_what_it_was_taking(tmp_path: Path) -> None:
+async def test_a_closed_client_releases_a_lock_that_it_was_acquiring(tmp_path: Path) -> None:
     async with await kvstore.open_async(tmp_path / "data") as db:
         for turns in range(TURNS):
             await cancelled_after(turns, db.lock(f"lock{turns}").acquire())
@@ -72,7 +72,7 @@ async def test_a_cancelled_commit_keeps_no_locks(db: AsyncClient) -> None:
             await other.put("b", b"0")
 
 
-def test_a_lock_whose_answer_came_too_late_is_given_back() -> None:
+def test_a_lock_whose_answer_came_too_late_is_released() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         group = cluster.group_of(b"lock")
@@ -88,7 +88,7 @@ def test_a_lock_whose_answer_came_too_late_is_given_back() -> None:
     play(scenario)
 
 
-async def test_who_is_cancelled_while_joining_a_group_does_not_keep_partitions(
+async def test_a_consumer_cancelled_while_joining_keeps_no_partitions(
     db: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     claiming, write = asyncio.Event(), PartitionAssignment._write

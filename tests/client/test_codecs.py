@@ -71,7 +71,7 @@ def test_typed(codec: codecs.Codec[User]) -> None:
         lambda: codecs.msgpack(User).decode(b"\xc1"),
     ],
 )
-def test_what_cannot_be_encoded_or_decoded(wrong: Any) -> None:
+def test_values_that_cannot_be_encoded_or_decoded(wrong: Any) -> None:
     with pytest.raises(CodecError):
         wrong()
 
@@ -90,7 +90,7 @@ NAN, INF = float("nan"), float("inf")
         (codecs.msgpack(Any), {1 << 70: "a"}, "1180591620717411303424 cannot"),
     ],
 )
-def test_a_number_without_a_form_is_named(codec: codecs.Codec[Any], value: Any, named: str) -> None:
+def test_a_number_that_cannot_be_encoded_is_named(codec: codecs.Codec[Any], value: Any, named: str) -> None:
     with pytest.raises(CodecError, match=named):
         codec.encode(value)
 
@@ -113,7 +113,7 @@ NUMBERS = [-0.0, 5e-324, 1e308, 1 << 63, -(1 << 63)]
         (Decimal("1.10"), "1.10", "1.10"),
     ],
 )
-def test_what_comes_back_is_as_documented(value: Any, as_json: Any, as_msgpack: Any) -> None:
+def test_decoded_types_are_as_documented(value: Any, as_json: Any, as_msgpack: Any) -> None:
     anything, kind = codecs.msgpack(Any), type(value)
     assert repr(codecs.json.decode(codecs.json.encode(value))) == repr(as_json)
     assert repr(anything.decode(anything.encode(value))) == repr(as_msgpack)
@@ -122,7 +122,7 @@ def test_what_comes_back_is_as_documented(value: Any, as_json: Any, as_msgpack: 
         assert repr(typed.decode(typed.encode(value))) == repr(value)
 
 
-def test_they_name_themselves() -> None:
+def test_codecs_have_a_repr() -> None:
     assert [repr(codec) for codec in (codecs.raw, codecs.text, codecs.json, codecs.msgpack(User))] == [
         "codecs.raw",
         "codecs.text",

@@ -1,4 +1,4 @@
-"""Where to connect if nobody says so."""
+"""The default connection settings."""
 
 import json
 import os
@@ -107,7 +107,7 @@ def test_a_profile_comes_before_a_running_cluster(home: Path) -> None:
     assert configured_target(environment=environment, profile="play").endpoints == ("play:7401",)
 
 
-def test_the_environment_comes_before_the_profile_and_what_is_named_before_both(home: Path) -> None:
+def test_arguments_override_the_environment_and_the_environment_the_profile(home: Path) -> None:
     environment = {
         **configure(home, PROFILES),
         "KVSTORE_URL": "kv://env",
@@ -142,12 +142,12 @@ def test_the_environment_comes_before_the_profile_and_what_is_named_before_both(
         ("profile = 'a'\n[profiles.a]\nread = 'most'", "one, quorum, all"),
     ],
 )
-def test_wrong_files_say_what_is_wrong(home: Path, text: str, word: str) -> None:
+def test_an_invalid_file_is_explained(home: Path, text: str, word: str) -> None:
     with pytest.raises(ConfigError, match=word):
         configured_target(environment=configure(home, text))
 
 
-def test_a_wrong_environment_says_so(home: Path) -> None:
+def test_an_invalid_variable_is_explained(home: Path) -> None:
     for name, value in (
         ("KVSTORE_TIMEOUT", "soon"),
         ("KVSTORE_URL", "http://a"),
@@ -158,7 +158,7 @@ def test_a_wrong_environment_says_so(home: Path) -> None:
             configured_target(environment={"XDG_CONFIG_HOME": str(home), name: value})
 
 
-def test_the_file_is_where_it_belongs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_default_location_of_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
     assert config_path({}) == Path("~/.config/kvstore/config.toml").expanduser()
     assert config_path({"XDG_CONFIG_HOME": "x"}) == Path("x/kvstore/config.toml")
     assert read_config_file(Path("no/such/file")).profiles == {}

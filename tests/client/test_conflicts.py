@@ -1,4 +1,4 @@
-"""Lost values through the client: listed over pages, shown, restored with what is there as context, counted."""
+"""Lost values through the client: listed over pages, shown, restored with the current context, counted."""
 
 from datetime import UTC, datetime, timedelta
 
@@ -58,7 +58,7 @@ def test_a_space_sees_its_own_keys_through_its_codec() -> None:
     play(scenario)
 
 
-def test_nodes_that_say_nothing_are_named() -> None:
+def test_nodes_that_do_not_answer_are_named() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.lost, cluster.silent = [lost(1)], ["n2"]
         assert (await db.conflicts.list()).silent == (await db.conflicts.count()).silent == ("n2",)
@@ -74,7 +74,7 @@ def test_nodes_that_say_nothing_are_named() -> None:
     play(scenario)
 
 
-def test_a_restored_value_takes_the_place_of_all_siblings() -> None:
+def test_a_restored_value_replaces_all_siblings() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.lost = [lost(2, value=None), lost(1)]
         for value in (b"a", b"b"):
@@ -87,7 +87,7 @@ def test_a_restored_value_takes_the_place_of_all_siblings() -> None:
     play(scenario, LeaderlessCluster())
 
 
-def test_where_there_is_a_leader_it_is_an_ordinary_put() -> None:
+def test_in_leader_mode_a_restore_is_an_ordinary_put() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         soon = datetime.now(UTC) + timedelta(hours=1)
         cluster.lost = [

@@ -1,4 +1,4 @@
-"""Values that merge, from the client's side: which updates are tried again, and what removals have seen."""
+"""CRDTs in the client: which updates are retried, and the contexts of removals."""
 
 from collections.abc import Callable
 from typing import Any
@@ -23,7 +23,7 @@ def played(scenario: Callable[[Any, AsyncClient], Any]) -> None:
 
 
 def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[pb.Call], Answer | bool]:
-    """The node does what the call says, or not, and its link breaks."""
+    """The node applies the call, or does not, and its connection breaks."""
 
     def serve(call: pb.Call) -> Answer:
         if happens:
@@ -35,7 +35,7 @@ def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[
     return serve
 
 
-def test_a_count_that_may_have_happened_is_not_tried_again() -> None:
+def test_an_increment_that_may_have_been_applied_is_not_retried() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         visits = db.counter(KEY)
         await visits.add(1)
@@ -50,7 +50,7 @@ def test_a_count_that_may_have_happened_is_not_tried_again() -> None:
 
 
 @pytest.mark.parametrize(("error", "again"), [(NotReady(), True), (QuorumNotMet(needed=2, got=1), False)])
-def test_a_count_is_tried_again_only_if_it_certainly_did_not_happen(error: KvError, again: bool) -> None:
+def test_an_increment_is_retried_only_after_a_definite_failure(error: KvError, again: bool) -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).add(1)
         cluster.coordinator_of(KEY).before = [lambda call: error]
@@ -64,7 +64,7 @@ def test_a_count_is_tried_again_only_if_it_certainly_did_not_happen(error: KvErr
     played(scenario)
 
 
-def test_a_count_waits_for_a_silent_node_that_others_would_leave() -> None:
+def test_an_increment_waits_for_an_unresponsive_node() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).add(1)
         cluster.coordinator_of(KEY).latency_s = 1.7
@@ -75,7 +75,7 @@ def test_a_count_waits_for_a_silent_node_that_others_would_leave() -> None:
     played(scenario)
 
 
-def test_all_other_updates_are_tried_again() -> None:
+def test_all_other_updates_are_retried() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.set(KEY).add("a")
         node = cluster.coordinator_of(KEY)
@@ -87,7 +87,7 @@ def test_all_other_updates_are_tried_again() -> None:
     played(scenario)
 
 
-def test_an_add_in_full_says_what_add_says_and_how_it_went() -> None:
+def test_the_full_form_of_add_returns_the_sum_and_a_receipt() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         written = await db.space("carts:").set(KEY).add_in_full("milk", "tea")
         assert written.found and written.key == KEY and (await db.outcome(written.operation)).written
@@ -96,7 +96,7 @@ def test_an_add_in_full_says_what_add_says_and_how_it_went() -> None:
     played(scenario)
 
 
-def test_a_removal_says_what_it_has_seen_and_asks_nothing_where_nothing_is() -> None:
+def test_a_removal_carries_its_context_and_is_not_sent_for_a_missing_value() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         cart = db.set(KEY)
         await cart.add("milk", "tea")
@@ -129,7 +129,7 @@ def test_several_siblings_are_one_value() -> None:
     played(scenario)
 
 
-def test_nonsense_is_refused_before_anything_is_sent() -> None:
+def test_invalid_updates_are_refused_before_anything_is_sent() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).value()
         before = sum(len(node.requests) for node in cluster.nodes.values())

@@ -22,13 +22,13 @@ def test_nesting_only_shortens() -> None:
     assert block_deadline.get() == inf
 
 
-def test_it_ends_with_its_block_even_if_that_raises() -> None:
+def test_the_deadline_ends_with_its_block_even_if_that_raises() -> None:
     with pytest.raises(ZeroDivisionError), timeout(1):
         raise ZeroDivisionError
     assert block_deadline.get() == inf
 
 
-def test_tasks_started_inside_have_it_and_others_do_not() -> None:
+def test_only_tasks_started_inside_the_block_have_the_deadline() -> None:
     async def seen() -> float:
         await asyncio.sleep(0)
         return block_deadline.get()
@@ -44,6 +44,6 @@ def test_tasks_started_inside_have_it_and_others_do_not() -> None:
 
 
 @pytest.mark.parametrize("wrong", [0, -1, "soon"])
-def test_what_is_no_time(wrong: object) -> None:
+def test_invalid_timeouts(wrong: object) -> None:
     with pytest.raises(InvalidRequest), timeout(wrong):  # type: ignore[arg-type]
         ...

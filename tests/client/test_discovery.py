@@ -51,7 +51,7 @@ def test_running_clusters_are_found_the_newest_first(folder: Path, dead_pid: int
     assert [cluster.name for cluster in registered()] == ["none", "dead", "new", "old"]
 
 
-def test_what_is_no_registration_is_ignored(folder: Path) -> None:
+def test_invalid_registrations_are_ignored(folder: Path) -> None:
     (folder / "half.json").write_text('{"name": "ha')
     (folder / "other.json").write_text("[]")
     (folder / "folder.json").mkdir()
@@ -62,13 +62,13 @@ def test_no_folder_no_clusters(tmp_path: Path) -> None:
     assert discover(tmp_path / "nothing") == []
 
 
-def test_a_folder_that_others_may_write_to_is_not_believed(folder: Path) -> None:
+def test_a_folder_that_others_may_write_to_is_not_trusted(folder: Path) -> None:
     register(folder, "lure", os.getpid())
     folder.chmod(0o777)
     assert discover() == []
 
 
-def test_a_link_to_a_folder_is_not_believed(tmp_path: Path) -> None:
+def test_a_symbolic_link_to_a_folder_is_not_trusted(tmp_path: Path) -> None:
     real = tmp_path / "real"
     real.mkdir(mode=0o700)
     register(real, "lure", os.getpid())
@@ -77,7 +77,7 @@ def test_a_link_to_a_folder_is_not_believed(tmp_path: Path) -> None:
     assert discover(tmp_path / "link") == []
 
 
-def test_without_a_runtime_folder_it_is_one_of_our_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_a_runtime_folder_a_private_one_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     for value in ("", "/no/such/folder"):
         monkeypatch.setenv("XDG_RUNTIME_DIR", value)
         assert registration_folder() == Path(tempfile.gettempdir()) / f"kvstore-{os.getuid()}"
@@ -92,7 +92,7 @@ def test_processes_of_others_are_alive(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def call_on(cluster: FakeCluster, name: str, timeline: int) -> None:
-    """Write to the cluster at these addresses, of which a registration says what it is called."""
+    """Write to the cluster at these addresses, which a registration names."""
     addresses = tuple(node.address for node in cluster.nodes.values())
     local = RunningCluster(name, f"kv://{','.join(addresses)}", 1, "d", 1.0, timeline)
 
@@ -120,7 +120,7 @@ def test_the_cluster_that_was_registered_is_written_to(timeline: int) -> None:
     assert sum(len(group.executed) for group in cluster.groups.values()) == 1
 
 
-def test_a_registered_cluster_that_is_down_says_how_to_start_it() -> None:
+def test_a_registered_cluster_that_is_down_gives_advice_on_starting_it() -> None:
     cluster = FakeCluster()
     for node in cluster.nodes.values():
         node.up = False

@@ -27,7 +27,7 @@ def test_text_is_utf8_and_bytes_are_themselves() -> None:
 
 
 @pytest.mark.parametrize("wrong", [7, None, ["a"], "\ud800"])
-def test_what_is_no_key(wrong: object) -> None:
+def test_invalid_keys(wrong: object) -> None:
     with pytest.raises(InvalidRequest):
         stored_key(b"", wrong)  # type: ignore[arg-type]
 
@@ -54,7 +54,7 @@ def test_conditions(route: Route) -> None:
         assert write_condition_of(route, key, False, token) == (Condition.STAMP, 9, b"", 0)
 
 
-def test_conditions_that_make_no_sense(route: Route) -> None:
+def test_invalid_conditions(route: Route) -> None:
     key = b"a"
     ours = route.group_of(key)
     version = Version(TimelineId(7), ours, Stamp(9))

@@ -1,4 +1,4 @@
-"""Calls with very many keys: refused at once past a limit, and never much longer under way than they may be."""
+"""Calls with very many keys: refused at once above a limit, and ended close to their deadline."""
 
 import asyncio
 from typing import Any
@@ -47,7 +47,7 @@ def test_a_deadline_passes_while_values_are_encoded() -> None:
     play(scenario)
 
 
-def test_what_does_not_leave_before_the_deadline_is_not_sent() -> None:
+def test_writes_that_miss_the_deadline_are_not_sent() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         for node in cluster.nodes.values():
@@ -82,7 +82,7 @@ def test_an_atomic_batch_is_refused_when_it_grows_past_its_limits() -> None:
     play(scenario)
 
 
-def test_other_calls_get_their_turn_while_a_large_one_is_made_ready() -> None:
+def test_other_calls_run_while_a_large_one_is_encoded() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         large = asyncio.create_task(db.put_many({f"{i}": b"x" for i in range(MANY)}, timeout=60))

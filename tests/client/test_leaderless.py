@@ -1,4 +1,4 @@
-"""Leaderless keyspaces: siblings, contexts, resolvers, quorums, and whom the client asks."""
+"""Leaderless keyspaces: siblings, contexts, resolvers, quorums, and the choice of the coordinator."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -41,7 +41,7 @@ def play(scenario: Scenario) -> None:
 
 
 async def two_siblings(cluster: LeaderlessCluster, db: AsyncClient, key: str = "cart:42") -> Record[bytes]:
-    """Two writers who had not seen each other, and two actors who took their writes."""
+    """Two concurrent writes, accepted by two actors."""
     await db.put(key, b"milk")
     cluster.starts += 1
     await db.put(key, b"tea")
@@ -62,7 +62,7 @@ def test_put_get_delete() -> None:
     play(scenario)
 
 
-def test_a_record_tells_everything() -> None:
+def test_a_record_has_all_its_fields() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         record = await db.read("a")
@@ -102,7 +102,7 @@ def test_a_version_that_put_returned_is_a_context() -> None:
     play(scenario)
 
 
-def test_siblings_are_told_never_chosen_from() -> None:
+def test_siblings_are_reported_and_never_silently_resolved() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         assert [sibling.value for sibling in record.siblings] == [b"milk", b"tea"] and record.exists
@@ -132,7 +132,7 @@ def test_resolving_replaces_exactly_what_was_read() -> None:
     play(scenario)
 
 
-def test_a_sibling_s_version_replaces_that_one_alone() -> None:
+def test_the_version_of_a_sibling_replaces_only_that_sibling() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         await db.put("cart:42", b"bread", context=record.siblings[0].version)
@@ -154,7 +154,7 @@ def test_a_delete_takes_all_it_has_seen_and_nothing_else() -> None:
     play(scenario)
 
 
-def test_an_unbounded_heap_of_siblings_is_refused() -> None:
+def test_too_many_siblings_are_refused() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         for number in range(SIBLINGS_MAX):
             await db.put("a", b"%d" % number)
@@ -192,7 +192,7 @@ def test_a_resolver_makes_one_value_of_several() -> None:
     play(scenario)
 
 
-def test_last_writer_wins_if_asked_for() -> None:
+def test_last_writer_wins_as_an_option_of_a_read() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         newest = db.with_options(resolver="lww")
@@ -216,7 +216,7 @@ def test_a_keyspace_where_the_last_writer_wins_has_no_siblings() -> None:
     play(scenario)
 
 
-def test_what_is_no_resolver() -> None:
+def test_invalid_resolvers() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         with pytest.raises(InvalidRequest, match="'lww' or 'raise'"):
             await db.get("a", resolver="newest")
@@ -264,7 +264,7 @@ def test_a_context_of_something_else_is_refused() -> None:
     play(scenario)
 
 
-def test_conditions_are_refused_and_the_way_out_is_named() -> None:
+def test_conditions_are_refused_with_an_alternative() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         asks: list[Callable[[], Awaitable[Any]]] = [
@@ -287,7 +287,7 @@ def test_conditions_are_refused_and_the_way_out_is_named() -> None:
     play(scenario)
 
 
-def test_a_context_makes_no_sense_where_there_is_a_leader() -> None:
+def test_a_context_is_refused_in_leader_mode() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         with pytest.raises(WrongMode, match="use if_version"):
@@ -323,7 +323,7 @@ def test_levels_become_numbers_of_replicas(level: Any, count: int) -> None:
     play(scenario)
 
 
-def test_sloppiness_is_asked_for_or_forbidden() -> None:
+def test_sloppy_quorums_can_be_requested_or_forbidden() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         await db.put("a", b"1", sloppy=True)
@@ -426,7 +426,7 @@ def test_a_batch_replaces_what_was_read_and_deletes_what_is_there() -> None:
     play(scenario)
 
 
-def test_a_scan_passes_over_what_is_deleted_and_stops_at_siblings() -> None:
+def test_a_scan_skips_deleted_keys_and_stops_at_siblings() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put_many({f"k{number}": b"x" for number in range(40)})
         async with db.batch() as batch:
@@ -447,7 +447,7 @@ def test_a_scan_passes_over_what_is_deleted_and_stops_at_siblings() -> None:
     play(scenario)
 
 
-def test_an_outcome_is_told_with_the_version_if_the_key_is_known() -> None:
+def test_an_outcome_has_the_version_if_the_key_is_given() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         assert (await db.outcome(written)).verdict is Verdict.WRITTEN
@@ -457,7 +457,7 @@ def test_an_outcome_is_told_with_the_version_if_the_key_is_known() -> None:
     play(scenario)
 
 
-def test_an_outcome_is_asked_of_every_replica() -> None:
+def test_an_outcome_is_requested_from_every_replica() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         first, second, third = (cluster.nodes[name] for name in cluster.group(b"a").replicas)
@@ -474,7 +474,7 @@ def test_an_outcome_is_asked_of_every_replica() -> None:
     play(scenario)
 
 
-def test_what_a_keyspace_says_of_itself() -> None:
+def test_the_description_of_a_keyspace() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         info = await db.info()
         assert (info.is_leaderless, info.read_quorum, info.write_quorum, info.sloppy) == (True, 2, 2, False)
@@ -486,7 +486,7 @@ def test_what_a_keyspace_says_of_itself() -> None:
 # ── whom to ask ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_the_replica_that_a_client_likes_best_coordinates_all_partitions() -> None:
+def test_the_preferred_replica_of_a_client_coordinates_all_partitions() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         keys = [f"k{number}" for number in range(60)]
         await db.put_many(dict.fromkeys(keys, b"1"))
@@ -502,7 +502,7 @@ def test_the_replica_that_a_client_likes_best_coordinates_all_partitions() -> No
 @pytest.mark.parametrize(
     "error", [NotReady("recovering"), QuorumUnreachable(needed=2, got=1), QuorumNotMet(needed=2, got=1)]
 )
-def test_another_replica_is_asked_when_one_cannot(error: Exception) -> None:
+def test_another_replica_is_used_when_one_fails(error: Exception) -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         group, (first, second, _) = cluster.group(b"a"), cluster.requested(b"a")
         cluster.nodes[first].always = lambda call: error  # type: ignore[assignment, return-value]
@@ -513,7 +513,7 @@ def test_another_replica_is_asked_when_one_cannot(error: Exception) -> None:
     play(scenario)
 
 
-def test_nobody_is_asked_twice_who_lacks_the_merge_function() -> None:
+def test_a_node_without_the_merge_function_is_tried_only_once() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         requested = cluster.requested(b"a")
         for name in requested[:2]:
@@ -528,7 +528,7 @@ def test_nobody_is_asked_twice_who_lacks_the_merge_function() -> None:
     play(scenario)
 
 
-def test_a_write_that_is_tried_again_elsewhere_happens_once() -> None:
+def test_a_write_that_is_retried_elsewhere_is_applied_once() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         group = cluster.group(b"a")
         first = cluster.coordinator_of(b"a")
@@ -543,7 +543,7 @@ def test_a_write_that_is_tried_again_elsewhere_happens_once() -> None:
     play(scenario)
 
 
-def test_a_quorum_that_stays_out_of_reach_is_told_with_doubt() -> None:
+def test_an_unreachable_quorum_gives_an_unknown_outcome() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.always = lambda call: QuorumNotMet(needed=2, got=1, replicas="n1")

@@ -1,4 +1,4 @@
-"""Usual mistakes in a first program: what the user reads, and how much around it."""
+"""Usual mistakes in a first program: their messages and tracebacks."""
 
 import asyncio
 import socket
@@ -34,7 +34,7 @@ def closed_port() -> Iterator[int]:
 
 
 @pytest.mark.parametrize("first", [kvstore.connect, lambda url: Client(url, timeout=0.3).get("a")])
-def test_without_a_cluster_the_error_says_what_to_do(first: Callable[[str], Any], closed_port: int) -> None:
+def test_without_a_cluster_the_error_gives_advice(first: Callable[[str], Any], closed_port: int) -> None:
     with pytest.raises(NotConnected) as caught:
         first(f"kv://127.0.0.1:{closed_port}")
     assert str(caught.value) == (

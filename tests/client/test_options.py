@@ -76,7 +76,7 @@ def test_durations(text: str | float, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("wrong", ["", "2 moons", "-1s", 0, -1, float("inf"), float("nan"), True, "0", None])
-def test_what_is_no_duration(wrong: object) -> None:
+def test_invalid_durations(wrong: object) -> None:
     with pytest.raises(InvalidRequest):
         seconds_of(wrong)  # type: ignore[arg-type]
 
@@ -121,7 +121,7 @@ def test_a_version_or_a_stamp_is_exactly_that_instant() -> None:
 
 
 @pytest.mark.parametrize("as_of", ["90s", "1.5m", "1m30s ago", "90 seconds ago", timedelta(seconds=90)])
-def test_so_long_ago_counts_from_now(as_of: AsOf) -> None:
+def test_a_relative_instant_counts_from_now(as_of: AsOf) -> None:
     context = copy_context()
     context.run(clocks.set, Clocks(time.monotonic, lambda: NOON_MS / 1000 + 90))
     assert context.run(snapshot_time_of, as_of) == snapshot_time_of(NOON)
@@ -146,12 +146,12 @@ def test_so_long_ago_counts_from_now(as_of: AsOf) -> None:
         (Record(b"key", False, None, None), "not a point in time"),
     ],
 )
-def test_what_is_no_instant(wrong: object, words: str) -> None:
+def test_invalid_instants(wrong: object, words: str) -> None:
     with pytest.raises(InvalidRequest, match=words):
         snapshot_time_of(wrong)  # type: ignore[arg-type]
 
 
-def test_the_past_is_read_at_its_instant_and_never_written() -> None:
+def test_a_snapshot_view_reads_at_its_instant_and_refuses_writes() -> None:
     past = Options().changed(consistency="follower", max_staleness=1).changed(as_of=VERSION)
     assert past.read_mode(LEADER, TIMELINE) == (pb.READ_LEVEL_SNAPSHOT, 0, 0, None, VERSION.stamp)
     with pytest.raises(InvalidRequest, match="is read-only"):
@@ -179,19 +179,19 @@ def test_staleness_belongs_to_follower_reads() -> None:
 @pytest.mark.parametrize(
     ("annotation", "words"), [(ConsistencyLevel, Consistency), (AcksLevel, Acks), (ReplicaCount, Quorum)]
 )
-def test_editors_know_all_words_and_no_others(annotation: object, words: type[StrEnum]) -> None:
+def test_the_literal_types_have_exactly_the_valid_words(annotation: object, words: type[StrEnum]) -> None:
     known = {word for each in get_args(annotation) for word in get_args(each)}
     assert known == set(words) and str in get_args(annotation), "released programs pass variables"
 
 
-def test_every_method_declares_its_options_so() -> None:
+def test_every_method_declares_its_options_with_these_types() -> None:
     declared = {"consistency": ConsistencyLevel, "acks": AcksLevel, "read": ReplicaCount, "write": ReplicaCount}
     for method in (Client.__init__, Client.get, Client.put, Client.scan, Client.with_options, Client.batch, connect):
         for name, parameter in signature(method).parameters.items():
             assert name not in declared or parameter.annotation == declared[name] | None
 
 
-def test_editors_offer_the_values_that_create_keyspace_takes() -> None:
+def test_the_literal_types_of_create_keyspace_have_its_valid_values() -> None:
     parameters = signature(Client.create_keyspace).parameters
     for name, accepted in (("mode", MODES), ("conflicts", CONFLICTS), ("topology", TOPOLOGIES)):
         literal, other = get_args(parameters[name].annotation)

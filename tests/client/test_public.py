@@ -1,4 +1,4 @@
-"""The public face: what `import kvstore` gives, and what it does not drag in."""
+"""The public API: what `import kvstore` provides, and what it does not import."""
 
 import doctest
 import importlib
@@ -47,7 +47,7 @@ def test_every_public_name_is_there() -> None:
         kvstore.client.nonsense  # type: ignore[attr-defined]  # noqa: B018
 
 
-def test_it_says_that_it_is_typed() -> None:
+def test_the_package_is_marked_as_typed() -> None:
     assert (ROOT / "kvstore" / "py.typed").exists()
 
 

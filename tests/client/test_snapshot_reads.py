@@ -1,4 +1,4 @@
-"""The past of keys: what was there at an instant, and the history of one key."""
+"""Snapshot reads, and the history of a key."""
 
 import pytest
 
@@ -51,7 +51,7 @@ def test_reads_of_many_instants_leave_nothing_behind() -> None:
     play(scenario)
 
 
-def test_a_past_that_is_gone_is_told_at_once() -> None:
+def test_an_expired_instant_is_raised_at_once() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         def gone(call: pb.Call) -> HistoryGone | bool:
             return HistoryGone("too long ago") if call.read.level == pb.READ_LEVEL_SNAPSHOT else False
@@ -64,7 +64,7 @@ def test_a_past_that_is_gone_is_told_at_once() -> None:
     play(scenario)
 
 
-def test_a_history_is_told_newest_first_with_its_deletions() -> None:
+def test_a_history_is_newest_first_and_has_its_deletions() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         space = db.space("visits:", codec=codecs.json)
         assert await space.history("ada") == []
@@ -85,7 +85,7 @@ def test_a_history_is_told_newest_first_with_its_deletions() -> None:
     play(scenario)
 
 
-def test_no_more_is_told_than_the_keyspace_keeps() -> None:
+def test_a_history_has_no_more_versions_than_the_keyspace_keeps() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for number in range(20):
             await db.put("a", b"%d" % number)
@@ -95,7 +95,7 @@ def test_no_more_is_told_than_the_keyspace_keeps() -> None:
     play(scenario)
 
 
-def test_an_error_of_the_node_reaches_who_asked_for_a_history() -> None:
+def test_an_error_of_the_node_reaches_the_caller_of_history() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.always = lambda call: WrongMode("no leader here")

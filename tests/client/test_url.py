@@ -16,7 +16,7 @@ def test_endpoints_ports_keyspace_and_options() -> None:
     assert counted == Options(read=Quorum.QUORUM, write=3, sloppy=False)
 
 
-def test_what_is_not_said_is_taken_from_the_options() -> None:
+def test_missing_parts_are_taken_from_the_options() -> None:
     options = Options(timeout_s=9)
     assert parse_url("kv://a/?acks=all", options).options == Options(acks=Acks.ALL, timeout_s=9)
     assert parse_url("kv://a").keyspace == "default"
@@ -39,7 +39,7 @@ def test_what_is_not_said_is_taken_from_the_options() -> None:
     ],
 )
 def test_several_hosts_of_every_form(url: str, endpoints: tuple[str, ...]) -> None:
-    """Read here, for urllib refuses some of these in newer patch releases of Python."""
+    """The client parses hosts itself, because urllib refuses some of these in newer patch releases of Python."""
     assert parse_url(url).endpoints == endpoints
 
 
@@ -79,7 +79,7 @@ def test_a_target_is_written_as_its_url() -> None:
         (7, "text"),
     ],
 )
-def test_what_is_no_url(url: object, word: str) -> None:
+def test_invalid_urls(url: object, word: str) -> None:
     with pytest.raises(InvalidRequest, match=word):
         parse_url(url)  # type: ignore[arg-type]
 
@@ -95,6 +95,6 @@ def test_levels_of_other_stores_are_refused() -> None:
         parse_url("kv://a/?consistency=quorum")
 
 
-def test_tls_is_not_pretended() -> None:
+def test_tls_is_refused() -> None:
     with pytest.raises(NotYetAvailable):
         parse_url("kvs://a")

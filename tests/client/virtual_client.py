@@ -18,7 +18,7 @@ CLIENT = ClientId(0xC11E)
 
 
 class VirtualClient(AsyncClient):
-    """A client on the running (virtual) loop's clock, with seeded dice, a fixed id and perhaps little room."""
+    """A client on the virtual loop's clock, with a seeded generator, a fixed id and optional in-flight limits."""
 
     limits: ClassVar[dict[str, int]] = {}
 
@@ -36,7 +36,7 @@ async def client_of(cluster: FakeCluster, url: str | Target | None = None, **lim
 
 
 def play(scenario: Callable[[FakeCluster, AsyncClient], Awaitable[Any]], cluster: FakeCluster | None = None) -> Any:
-    """Play a scene with a cluster and a client of it, in virtual time."""
+    """Run a scenario with a cluster and a client of it, in virtual time."""
 
     async def main() -> Any:
         nodes = cluster or FakeCluster()

@@ -71,7 +71,7 @@ class Shell:
             "XDG_CONFIG_HOME": str(home), "HOME": str(home), "TMPDIR": str(home / "tmp"),
         }  # fmt: skip
         self.addresses: dict[str, str] = {}
-        """What stands on the pages, and what to use instead: a port may be taken."""
+        """Addresses on the pages, and their replacements, because a port may be taken."""
 
     def run(self, example: Example) -> None:
         """Raises AssertionError if the example does not do what the page says."""

@@ -17,7 +17,7 @@ NEEDS_MINUTES = 600  # for a machine that is busy; alone it takes less than one
 @pytest.mark.cluster
 @pytest.mark.timeout(NEEDS_MINUTES)
 def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """With shorter faults than people see: elections and catching up take their time all the same."""
+    """Uses shorter faults than the real demo; elections and catching up take as long as usual."""
     (tmp_path / "run").mkdir(mode=0o700)
     for name, folder in (("XDG_RUNTIME_DIR", tmp_path / "run"), ("XDG_STATE_HOME", tmp_path)):
         monkeypatch.setenv(name, str(folder))
@@ -36,7 +36,7 @@ def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     assert list((tmp_path / "run" / "kvstore").iterdir()) == []
 
 
-def test_what_cannot_be_played_has_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_demo_that_cannot_run_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     def play(*_: object) -> bool:
         raise ExceptionGroup(
             "tasks", [ExceptionGroup("more", [NotReady("n1 is slow\nits log")]), NotReady("n1 is slow")]

@@ -77,7 +77,7 @@ def test_page(empty: Shell, page: str) -> None:
 
 
 def test_long_runs_have_the_options_that_pages_name() -> None:
-    """Commands that would take minutes are not run, but their words are checked."""
+    """Commands that would take minutes are not run, but their options are checked."""
     text = "".join(page.read_text(encoding="utf-8") for page in ROOT.glob("docs/*.md"))
     commands = re.findall(r"python -m (chaos|bench) ([^#`\n]+)", text)
     assert commands

@@ -1,4 +1,4 @@
-"""The demo imports what unicodedata knows, all of it and nothing made by rule."""
+"""The demo imports all names of unicodedata, except generated ones."""
 
 import json
 import unicodedata
@@ -31,7 +31,7 @@ def test_generated_names_are_left_out() -> None:
     assert "HANGUL CHOSEONG KIYEOK" in names, "the letters of which the syllables are made are no generated range"
 
 
-def test_values_say_what_unicodedata_says() -> None:
+def test_values_match_unicodedata() -> None:
     half = json.loads(encode_character("½"))
     assert (half["character"], half["code"], half["category"], half["numeric"]) == ("½", "U+00BD", "No", 0.5)
     assert half["decomposition"] == unicodedata.decomposition("½")

@@ -1,4 +1,4 @@
-"""All generated code is what its sources say today."""
+"""All generated code matches its sources."""
 
 import ast
 import doctest

@@ -39,7 +39,7 @@ ACTORS = 3
 
 
 class Replicas:
-    """Three replicas that write, read and merge as they please: whatever they know can happen."""
+    """Three replicas that write, read and merge at random, so that all their states are reachable ones."""
 
     def __init__(self) -> None:
         self.known = [EMPTY_VERSIONS] * ACTORS
@@ -58,7 +58,7 @@ class Replicas:
 
 @st.composite
 def three(draw: st.DrawFn) -> list[Versions]:
-    """What three replicas may know of a key after some writes and merges."""
+    """The versions of a key on three replicas after some writes and merges."""
     replicas = Replicas()
     one = st.integers(0, ACTORS - 1)
     for _ in range(draw(st.integers(0, 12))):
@@ -80,7 +80,7 @@ def test_merging_is_commutative_associative_and_idempotent(known: list[Versions]
 
 
 @given(three())
-def test_a_merge_knows_all_that_both_knew(known: list[Versions]) -> None:
+def test_a_merge_covers_both_contexts(known: list[Versions]) -> None:
     both = merged(known[0], known[1])
     assert both.context == joined(known[0].context, known[1].context)
     assert all(covers(both.context, sibling.dot) for sibling in both.siblings)
@@ -90,7 +90,7 @@ def test_a_merge_knows_all_that_both_knew(known: list[Versions]) -> None:
 
 
 @given(three())
-def test_what_only_one_knows_of_stays(known: list[Versions]) -> None:
+def test_a_write_that_only_one_side_has_seen_stays(known: list[Versions]) -> None:
     one, two = known[0], known[1]
     for sibling in one.siblings:
         if not covers(two.context, sibling.dot):
@@ -113,13 +113,13 @@ def test_the_context_given_to_a_writer_covers_its_write_and_no_other_sibling(kno
 
 
 class Clients(Replicas):
-    """Writers that put with the context that a put or a read gave them, beside the plain set of what that covers."""
+    """Writers that put with the context from a put or a read, and the plain set of writes that it covers."""
 
     def __init__(self) -> None:
         super().__init__()
         self.written: list[Dot] = []
         self.tokens: list[tuple[Context, set[Dot], Dot | None]] = [({}, set(), None)]
-        """Each with what it may replace, and the write whose answer gave it."""
+        """Contexts, each with the writes that it may replace and the write that returned it."""
 
     def put(self, at: int, token: int) -> None:
         context, may_replace, last = self.tokens[token % len(self.tokens)]
@@ -165,14 +165,14 @@ def test_contexts_are_compared_like_the_sets_they_stand_for(one: Context, other:
 
 
 @given(three())
-def test_bytes_and_back(known: list[Versions]) -> None:
+def test_versions_round_trip(known: list[Versions]) -> None:
     for versions in known:
         assert decode(encode(versions)) == versions
         assert decode_context(encode_context(versions.context)) == versions.context
 
 
 @given(three())
-def test_one_sibling_is_known_without_a_look_at_the_rest(known: list[Versions]) -> None:
+def test_a_single_sibling_is_found_without_decoding_the_rest(known: list[Versions]) -> None:
     alone = [len(each.siblings) == 1 and not each.siblings[0].expires for each in known]
     assert [single_sibling(encode(each)) for each in known] == [
         each.siblings[0] if only else None for each, only in zip(known, alone, strict=True)
@@ -181,7 +181,7 @@ def test_one_sibling_is_known_without_a_look_at_the_rest(known: list[Versions]) 
 
 
 @given(three(), st.binary(max_size=30))
-def test_who_has_seen_all_there_is_replaces_it_without_a_merge(known: list[Versions], value: bytes) -> None:
+def test_a_context_that_covers_all_siblings_replaces_them_without_a_merge(known: list[Versions], value: bytes) -> None:
     writes = [Sibling(77, number, 5, value, 1, number) for number in range(1, 4)]
     contexts = [encode_context(each.context) for each in known]
     after = [after_write(*each) for each in zip(known, writes, [each.context for each in known], strict=True)]
@@ -199,13 +199,13 @@ def test_damaged_contexts_replace_nothing() -> None:
         encoded_context_of(b"")
 
 
-def test_equal_knowledge_has_equal_bytes() -> None:
+def test_equal_versions_have_equal_bytes() -> None:
     sibling = Sibling(1, 1, 5, b"v")
     assert encode(Versions({1: 1, 2: 3}, (sibling,))) == encode(Versions({2: 3, 1: 1}, (sibling,)))
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x90", encode(EMPTY_VERSIONS)[:-1], b"\x92\x90\x91\x01"])
-def test_damaged_bytes_are_told(data: bytes) -> None:
+def test_damaged_bytes_are_reported(data: bytes) -> None:
     with pytest.raises(Corruption):
         decode(data)
 
@@ -225,7 +225,7 @@ def test_a_dot_is_used_once() -> None:
         after_write(first, Sibling(1, 1, 2, b"b"), {})
 
 
-def test_two_tries_of_one_operation_are_told_as_one() -> None:
+def test_two_attempts_of_one_operation_are_shown_as_one() -> None:
     here = after_write(EMPTY_VERSIONS, Sibling(1, 7, 1, b"x", 5, 9), {})
     there = after_write(EMPTY_VERSIONS, Sibling(2, 3, 2, b"x", 5, 9), {})
     both = merged(here, there)
@@ -246,7 +246,7 @@ def test_a_blind_put_beside_an_older_sibling_of_the_same_node_is_replaced_by_the
     assert decode_context(encode_context(context)) == context == {-1: 5}
 
 
-def test_whoever_has_not_seen_a_write_does_not_replace_its_twin() -> None:
+def test_a_context_without_a_write_does_not_replace_its_twin() -> None:
     here = after_write(EMPTY_VERSIONS, Sibling(1, 7, 1, b"x", 5, 9), {})
     there = after_write(EMPTY_VERSIONS, Sibling(2, 3, 2, b"x", 5, 9), {})
     after = after_write(merged(here, there), Sibling(3, 1, 3, b"y", 6, 1), {})
@@ -264,7 +264,7 @@ def test_the_last_writer_wins() -> None:
 
 
 @given(three(), st.sampled_from((4, 5, 9, 10)))
-def test_a_reader_finds_nothing_from_the_instant_that_is_told(known: list[Versions], wall: int) -> None:
+def test_a_reader_finds_nothing_from_the_reported_instant(known: list[Versions], wall: int) -> None:
     for one in known:
         there = decode(visible_at(encode(one), Millis(wall)))
         gone = fully_expired_at(one)
@@ -273,13 +273,13 @@ def test_a_reader_finds_nothing_from_the_instant_that_is_told(known: list[Versio
         assert all(each.value is None or not 0 < each.expires <= wall for each in there.siblings)
 
 
-def test_bytes_without_expiry_are_what_they_were() -> None:
+def test_the_encoding_without_expiry_is_stable() -> None:
     old = bytes.fromhex("9291920102919601020ac4017600" + "00")
     assert encode(Versions({1: 2}, (Sibling(1, 2, 10, b"v"),))) == old
     assert decode(old).siblings[0].expires == 0
 
 
-def test_when_a_key_is_gone() -> None:
+def test_the_time_at_which_a_key_has_fully_expired() -> None:
     tombstone, value = Sibling(1, 1, 1, None), Sibling(2, 1, 2, b"v")
     short, long = Sibling(3, 1, 3, b"v", expires=7), Sibling(4, 1, 4, b"v", expires=9)
     assert fully_expired_at(EMPTY_VERSIONS) == 0 and fully_expired_at(Versions({1: 1}, (tombstone,))) == 0
@@ -288,7 +288,7 @@ def test_when_a_key_is_gone() -> None:
 
 
 def lww_replicas(rng: Random, *, with_contexts: bool) -> tuple[list[Versions], int]:
-    """Replicas where the last writer wins, and whose clocks are apart; and the largest stamp that was written."""
+    """Last-writer-wins replicas with skewed clocks, and the largest stamp that was written."""
     known = [EMPTY_VERSIONS] * ACTORS
     read: Context = {}
     largest = 0
@@ -308,7 +308,7 @@ def lww_replicas(rng: Random, *, with_contexts: bool) -> tuple[list[Versions], i
 
 
 def outcomes(known: list[Versions]) -> set[tuple[Sibling, ...]]:
-    """What is left of a key, by the order in which replicas hear of each other."""
+    """Return the versions of a key for each order in which the replicas merge."""
     return {newest_only(merged(newest_only(merged(a, b)), c)).siblings for a, b, c in permutations(known)}
 
 
@@ -319,8 +319,8 @@ def test_where_the_last_writer_wins_the_order_of_merges_does_not_matter() -> Non
         assert only.stamp == largest
 
 
-def test_last_writer_wins_does_not_go_with_contexts() -> None:
-    """Why: the order of merges would matter, and everything could be lost."""
+def test_last_writer_wins_cannot_be_combined_with_contexts() -> None:
+    """Otherwise the order of merges would matter, and all values could be lost."""
     results = [outcomes(lww_replicas(Random(seed), with_contexts=True)[0]) for seed in range(3_000)]
     assert any(len(result) > 1 for result in results)
     assert any(() in result for result in results)

@@ -1,7 +1,7 @@
-"""The test vectors of another implementation of dotted version vector sets, where they lie beside this checkout.
+"""The test vectors of another implementation of dotted version vector sets, if they are beside this checkout.
 
-A clock there is [[id, counter, [values, newest first]] …] and values without a dot, which a client has not written
-yet. Here a value without a dot is only ever in the hands of a client, so it is kept beside the versions.
+A clock there is [[id, counter, [values, newest first]] …] and values without a dot, which a client has not written yet.
+Here only clients have values without a dot, so they are kept beside the versions.
 """
 
 import json
@@ -20,7 +20,7 @@ CHECKS |= {"last_max", "lww_max", "reconcile"}
 
 
 class Clock(NamedTuple):
-    """Versions whose values are JSON, and what is in a client's hands."""
+    """Versions whose values are JSON, and the values that a client has not written yet."""
 
     versions: Versions
     new: list[Any]

@@ -1,4 +1,4 @@
-"""A record comes back whole, or not at all."""
+"""A record is read back whole, or refused."""
 
 import pytest
 from hypothesis import given
@@ -11,7 +11,7 @@ BODIES = st.binary(max_size=200)
 
 
 @given(BODIES)
-def test_a_body_comes_back(body: bytes) -> None:
+def test_a_body_round_trips(body: bytes) -> None:
     assert unseal(seal(body)) == body == unseal(memoryview(seal(body)))
 
 
@@ -25,7 +25,7 @@ def test_any_flipped_bit_is_noticed(body: bytes, data: st.DataObject) -> None:
 
 @given(st.binary(min_size=1, max_size=200), st.data())
 def test_a_record_cut_short_is_noticed(body: bytes, data: st.DataObject) -> None:
-    """But for the one in four thousand million whose shorter checksum agrees."""
+    """Except for the one in four billion whose shorter checksum matches."""
     record = seal(body)
     with pytest.raises(Corruption):
         unseal(record[: data.draw(st.integers(0, CHECKSUM_BYTES - 1))])

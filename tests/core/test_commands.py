@@ -1,4 +1,4 @@
-"""Commands come back as they went; what is no command is refused, with the reason, before anybody keeps it."""
+"""Commands round-trip; invalid ones are refused with a reason before they are stored."""
 
 import msgspec
 import pytest
@@ -49,19 +49,19 @@ ANYTHING = st.recursive(
 
 
 @given(BATCHES)
-def test_a_batch_comes_back(batch: WriteBatch) -> None:
+def test_a_batch_round_trips(batch: WriteBatch) -> None:
     assert decode_batch(encode(batch)) == batch
 
 
 @given(U63, st.lists(COMMANDS, min_size=1, max_size=5), st.booleans())
-def test_the_shortest_batch_means_the_same(client: int, commands: list[Command], atomic: bool) -> None:
+def test_the_shortest_encoding_of_a_batch_is_equivalent(client: int, commands: list[Command], atomic: bool) -> None:
     batch = batch_of(client, 3, commands, atomic=atomic)
     assert (batch.client, batch.answered_below, batch.atomic, batch.commands) == (client, 3, atomic, commands)
     assert (len(batch), batch.first, batch.last) == (len(commands), commands[0].sequence, commands[-1].sequence)
 
 
 @given(PUT_BATCHES)
-def test_puts_by_columns_say_of_themselves_what_their_commands_say(puts: PutBatch) -> None:
+def test_a_batch_of_puts_by_columns_has_the_properties_of_its_commands(puts: PutBatch) -> None:
     general = CommandBatch(puts.client, puts.answered_below, False, puts.commands)
     assert len(puts) == len(general) and puts.keys == general.keys
     if puts.keys:
@@ -86,7 +86,7 @@ def test_puts_by_columns_say_of_themselves_what_their_commands_say(puts: PutBatc
         Command(8, Kind.PUT, b"k", b"v", stamp=5),
     ],
 )
-def test_one_that_is_no_plain_put_makes_a_general_batch(odd: Command) -> None:
+def test_any_other_command_makes_a_general_batch(odd: Command) -> None:
     plain = Command(7, Kind.PUT, b"k", b"v")
     assert isinstance(batch_of(1, 0, [plain]), PutBatch)
     assert isinstance(batch_of(1, 0, [plain, odd]), CommandBatch)
@@ -100,7 +100,7 @@ def test_columns_of_different_lengths_are_malformed() -> None:
         decode_batch(msgspec.msgpack.encode([1, 5, 0, 7, [b"a"], [b"v"], [b"", b""]]))
 
 
-def test_a_run_says_the_same_as_its_results() -> None:
+def test_a_run_is_equivalent_to_its_results() -> None:
     run = StampRun(70, 3)
     assert decode_results(encode(run)) == [Result(0, 70), Result(0, 71), Result(0, 72)]
     assert list(run) == [(0, 70), (0, 71), (0, 72)] and len(run) == 3
@@ -108,22 +108,22 @@ def test_a_run_says_the_same_as_its_results() -> None:
 
 
 @given(PAYLOADS)
-def test_an_entry_comes_back_with_its_batches_untouched(payload: EntryPayload) -> None:
+def test_an_entry_round_trips_with_its_batches_unchanged(payload: EntryPayload) -> None:
     assert decode_payload(encode(payload)) == payload
 
 
 @given(RESULTS)
-def test_results_come_back(results: list[Result]) -> None:
+def test_results_round_trip(results: list[Result]) -> None:
     assert decode_results(encode(results)) == results
 
 
-def test_results_may_be_told_by_plain_tuples_with_or_without_their_end() -> None:
+def test_results_may_be_encoded_as_plain_tuples_with_or_without_trailing_fields() -> None:
     assert decode_results(encode([(0, 5), (2, 7, 9)])) == [Result(0, 5, 0), Result(2, 7, 9)]
 
 
 @given(st.binary() | ANYTHING.map(msgspec.msgpack.encode))
-def test_garbage_is_malformed_or_means_something(data: bytes) -> None:
-    """Nothing but MalformedFrame comes out, and what is taken is what would be written."""
+def test_garbage_is_malformed_or_decodes_to_a_valid_batch(data: bytes) -> None:
+    """Only MalformedFrame is raised, and what is accepted encodes to the same batch."""
     for decode in (decode_batch, decode_results):
         try:
             meant = decode(data)
@@ -165,7 +165,7 @@ REFUSED: list[tuple[Command, type[KvError], str]] = [
 
 
 @pytest.mark.parametrize(("command", "kind", "words"), REFUSED)
-def test_what_makes_no_sense_is_refused(command: Command, kind: type[KvError], words: str) -> None:
+def test_invalid_batches_are_refused(command: Command, kind: type[KvError], words: str) -> None:
     with pytest.raises(kind, match=words) as caught:
         check_command(command, value_bytes_max=10)
     assert caught.value.definite

@@ -1,4 +1,4 @@
-"""A cursor survives as text, and is refused where it does not belong."""
+"""A cursor round-trips as text, and is refused by another cluster or keyspace."""
 
 import pytest
 from hypothesis import given
@@ -15,7 +15,7 @@ CURSORS = st.builds(Cursor, U32.map(TimelineId), U32, POSITIONS, st.none() | st.
 
 
 @given(CURSORS)
-def test_a_cursor_comes_back_from_its_text(cursor: Cursor) -> None:
+def test_a_cursor_round_trips(cursor: Cursor) -> None:
     assert Cursor.parse(str(cursor)) == cursor
 
 
@@ -34,7 +34,7 @@ def test_other_texts_are_refused(token: str) -> None:
         Cursor.parse(token)
 
 
-def test_it_belongs_to_a_cluster_a_keyspace_and_its_partitions() -> None:
+def test_a_cursor_belongs_to_a_cluster_a_keyspace_and_its_partitions() -> None:
     cursor = Cursor(TimelineId(7), 3, {(GroupId(1), ""): b""}).with_position((GroupId(2), "n1"), b"x")
     cursor.check(TimelineId(7), 3, [GroupId(1), GroupId(2)])
     with pytest.raises(WrongTimeline):

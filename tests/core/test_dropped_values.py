@@ -1,4 +1,4 @@
-"""What is lost when the newest of concurrent values stays, and what is not."""
+"""Which values are reported as lost when the newest of concurrent values stays."""
 
 from kvstore.core.causality import Sibling, Versions
 from kvstore.core.dropped_values import DroppedValue, Reason, dropped_by_merge, keep_newest
@@ -14,7 +14,7 @@ def lost_of(*siblings: Sibling) -> list[DroppedValue]:
     return lost
 
 
-def test_the_newest_stays_and_the_others_are_told_with_it() -> None:
+def test_the_newest_value_stays_and_the_others_are_reported_with_it() -> None:
     lost: list[DroppedValue] = []
     left = keep_newest(b"k", Versions({1: 5, 2: 9}, (OLD, NEW)), lost)
     assert left == Versions({1: 5, 2: 9}, (NEW,))
@@ -22,27 +22,27 @@ def test_the_newest_stays_and_the_others_are_told_with_it() -> None:
     assert lost[0].id == OperationId(ClientId(77), 3)
 
 
-def test_a_value_alone_loses_to_nobody() -> None:
+def test_a_single_value_is_not_lost() -> None:
     assert lost_of(OLD) == lost_of() == []
 
 
-def test_a_lost_delete_is_told_but_not_one_that_lost_to_another_delete() -> None:
+def test_a_lost_delete_is_reported_unless_it_lost_to_another_delete() -> None:
     delete = Sibling(1, 5, 100, None, 77, 3)
     assert [each.loser for each in lost_of(delete, NEW)] == [delete]
     assert lost_of(delete, Sibling(2, 9, 200, None, 88, 4)) == []
 
 
-def test_neither_the_first_try_of_the_winner_nor_an_equal_value_is_lost() -> None:
+def test_neither_the_first_attempt_of_the_winner_nor_an_equal_value_is_lost() -> None:
     assert lost_of(Sibling(1, 5, 100, b"new", 99, 1), NEW) == []
     assert lost_of(Sibling(1, 5, 100, b"earlier", 88, 4), NEW) == []
 
 
-def test_a_write_that_is_no_clients_goes_by_its_dot() -> None:
+def test_a_write_without_a_client_is_identified_by_its_dot() -> None:
     assert [each.id for each in lost_of(Sibling(1, 5, 100, b"old"), NEW)] == [OperationId(ClientId(1), 5)]
     assert len(lost_of(Sibling(1, 5, 100, b"old"), Sibling(2, 5, 101, b"older"), NEW)) == 2
 
 
-def test_what_a_merge_took_the_place_of_is_lost_to_it() -> None:
+def test_a_value_that_a_merge_replaced_is_lost_to_it() -> None:
     both, merged = Versions({1: 5, 2: 9}, (OLD, NEW)), Sibling(3, 1, 300, b"old and new")
     after = Versions({1: 5, 2: 9, 3: 1}, (merged,))
     assert dropped_by_merge(b"k", both, after) == [
@@ -51,7 +51,7 @@ def test_what_a_merge_took_the_place_of_is_lost_to_it() -> None:
     assert not Reason.MERGED.is_refusal
 
 
-def test_nothing_is_lost_by_a_merge_that_nobody_made() -> None:
+def test_nothing_is_lost_without_a_merge() -> None:
     both, alone = Versions({1: 5, 2: 9}, (OLD, NEW)), Versions({1: 5}, (OLD,))
     for value in (b"new", None):  # in the place of one; or gone, as their reader wants it
         after = Versions({1: 5, 2: 9, 3: 1}, (Sibling(3, 1, 300, value),))

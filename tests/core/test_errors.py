@@ -1,4 +1,4 @@
-"""Errors keep class, sentence, facts and promise wherever they travel. What every error must have is house law."""
+"""Errors keep class, message, facts and definiteness when they are sent. `tests/conventions` checks each class."""
 
 import copy
 import pickle
@@ -17,14 +17,14 @@ PLAIN = st.none() | st.integers(-(1 << 63), (1 << 64) - 1) | st.text(max_size=8)
 
 
 @given(st.sampled_from(KINDS), st.text(min_size=1), st.dictionaries(NAMES, PLAIN, max_size=3))
-def test_an_error_comes_back_as_itself(kind: type[KvError], words: str, facts: dict[str, object]) -> None:
+def test_an_error_round_trips(kind: type[KvError], words: str, facts: dict[str, object]) -> None:
     received = Failure.of(kind(words, **facts)).error()
     assert type(received) is kind
     assert (str(received), received.facts) == (words, facts)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_failure_says_what_the_class_promises(kind: type[KvError]) -> None:
+def test_a_failure_has_the_properties_of_its_class(kind: type[KvError]) -> None:
     failure = Failure.of(kind())
     assert (failure.code, failure.definite, failure.retryable) == (kind.__name__, kind.definite, kind.retryable)
     assert failure.message == str(kind()) != ""
@@ -38,12 +38,12 @@ def test_an_error_survives_copying_between_threads_and_processes(kind: type[KvEr
         assert (twin.node, twin.key) == ("n1", b"k")
 
 
-def test_facts_that_are_not_plain_stay_at_home() -> None:
+def test_facts_that_are_not_plain_values_are_not_sent() -> None:
     failure = Failure.of(errors.PreconditionFailed("words", current=object(), key=b"k"))
     assert failure.error().facts == {"key": b"k"}
 
 
-def test_an_error_of_a_newer_node_keeps_its_words_and_is_indefinite() -> None:
+def test_an_error_of_a_newer_node_keeps_its_message_and_is_indefinite() -> None:
     error = error_from_wire("InventedLater", "words", {"node": "n9"})
     assert type(error) is UnknownError and (str(error), error.node, error.maybe_applied) == ("words", "n9", True)
 
@@ -61,7 +61,7 @@ PYTHON_TWINS = [
 
 
 @pytest.mark.parametrize(("kind", "twin"), PYTHON_TWINS)
-def test_errors_are_caught_by_pythons_own_names(kind: type[KvError], twin: type[Exception]) -> None:
+def test_errors_are_caught_as_built_in_exceptions(kind: type[KvError], twin: type[Exception]) -> None:
     with pytest.raises(twin) as caught:
         raise kind("plain words")
     assert str(caught.value) == "plain words", "KeyError would show its repr, OSError its errno"
@@ -83,7 +83,7 @@ EXIT_CODES = {
 
 
 @pytest.mark.parametrize(("kind", "code"), EXIT_CODES.items())
-def test_what_the_command_line_ends_with(kind: type[KvError], code: int) -> None:
+def test_exit_codes(kind: type[KvError], code: int) -> None:
     assert kind.exit_code == code
 
 
@@ -91,17 +91,17 @@ def test_what_the_command_line_ends_with(kind: type[KvError], code: int) -> None
     "kind",
     [errors.DeadlineExceeded, errors.OutcomeUnknown, errors.QuorumNotMet, errors.OperationExpired, UnknownError],
 )
-def test_after_these_nobody_can_say_whether_it_was_written(kind: type[KvError]) -> None:
+def test_these_errors_have_an_unknown_outcome(kind: type[KvError]) -> None:
     assert kind().maybe_applied
 
 
-def test_those_are_all() -> None:
+def test_no_other_errors_have_an_unknown_outcome() -> None:
     assert {kind.__name__ for kind in KINDS if not kind.definite} == {
         "DeadlineExceeded", "OutcomeUnknown", "QuorumNotMet", "OperationExpired", "UnknownError",
     }  # fmt: skip
 
 
-def test_sentences_with_figures() -> None:
+def test_messages_with_figures() -> None:
     assert "481 bytes, at most 480" in str(errors.KeyTooLarge(size=481, limit=480))
     assert "5 bytes, this keyspace allows 4" in str(errors.ValueTooLarge(size=5, limit=4))
     assert errors.Overloaded(retry_after_ms=50).retry_after_ms == 50

@@ -1,4 +1,4 @@
-"""Whether those who tell a watch what is written tell all of it."""
+"""Whether the replicas that a watch reads from deliver all writes."""
 
 import pytest
 
@@ -18,7 +18,7 @@ def sources() -> Sources:
     return sources
 
 
-def test_who_has_forgotten_begins_anew_if_another_one_was_followed(sources: Sources) -> None:
+def test_a_source_that_lost_its_log_restarts_if_another_one_was_followed(sources: Sources) -> None:
     sources.begin([A, B])
     assert sources.on_compacted(A, FeedCompacted(), 1.0) == A and not sources.lost
     sources.on_request(A, b"", 1.0)
@@ -27,13 +27,13 @@ def test_who_has_forgotten_begins_anew_if_another_one_was_followed(sources: Sour
     assert caught.value.facts["group"] == 1
 
 
-def test_who_began_anew_stands_in_for_others_after_a_while(sources: Sources) -> None:
+def test_a_restarted_source_covers_for_others_after_a_while(sources: Sources) -> None:
     sources.begin([B])
     sources.on_request(A, b"", 1.0)
     assert sources.on_compacted(B, FeedCompacted(), 1.0 + PROPAGATION_S) == B
 
 
-def test_it_is_open_whether_something_is_lost_until_the_others_have_answered(sources: Sources) -> None:
+def test_a_loss_is_undecided_until_the_other_sources_have_answered(sources: Sources) -> None:
     assert not sources.on_request(B, b"position", 0.0), "it shall answer at once"
     assert sources.on_compacted(A, FeedCompacted(), 1.0) is None and sources.lost == {A}
     sources.on_response(B)
@@ -41,7 +41,7 @@ def test_it_is_open_whether_something_is_lost_until_the_others_have_answered(sou
     assert sources.on_request(B, b"position", 3.0)
 
 
-def test_an_outage_is_one_if_all_who_tell_of_a_partition_fail_for_too_long(sources: Sources) -> None:
+def test_an_outage_begins_when_all_sources_of_a_partition_fail_for_too_long(sources: Sources) -> None:
     sources.on_failure(A, NoLeader(), 0.0)
     sources.on_failure(A, NoLeader(), 2 * OUTAGE_S)
     sources.on_failure(B, NoLeader(), 2 * OUTAGE_S)
@@ -51,7 +51,7 @@ def test_an_outage_is_one_if_all_who_tell_of_a_partition_fail_for_too_long(sourc
         sources.on_failure(A, InvalidRequest("it does not pass"), 0.0)
 
 
-def test_a_write_is_news_once_whoever_tells_it() -> None:
+def test_a_write_is_new_only_once_whichever_source_delivers_it() -> None:
     familiar = RecentWrites()
     assert [familiar.is_new(b"k", context) for context in ({1: 1}, {1: 1}, {2: 1}, {1: 1, 2: 1})] == [
         True,

@@ -1,4 +1,4 @@
-"""Stamps only grow, are larger than all that was heard of, stay near the wall clock, and refuse a far future."""
+"""Stamps grow, exceed all observed ones, stay near the wall clock, and refuse a far future."""
 
 import pytest
 from hypothesis import given
@@ -30,7 +30,7 @@ def test_stamps_strictly_grow_whatever_the_wall_clock_does(steps: list[tuple[str
 
 
 @given(st.lists(st.tuples(WALLS, st.integers(1, 100)), min_size=1))
-def test_without_news_from_others_the_clock_is_never_ahead_of_the_latest_wall_by_more_than_it_gave_out(
+def test_without_remote_stamps_the_clock_leads_the_wall_by_at_most_what_it_issued(
     steps: list[tuple[int, int]],
 ) -> None:
     clock = HybridClock()
@@ -40,27 +40,27 @@ def test_without_news_from_others_the_clock_is_never_ahead_of_the_latest_wall_by
     assert clock.latest <= latest_wall + sum(count for _, count in steps)
 
 
-def test_a_counter_that_runs_over_takes_the_next_millisecond() -> None:
+def test_a_counter_that_overflows_takes_the_next_millisecond() -> None:
     clock = HybridClock()
     first = clock.reserve(Millis(5), 1 << COUNTER_BITS)
     assert wall_of(first) == 5
     assert wall_of(clock.reserve(Millis(5), 1)) == 6
 
 
-def test_a_clock_may_start_where_another_life_ended() -> None:
+def test_a_clock_may_start_at_the_last_stamp_of_an_earlier_process() -> None:
     before = HybridClock()
     latest = Stamp(before.reserve(Millis(9), 3) + 2)
     assert HybridClock(latest).reserve(Millis(1), 1) == latest + 1
 
 
-def test_witnessing_the_past_changes_nothing() -> None:
+def test_observing_an_old_stamp_changes_nothing() -> None:
     clock = HybridClock(Stamp(100))
     clock.observe(Stamp(99))
     assert clock.latest == 100
 
 
 @pytest.mark.parametrize("ahead_ms", [0, 1, AHEAD_MS_MAX])
-def test_a_stamp_a_little_ahead_is_taken(ahead_ms: int) -> None:
+def test_a_stamp_a_little_ahead_is_accepted(ahead_ms: int) -> None:
     clock = HybridClock()
     clock.check(Millis(1_000), stamp_at(Millis(1_000 + ahead_ms)))
     assert clock.latest == 0, "checking is not witnessing"

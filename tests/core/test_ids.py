@@ -1,4 +1,4 @@
-"""An operation's name as text and back."""
+"""Operation ids as text."""
 
 import pytest
 from hypothesis import example, given
@@ -10,7 +10,7 @@ U64 = st.integers(0, (1 << 64) - 1)
 
 
 @given(st.builds(OperationId, U64.map(ClientId), U64))
-def test_an_operation_id_comes_back(operation: OperationId) -> None:
+def test_an_operation_id_round_trips(operation: OperationId) -> None:
     assert OperationId.parse(str(operation)) == operation
 
 
@@ -33,7 +33,7 @@ def test_anything_else_is_a_value_error(text: str) -> None:
         assert str(operation) == text
 
 
-def test_the_form_people_see() -> None:
+def test_the_text_form() -> None:
     assert str(OperationId(ClientId(255), 16)) == "ff-10"
     with pytest.raises(ValueError, match="not an operation id"):
         OperationId.parse("nobody")

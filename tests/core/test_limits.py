@@ -1,4 +1,4 @@
-"""The limits fit into each other."""
+"""The limits are consistent with each other."""
 
 from kvstore.core import limits
 from kvstore.storage.engine import ROW_KEY_BYTES_MAX
@@ -14,5 +14,5 @@ def test_the_largest_value_fits_into_a_request() -> None:
     assert limits.VALUE_BYTES_DEFAULT <= limits.VALUE_BYTES_MAX
 
 
-def test_outcomes_are_remembered_longer_than_promised() -> None:
+def test_outcomes_are_kept_longer_than_guaranteed() -> None:
     assert limits.OUTCOME_WINDOW_MS >= 10 * 60 * 1000

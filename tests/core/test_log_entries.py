@@ -19,12 +19,12 @@ def test_a_later_term_wins_then_a_longer_log(ours: LogPosition, theirs: LogPosit
     assert ours >= LOG_START
 
 
-def test_the_names_of_the_fields_win_over_those_of_tuples() -> None:
+def test_field_names_hide_the_methods_of_tuples() -> None:
     entry = Entry(Term(2), Index(7), b"payload")
     assert (entry.term, entry.index, entry.payload) == (2, 7, b"payload")
     assert str(LogPosition(Term(2), Index(7))) == "7@2"
 
 
-def test_a_fresh_voter_remembers_nothing() -> None:
+def test_the_initial_hard_state_is_empty() -> None:
     assert HardState(Term(0), None) == INITIAL_HARD_STATE
     assert HardState(Term(1), NodeId("n1")) != HardState(Term(1), None)

@@ -1,4 +1,4 @@
-"""Ranges of keys that begin alike."""
+"""Ranges of keys with a common prefix."""
 
 import doctest
 

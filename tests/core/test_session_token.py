@@ -1,4 +1,4 @@
-"""What a session remembers, and its token."""
+"""The state of a session, and its token."""
 
 from random import Random
 
@@ -22,7 +22,7 @@ def memory(rng: Random) -> SessionState:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_token_brings_everything_along(seed: int) -> None:
+def test_a_token_round_trips(seed: int) -> None:
     before = memory(Random(seed))
     after = SessionState.parse(str(before))
     assert vars(after) == vars(before)
@@ -36,7 +36,7 @@ def test_garbage_is_no_token() -> None:
             SessionState.parse(wrong)
 
 
-def test_a_token_is_of_one_timeline() -> None:
+def test_a_token_belongs_to_one_timeline() -> None:
     seen = SessionState.parse(str(SessionState(7)))
     seen.check(TimelineId(7))
     with pytest.raises(WrongTimeline, match="begin a new session"):
@@ -44,7 +44,7 @@ def test_a_token_is_of_one_timeline() -> None:
 
 
 @pytest.mark.parametrize("seed", range(50))
-def test_what_was_seen_together_includes_the_vectors_of_both(seed: int) -> None:
+def test_merged_sessions_include_the_vectors_of_both(seed: int) -> None:
     rng = Random(seed)
     one, other = ({actor: rng.randint(1, 9) for actor in range(1, 5) if rng.random() < 0.7} for _ in range(2))
     both = combine(one, other)
@@ -52,7 +52,7 @@ def test_what_was_seen_together_includes_the_vectors_of_both(seed: int) -> None:
     assert both == combine(other, one) and combine(both, one) == both
 
 
-def test_less_never_replaces_more() -> None:
+def test_an_older_position_never_replaces_a_newer_one() -> None:
     seen = SessionState()
     seen.record_key(1, 5, {1: 7}, 1, copies_needed=2)
     seen.record_key(1, 5, {1: 3}, 3, copies_needed=2)
@@ -62,7 +62,7 @@ def test_less_never_replaces_more() -> None:
     assert seen.positions[1] == {4: 9, 5: 1}
 
 
-def test_too_many_keys_are_forgotten_unless_one_replica_alone_may_have_them() -> None:
+def test_excess_keys_are_evicted_unless_only_one_replica_may_have_them() -> None:
     seen = SessionState()
     seen.record_key(1, 0, {1: 1}, 1, copies_needed=2)
     for number in range(1, KEYS_MAX):

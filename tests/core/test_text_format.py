@@ -24,12 +24,12 @@ def test_sizes(text: str, size: int) -> None:
 
 
 @pytest.mark.parametrize("wrong", ["", "soon", "-1s", "1h30", "ms", "1 moon", "1s ago"])
-def test_no_duration(wrong: str) -> None:
+def test_invalid_durations(wrong: str) -> None:
     with pytest.raises(ValueError, match=f"'{wrong}' is not a duration"):
         seconds_from(wrong)
 
 
 @pytest.mark.parametrize("wrong", ["", "1XB", "many", "-1k", "1.5", "0.5B", "5iB"])
-def test_no_size(wrong: str) -> None:
+def test_invalid_sizes(wrong: str) -> None:
     with pytest.raises(ValueError, match=f"'{wrong}' is not a size"):
         bytes_from(wrong)

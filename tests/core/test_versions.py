@@ -1,4 +1,4 @@
-"""A version token says the same on both sides, and whatever is not one, or is another timeline's, is refused."""
+"""Version tokens round-trip; invalid ones and those of another timeline are refused."""
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
@@ -21,7 +21,7 @@ CAUSAL = st.builds(CausalVersion, U32, U32, U64, U64, CONTEXTS.map(encode_contex
 
 
 @given(VERSIONS | CAUSAL)
-def test_a_token_comes_back_as_it_went(version: Version) -> None:
+def test_a_token_round_trips(version: Version) -> None:
     token = str(version)
     assert Version.parse(token) == version
     assert token.isascii() and all(letter.isalnum() or letter in "-_" for letter in token)
@@ -54,7 +54,7 @@ def test_a_changed_letter_is_another_version_or_refused(version: Version, place:
         assert changed != token
 
 
-def test_a_token_of_an_unknown_mode_is_told_apart_from_garbage() -> None:
+def test_a_token_of_an_unknown_mode_is_distinguished_from_garbage() -> None:
     token = urlsafe_b64encode(b"\x03" + bytes(16)).decode().rstrip("=")
     with pytest.raises(InvalidRequest, match="of a mode this version does not know"):
         Version.parse(token)
@@ -72,20 +72,20 @@ def test_a_token_of_another_partition_is_refused() -> None:
         ONE.check_group(GroupId(ONE.group + 1), b"key")
 
 
-def test_versions_of_a_key_are_ordered_by_stamp_and_know_their_hour() -> None:
+def test_versions_of_a_key_are_ordered_by_stamp_and_have_a_time() -> None:
     early, late = (Version(TimelineId(1), GroupId(1), stamp_at(Millis(ms))) for ms in (5, 6))
     assert early < late and late.wall == 6
 
 
 def seen(**counters: int) -> CausalVersion:
-    """A version of one key by somebody who saw these: a=3 is what actor 10 wrote up to its third write."""
+    """Return a version of one key with this context: a=3 covers the first three writes of actor 10."""
     context = {int(actor, 16): counter for actor, counter in counters.items()}
     return CausalVersion(TimelineId(7), GroupId(3), Stamp(9), 5, encode_context(context))
 
 
 @given(CAUSAL, st.data())
 def test_a_causal_token_with_a_flipped_byte_is_no_token(version: CausalVersion, data: st.DataObject) -> None:
-    """A wrong context would drop somebody's value in silence."""
+    """A wrong context would silently drop a value."""
     packed = bytearray(urlsafe_b64decode(str(version) + "=" * (-len(str(version)) % 4)))
     place = data.draw(st.integers(0, len(packed) - 1))
     packed[place] ^= data.draw(st.integers(1, 255))
@@ -109,7 +109,7 @@ def test_a_causal_token_is_bound_to_its_key_and_timeline() -> None:
         Version.parse(str(one)).check(TimelineId(8))
 
 
-def test_causal_versions_are_ordered_as_far_as_one_has_seen_the_other() -> None:
+def test_causal_versions_are_ordered_if_one_covers_the_other() -> None:
     first, later, other = seen(a=1), seen(a=2, b=1), seen(c=1)
     assert first < later and first <= later and later > first and later >= first
     assert first <= seen(a=1) and not first < seen(a=1) and first == seen(a=1)
@@ -117,12 +117,12 @@ def test_causal_versions_are_ordered_as_far_as_one_has_seen_the_other() -> None:
     assert seen() < first and seen().seen == {} and later.seen == {10: 2, 11: 1}
 
 
-def test_a_token_that_was_given_out_once_is_understood_for_ever() -> None:
+def test_released_tokens_stay_valid() -> None:
     version = Version.parse("AgAAAAcAAAADAAAAAAAAAAkAAAAAAAAABZKSCgKSCwFKZ4fN")
     assert version == seen(a=2, b=1)
 
 
-def test_a_version_that_has_seen_one_write_alone_is_smaller_than_one_that_has_seen_all_until_then() -> None:
+def test_a_version_that_covers_one_write_is_smaller_than_one_that_covers_all_before_it() -> None:
     alone = CausalVersion(TimelineId(7), GroupId(3), Stamp(9), 5, encode_context({10: 1, -10: 4}))
     assert Version.parse(str(alone)) == alone
     assert seen(a=1) < alone < seen(a=4) and not (alone <= seen(a=3) or seen(a=3) <= alone)

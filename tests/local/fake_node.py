@@ -1,9 +1,7 @@
-"""Stands in for a node: answers /readyz and /api/v1/status, goes on SIGTERM, misbehaves when told to.
+"""A fake node: serves /readyz and /api/v1/status, exits on SIGTERM, and misbehaves on request.
 
-    python fake_node.py FOLDER/n2/node.toml
-
-A file `order` in the node's data folder tells it what to do: `kill_process` at once, `linger` on SIGTERM, be
-`mute` (never ready), `complain`.
+Usage: `python fake_node.py FOLDER/n2/node.toml`. A file `order` in the node's data folder selects the behaviour:
+`kill_process` at once, `linger` on SIGTERM, be `mute` (never ready), `complain`.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Another store's smoke test: its commands in our words, and the answers that it expects."""
+"""The smoke test of another store: its commands translated to kvstore, and the answers that it expects."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -13,7 +13,7 @@ DATA = Path(__file__).parents[3] / "shared" / "data" / "anna_cli"
 
 
 def answers(db: Client, command: str) -> Iterator[str]:
-    """What a person would see; of causal values the value, for their clocks are numbers of that store's client."""
+    """Return the printed text; of causal values only the value, because their clocks are specific to that store."""
     verb, key, *values = command.split()
     verbs: dict[str, Callable[[], object]] = {
         "PUT": lambda: db.keyspace("lww").put(key, values[0].encode()),

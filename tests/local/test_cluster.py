@@ -1,4 +1,4 @@
-"""LocalCluster keeps its word about processes and folders. The nodes here are stand-ins: see fake_node.py."""
+"""The processes and folders of LocalCluster. The nodes here are fakes: see fake_node.py."""
 
 import os
 import signal
@@ -28,7 +28,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def order(cluster: LocalCluster, n: int, what: str) -> None:
-    """Tell a stand-in how to behave from its next start on."""
+    """Set the behaviour of a fake node from its next start on."""
     (cluster.data_path(n) / "order").write_text(what)
 
 
@@ -49,7 +49,7 @@ def test_every_node_runs_with_a_configuration_of_its_own(cluster: LocalCluster) 
 
 
 def test_a_node_may_have_a_command_of_its_own(cluster: LocalCluster) -> None:
-    """It keeps it, until it is given back that of the cluster."""
+    """It keeps the command until that of the cluster is restored."""
     reported = ("/bin/sh", "-c", 'echo "another version"; exec "$@"', "sh", *FAKE)
     cluster.kill(2)
     cluster.start(2, command=reported)
@@ -69,7 +69,7 @@ def test_settings_reach_every_node(tmp_path: Path) -> None:
         assert [(part.heartbeat_ms, part.lease_reads) for part in raft] == [(50, False)] * 2
 
 
-def test_settings_that_do_not_fit_leave_nothing_behind(tmp_path: Path) -> None:
+def test_invalid_settings_leave_nothing_behind(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"raft\.heartbeat_ms: expected at most half"):
         LocalCluster.create(Topology.plain(1, settings={"raft": {"heartbeat_ms": 500}}), folder=tmp_path / "demo")
     assert not (tmp_path / "demo").exists()
@@ -89,7 +89,7 @@ def test_kill_start_stop_restart(cluster: LocalCluster) -> None:
     assert (cluster.state(2), runs(cluster, 2)) == ("up", 4)
 
 
-def test_a_paused_node_says_nothing_and_goes_on(cluster: LocalCluster) -> None:
+def test_a_paused_node_does_not_respond_and_can_be_resumed(cluster: LocalCluster) -> None:
     cluster.pause(3)
     assert wait_until(lambda: cluster.state(3) == "paused", TIMEOUT_S)
     with pytest.raises(NotReady, match=r"node n3 was not ready after 0\.05 s"):
@@ -112,7 +112,7 @@ def test_a_node_that_lingers_is_killed(cluster: LocalCluster) -> None:
     assert cluster.state(1) == "stopped"
 
 
-def test_acts_that_make_no_sense_are_refused(cluster: LocalCluster) -> None:
+def test_invalid_actions_are_refused(cluster: LocalCluster) -> None:
     with pytest.raises(InvalidRequest, match="n1 is running already"):
         cluster.start(1)
     with pytest.raises(InvalidRequest, match="n1 is running: stop or kill it first"):
@@ -133,7 +133,7 @@ def test_a_wiped_node_comes_back_empty(cluster: LocalCluster) -> None:
     assert runs(cluster, 2) == 1
 
 
-def test_a_node_that_dies_at_start_is_reported_with_its_last_words(cluster: LocalCluster) -> None:
+def test_a_node_that_dies_at_start_is_reported_with_the_end_of_its_log(cluster: LocalCluster) -> None:
     cluster.kill(2)
     order(cluster, 2, "die")
     with pytest.raises(NotReady) as caught:
@@ -156,7 +156,7 @@ def test_a_node_that_never_gets_ready_is_reported(cluster: LocalCluster) -> None
     assert cluster.state(2) == "up"
 
 
-def test_a_cluster_that_cannot_start_goes_away(tmp_path: Path) -> None:
+def test_a_cluster_that_cannot_start_is_removed(tmp_path: Path) -> None:
     with pytest.raises(NotReady, match="/no/such/program: not found"):
         LocalCluster.create(Topology.plain(2), folder=tmp_path / "demo", command=["/no/such/program"])
     assert not (tmp_path / "demo").exists()
@@ -222,8 +222,8 @@ input()
 """
 
 
-def test_a_cluster_ends_with_the_process_that_wanted_it(tmp_path: Path) -> None:
-    """Even if that one is killed, and a node is paused, and somebody else restarted another."""
+def test_a_cluster_ends_with_the_process_that_created_it(tmp_path: Path) -> None:
+    """Even if that process is killed, a node is paused, and another process has restarted another node."""
     command = [sys.executable, "-c", PARENT, str(tmp_path / "demo"), *FAKE]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment()) as parent:
         assert parent.stdout is not None
@@ -246,7 +246,7 @@ for _ in range(5):
 
 
 def test_two_processes_do_not_act_at_once(cluster: LocalCluster) -> None:
-    """Many restarts from outside and from here end in one process per node, all of them written down."""
+    """Many restarts from this and other processes leave one process per node, all of them recorded."""
     command = [sys.executable, "-c", RESTARTER, str(cluster.folder)]
     with subprocess.Popen(command, env=environment()) as other:
         for _ in range(5):
@@ -266,7 +266,7 @@ def test_a_state_of_another_kind_is_refused(tmp_path: Path) -> None:
         LocalCluster(tmp_path)
 
 
-def test_nodes_get_our_environment_and_our_package(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nodes_inherit_the_environment_and_the_package(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(["x", "y"]))
     monkeypatch.setenv("SOME_WORD", "here")
     made = environment()

@@ -1,4 +1,4 @@
-"""Named clusters are found, not mixed up, and gone or kept as was asked."""
+"""Named clusters are found, kept apart, and removed or kept as requested."""
 
 import socket
 import sys
@@ -23,7 +23,7 @@ FAKE = (sys.executable, str(Path(__file__).with_name("fake_node.py")))
 
 @pytest.fixture(autouse=True)
 def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """A user of its own for every test; whatever it left running is taken down."""
+    """Gives every test its own registry, and stops whatever the test left running."""
     for name in ("run", "state", "temporary"):
         (tmp_path / name).mkdir(mode=0o700)
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path / "run"))
@@ -36,7 +36,7 @@ def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    """A cluster file with ports that nobody uses."""
+    """A cluster file with free ports."""
     path = tmp_path / "cluster.toml"
     path.write_text('name = "trial"\nports = {client = 0}\nnodes = [{id = "a"}, {id = "b"}]\n')
     return path
@@ -124,7 +124,7 @@ def test_a_file_may_change_the_settings_of_kept_data_but_not_its_nodes(file: Pat
     up(name="trial", command=FAKE).remove()
 
 
-def test_a_folder_of_my_own(file: Path, tmp_path: Path) -> None:
+def test_a_folder_chosen_by_the_user(file: Path, tmp_path: Path) -> None:
     up(file=file, dir=tmp_path / "here", command=FAKE).down()
     assert (tmp_path / "here" / "a" / "data").is_dir()
     with pytest.raises(InvalidRequest, match=r"a local cluster trial is kept in .*here"):
@@ -169,7 +169,7 @@ def test_the_first_port_is_chosen(tmp_path: Path) -> None:
         up(1, "other", port=65_500, command=FAKE)
 
 
-def test_what_a_cluster_left_that_ended_stays(file: Path) -> None:
+def test_the_files_of_a_cluster_that_ended_stay(file: Path) -> None:
     """Killed by its user, by a crash or by a reboot: only `down` and `rm` remove it."""
     cluster = up(file=file, command=FAKE)
     (cluster.data_path("a") / "mine").write_text("acknowledged")
@@ -198,7 +198,7 @@ def test_data_in_a_folder_that_was_named_is_kept_from_then_on(file: Path, tmp_pa
     assert cluster.data_path("a").exists()
 
 
-def test_the_ports_of_a_cluster_that_is_down_are_left_to_it(tmp_path: Path) -> None:
+def test_the_ports_of_a_stopped_cluster_are_not_reused(tmp_path: Path) -> None:
     (base,) = free_ports(1)
     file = tmp_path / "cluster.toml"
     ports = f"ports = {{client = {base}, http = {base + 1}, peer = {base + 2}}}"
@@ -209,7 +209,7 @@ def test_the_ports_of_a_cluster_that_is_down_are_left_to_it(tmp_path: Path) -> N
     first.start("a")
 
 
-def test_a_registration_whose_folder_has_another_cluster_is_passed_over(file: Path, tmp_path: Path) -> None:
+def test_a_registration_whose_folder_has_another_cluster_is_skipped(file: Path, tmp_path: Path) -> None:
     cluster = up(file=file, command=FAKE)
     entry = RunningCluster("old", cluster.url, 1, str(cluster.folder), 0.0)
     (tmp_path / "run" / "kvstore" / "old.json").write_bytes(msgspec.json.encode(entry))
@@ -222,7 +222,7 @@ def test_a_cluster_that_cannot_start_is_not_registered(file: Path) -> None:
     assert list_clusters() == []
 
 
-def test_a_registration_without_a_cluster_is_passed_over(file: Path, tmp_path: Path) -> None:
+def test_a_registration_without_a_cluster_is_skipped(file: Path, tmp_path: Path) -> None:
     folder = cluster_files.runtime_folder()
     folder.mkdir(mode=0o700)
     (folder / "broken.json").write_text("{")
@@ -253,7 +253,7 @@ def test_without_a_runtime_folder_a_private_one_is_made(
     cluster.down()
 
 
-def test_nonsense_is_refused_before_anything_starts(tmp_path: Path) -> None:
+def test_invalid_arguments_are_refused_before_anything_starts(tmp_path: Path) -> None:
     with pytest.raises(ConfigError):
         up(0)
     with pytest.raises(ConfigError, match="name: expected a name"):
@@ -264,7 +264,7 @@ def test_nonsense_is_refused_before_anything_starts(tmp_path: Path) -> None:
     assert not list((tmp_path / "run").iterdir()) and not list((tmp_path / "state").iterdir()), "looking makes nothing"
 
 
-def test_a_name_that_nobody_uses(file: Path) -> None:
+def test_an_unknown_name(file: Path) -> None:
     topology = read_topology(file)
     assert unused_name(topology).name == "trial"
     up(file=file, command=FAKE)

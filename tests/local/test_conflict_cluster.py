@@ -1,4 +1,4 @@
-"""Lost values on real processes: two sides of a cut network write a key, the last writer wins, the loser comes back."""
+"""Lost values on real processes: both sides of a network partition write a key, and the loser is restored."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -25,7 +25,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def beside(cluster: LocalCluster, zone: str) -> Client:
-    """A client that asks the node in this zone, and is content with that one."""
+    """A client that uses the node in this zone, with quorums of one."""
     return Client(f"{cluster.url}?zone={zone}&read=1&write=1", keyspace="users", timeout=TIMEOUT_S)
 
 

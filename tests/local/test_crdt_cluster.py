@@ -1,4 +1,4 @@
-"""Values that merge on real processes: both sides of a cut network update them, and all of it counts."""
+"""CRDTs on real processes: both sides of a network partition update them, and all updates count."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -36,7 +36,7 @@ def beside(cluster: LocalCluster, node: str) -> Client:
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_both_sides_of_a_cut_network_count_and_shop(cluster: LocalCluster, mode: str) -> None:
+def test_both_sides_of_a_network_partition_update_counters_and_sets(cluster: LocalCluster, mode: str) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("baskets", mode=mode, conflicts="crdt", partitions=2)
         baskets = db.keyspace("baskets")

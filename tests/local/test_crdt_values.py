@@ -1,4 +1,4 @@
-"""Values that merge on a real node, with a leader and without: every type, sync and async, and what is refused."""
+"""CRDTs on a real node, with and without a leader: every type, sync and async, and refused updates."""
 
 import asyncio
 from collections.abc import Iterator
@@ -38,7 +38,7 @@ def test_counters(db: Space[bytes]) -> None:
     assert repr(visits) == "<Counter 'visits'>"
 
 
-def test_a_counter_stays_within_bounds_where_somebody_knows_the_sum(node: kvstore.Client) -> None:
+def test_a_counter_stays_within_bounds_in_leader_mode(node: kvstore.Client) -> None:
     tickets = node.counter("tickets")
     tickets.add(2, at_most=2)
     for _ in range(2):
@@ -78,7 +78,7 @@ def test_registers_flags_and_extremes(db: Space[bytes]) -> None:
     assert (db.maximum("high").value(), db.minimum("low").value(), db.maximum("none").value()) == (9, 3, None)
 
 
-def test_maps_of_all(db: Space[bytes]) -> None:
+def test_maps_of_all_types(db: Space[bytes]) -> None:
     user = db.map("user")
     user["tags"].add("admin", "staff")
     user["tags"].remove("staff")
@@ -93,7 +93,7 @@ def test_maps_of_all(db: Space[bytes]) -> None:
     assert db.delete("user") and user.value() == {}
 
 
-def test_the_asynchronous_face(tmp_path: Any) -> None:
+def test_the_asynchronous_client(tmp_path: Any) -> None:
     async def scenario() -> None:
         async with await kvstore.open_async(tmp_path / "node") as db:
             await asyncio.gather(*(db.counter("n").add(i) for i in range(100)))
@@ -122,7 +122,7 @@ def test_a_value_that_would_be_too_large_is_refused(node: kvstore.Client) -> Non
     assert db.set("large").remove("x" * 9_000)
 
 
-def test_plain_values_and_those_that_merge_keep_apart(node: kvstore.Client) -> None:
+def test_plain_values_and_crdts_do_not_mix(node: kvstore.Client) -> None:
     node.put("plain", b"7")
     for wrong in (lambda: node.counter("plain").add(1), lambda: node.counter("plain").value()):
         with pytest.raises(WrongType, match="holds a plain value"):
@@ -139,7 +139,7 @@ def test_plain_values_and_those_that_merge_keep_apart(node: kvstore.Client) -> N
     assert node.get("overwritten") == b"plain again"
 
 
-def test_they_are_there_when_the_node_is_opened_again(tmp_path: Any) -> None:
+def test_crdts_survive_reopening_the_node(tmp_path: Any) -> None:
     for opened in range(3):
         with kvstore.open(tmp_path / "node") as db:
             if not opened:
@@ -154,7 +154,7 @@ def test_they_are_there_when_the_node_is_opened_again(tmp_path: Any) -> None:
                 )
 
 
-def test_what_is_put_back_as_it_was_stored_is_what_it_was(node: kvstore.Client, db: Space[bytes]) -> None:
+def test_a_stored_form_that_is_put_back_restores_the_value(node: kvstore.Client, db: Space[bytes]) -> None:
     db.map("user")["tags"].add("admin", "staff")
     db.map("user").counter("visits").add(5)
     stored = db.space(codec=kvstore.codecs.stored).get("user")
@@ -173,7 +173,7 @@ def test_what_is_put_back_as_it_was_stored_is_what_it_was(node: kvstore.Client, 
         node.keyspace("counters").put("user", stored)
 
 
-def test_putting_back_merges_with_what_is_there(node: kvstore.Client) -> None:
+def test_a_stored_form_that_is_put_back_merges_with_the_current_value(node: kvstore.Client) -> None:
     db = node.keyspace("merging")
     db.set("basket").add("milk", "tea")
     stored = db.space(codec=kvstore.codecs.stored).get("basket")

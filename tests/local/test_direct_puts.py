@@ -1,4 +1,4 @@
-"""Puts to an embedded database take no detour through messages, and keep everything that requests promise."""
+"""Puts to an embedded database bypass messages, and keep all guarantees of requests."""
 
 import threading
 import time
@@ -34,7 +34,7 @@ def db(tmp_path: Path) -> Iterator[Database]:
 
 
 class Disk:
-    """Counts the fsyncs of the journal. Each of them first does what the test says."""
+    """Counts the fsyncs of the journal, and runs a hook of the test before each."""
 
     def __init__(self, journal: Journal) -> None:
         self.syncs = 0
@@ -106,7 +106,7 @@ def test_a_slow_disk_delays_neither_deadlines_nor_other_requests(db: Database, d
 
 
 def test_a_failed_attempt_is_repeated_with_its_operation_id(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Once nothing was written, once something was: the key changes once."""
+    """One attempt wrote nothing, another one wrote: the key changes once."""
     write = EmbeddedTransport.write
 
     def refused(link: EmbeddedTransport, *arguments: Any) -> None:

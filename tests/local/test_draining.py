@@ -1,4 +1,4 @@
-"""A node that is told to stop, as clients with nothing but gRPC see it."""
+"""A node that is stopping, as plain gRPC clients see it."""
 
 import threading
 import time
@@ -17,7 +17,7 @@ ROWS, VALUE = 40, b"v" * 100_000
 
 
 def test_calls_around_a_clean_stop_end_well_or_as_unavailable() -> None:
-    """Both are right for a client that tries again: neither CANCELLED nor ABORTED says that it may."""
+    """A client may retry after both; CANCELLED and ABORTED would not allow that."""
     ends: list[tuple[str, grpc.StatusCode]] = []
     stopped = threading.Event()
 

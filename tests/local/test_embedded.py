@@ -40,7 +40,7 @@ ROOT = Path(__file__).parents[2]
 TIMEOUT_S = 60.0
 
 
-def test_what_was_written_is_there_when_it_is_opened_again(tmp_path: Path) -> None:
+def test_data_survives_reopening(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "notes") as db:
         version = db.put("key", b"value")
         db.put_many({f"many:{i}": b"%d" % i for i in range(300)})
@@ -119,7 +119,7 @@ def test_an_atomic_batch_is_written_whole_or_not_at_all(mode: str, tmp_path: Pat
         assert dict(carts.scan()) == {b"42": b"all"}
 
 
-def test_siblings_that_nobody_can_read_any_more_can_be_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_siblings_that_are_too_large_to_read_can_be_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvstore.node.leaderless.partition.RECORD_BYTES_MAX", 1_000)
     with kvstore.open(tmp_path / "data") as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, replicas=1)
@@ -132,7 +132,7 @@ def test_siblings_that_nobody_can_read_any_more_can_be_deleted(tmp_path: Path, m
         assert not carts.read("42").exists
 
 
-def test_it_opens_where_there_is_no_folder_yet_and_again_and_again(tmp_path: Path) -> None:
+def test_a_database_opens_in_a_new_folder_and_repeatedly(tmp_path: Path) -> None:
     for number in range(3):
         with kvstore.open(tmp_path / "deep" / "down") as db:
             db.put(f"life:{number}", b"")
@@ -178,7 +178,7 @@ def test_errors_leave_everything_as_it_was(tmp_path: Path) -> None:
         db.get("key")
 
 
-def test_a_second_owner_in_this_process_is_refused_and_harms_nobody(tmp_path: Path) -> None:
+def test_a_second_owner_in_this_process_is_refused_without_harm(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "db") as db:
         with pytest.raises(Unavailable, match="is in use by another process"):
             kvstore.open(tmp_path / "db")
@@ -203,7 +203,7 @@ def test_a_second_process_is_refused(tmp_path: Path) -> None:
         db.put("key", b"value")
 
 
-def test_a_process_that_was_killed_has_lost_nothing_it_was_told_was_written(tmp_path: Path) -> None:
+def test_a_killed_process_loses_no_acknowledged_write(tmp_path: Path) -> None:
     program = f"""
         import os, signal, kvstore
         db = kvstore.open({str(tmp_path / "db")!r})

@@ -26,7 +26,7 @@ def space(database: Client, request: pytest.FixtureRequest) -> Space[bytes]:
     return database.keyspace(request.param)
 
 
-def test_what_is_there_and_then_what_is_written(space: Space[bytes]) -> None:
+def test_the_snapshot_comes_first_and_then_the_writes(space: Space[bytes]) -> None:
     space.put_many({f"s{number}": b"old" for number in range(20)})
     state: dict[bytes, bytes | None] = {}
     with space.watch(prefix="s", snapshot=True) as events:
@@ -40,7 +40,7 @@ def test_what_is_there_and_then_what_is_written(space: Space[bytes]) -> None:
             state[event.key] = event.value
 
 
-def test_a_cursor_goes_on_within_a_snapshot(space: Space[bytes]) -> None:
+def test_a_cursor_resumes_within_a_snapshot(space: Space[bytes]) -> None:
     space.put_many({f"c{number}": b"old" for number in range(9)})
     with space.watch(prefix="c", snapshot=True) as events:
         seen = [next(events) for _ in range(4)]
@@ -53,14 +53,14 @@ def test_a_cursor_goes_on_within_a_snapshot(space: Space[bytes]) -> None:
             reported.add(event.key)
 
 
-def test_counters_are_told_as_people_see_them(database: Client) -> None:
+def test_counters_are_delivered_as_numbers(database: Client) -> None:
     with database.watch("visits") as events:
         database.counter("visits").add(2)
         database.counter("visits").add(3)
         assert [next(events).value for _ in range(2)] == [b"2", b"5"]
 
 
-def test_a_group_goes_on_after_what_was_handled(database: Client) -> None:
+def test_a_group_resumes_after_the_last_handled_event(database: Client) -> None:
     for first in (0, 2):
         with database.watch(prefix="mail:", group="mailer") as events:
             for number in (first, first + 1):

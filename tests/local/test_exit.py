@@ -36,12 +36,12 @@ def test_a_function_registered_with_atexit_still_has_its_database(tmp_path: Path
         assert dict(db.scan()) == {b"user:1": b"Ada", b"user:stopped": b"yes"}
 
 
-def test_a_database_closed_inside_offline_may_leave_it(tmp_path: Path) -> None:
+def test_a_database_closed_inside_an_offline_block_may_leave_it(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "data") as db, db.offline():
         db.close()
 
 
-async def test_so_may_an_asynchronous_one(tmp_path: Path) -> None:
+async def test_an_asynchronous_database_closed_inside_an_offline_block_may_leave_it(tmp_path: Path) -> None:
     async with await kvstore.open_async(tmp_path / "data") as db, db.offline():
         await db.close()
 

@@ -1,4 +1,4 @@
-"""Every word of the vocabulary is done to real processes, with a client at work; and then all is well again."""
+"""Every kind of fault is injected into real processes under load, and then healed."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -32,14 +32,14 @@ class Trial:
         self.cluster, self.client, self.inject = cluster, client, cluster.inject
 
     def work(self) -> None:
-        """Write to all partitions; whatever comes of it."""
+        """Write to all partitions, and ignore errors."""
         try:
             self.client.put_many({f"key:{number}": b"value" for number in range(30)}, timeout=2)
         except KvError:
             return
 
     def sees(self, what: Callable[[], object]) -> bool:
-        """Whether it comes to hold while the client works."""
+        """Return whether the condition becomes true while the client writes."""
 
         def holds() -> bool:
             self.work()
@@ -48,7 +48,7 @@ class Trial:
         return wait_until(holds, TIMEOUT_S)
 
     def counts(self, node: NodeId, kind: str) -> float:
-        """How often that was done to messages of this node."""
+        """Return how often this fault hit messages of this node."""
         with urlopen(f"http://{self.cluster.node(node).http}/metrics") as reply:
             lines = reply.read().decode().splitlines()
         name = f'kvstore_testing_faults_total{{kind="{kind}"}} '
@@ -82,7 +82,7 @@ SCENARIOS: dict[Scenario, tuple[type, ...]] = {}
 
 
 def about(*kinds: type) -> Callable[[Scenario], Scenario]:
-    """Which words a scene is about."""
+    """Register the kinds of fault that a scenario covers."""
 
     def noted(scenario: Scenario) -> Scenario:
         SCENARIOS[scenario] = kinds
@@ -121,7 +121,7 @@ def pause(trial: Trial) -> None:
     assert trial.sees(lambda: trial.counts(N1, "frames cut"))
 
 
-def test_what_one_node_refuses_is_done_to_no_other() -> None:
+def test_a_fault_that_one_node_refuses_is_applied_to_no_other() -> None:
     with LocalCluster.create(Topology.plain(2, name="partly")) as cluster, Client(cluster.url) as client:
         file = config_file(cluster.folder, N2)
         file.write_text(file.read_text().replace("faults = true", "faults = false"))
@@ -281,12 +281,12 @@ def heal(trial: Trial) -> None:
     trial.inject(words.Pause(N2))
 
 
-def test_there_is_a_scene_about_every_word() -> None:
+def test_every_kind_of_fault_has_a_scenario() -> None:
     assert {word for about in SCENARIOS.values() for word in about} == set(get_args(Fault))
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-def test_it_is_done_seen_and_taken_back(trial: Trial, scenario: Scenario) -> None:
+def test_a_fault_is_injected_observed_and_healed(trial: Trial, scenario: Scenario) -> None:
     try:
         scenario(trial)
     finally:

@@ -1,4 +1,4 @@
-"""Real processes on a disk that is really full: reads and deletes work, writes are refused by name, and go on later."""
+"""Real processes on a full disk: reads and deletes work, writes get StorageFull, and succeed again later."""
 
 import shlex
 import shutil

@@ -1,4 +1,4 @@
-"""What is wrong with a cluster, and what that means for each of its nodes."""
+"""The injected faults of a cluster, and the part of each node."""
 
 from pathlib import Path
 
@@ -33,20 +33,20 @@ def now() -> InjectedFaults:
     return InjectedFaults.none(NODES)
 
 
-def test_good_links_doors_and_disks_have_nothing_wrong(now: InjectedFaults) -> None:
+def test_healthy_links_ports_and_disks_have_no_faults(now: InjectedFaults) -> None:
     for fault in (Weather(NetworkFaults()), ClientWeather(NetworkFaults()), SlowDisk(N1, 200, 3_000)):
         now.change(fault)
     assert [now.message_for(node) for node in NODES] == [pb.Faults()] * 3
 
 
-def test_who_sends_cuts_a_link_and_who_hears_is_deaf_to_it(now: InjectedFaults) -> None:
+def test_sender_and_receiver_both_block_a_cut_link(now: InjectedFaults) -> None:
     now.change(Partition("one way", ((N1, N2),)))
     assert now.message_for(N1) == pb.Faults(links=[pb.LinkFaults(peer=N2, is_cut=True)])
     assert now.message_for(N2) == pb.Faults(links=[pb.LinkFaults(peer=N1, is_deaf=True)])
     assert now.message_for(N3) == pb.Faults()
 
 
-def test_a_link_is_whole_when_the_last_partition_is_mended(now: InjectedFaults) -> None:
+def test_a_link_works_when_its_last_partition_is_healed(now: InjectedFaults) -> None:
     some, others = isolated(N1, NODES, holds=True), Partition("one way", ((N1, N2),))
     now.change(some)
     assert now.message_for(N1).links[0] == pb.LinkFaults(peer=N2, is_cut=True, holds=True)
@@ -59,7 +59,7 @@ def test_a_link_is_whole_when_the_last_partition_is_mended(now: InjectedFaults) 
     assert now.message_for(N1) == pb.Faults()
 
 
-def test_weather_is_that_of_all_links_or_of_one(now: InjectedFaults) -> None:
+def test_network_faults_apply_to_all_links_or_to_one(now: InjectedFaults) -> None:
     now.change(Weather(NetworkFaults(loss_per_mille=5)))
     now.change(Weather(NetworkFaults(delay_us_max=9_000, in_order=False), ((N1, N2),)))
     special, usual = (link.weather for link in now.message_for(N1).links)
@@ -69,13 +69,13 @@ def test_weather_is_that_of_all_links_or_of_one(now: InjectedFaults) -> None:
     assert now.message_for(N1) == pb.Faults()
 
 
-def test_clocks_add_up(now: InjectedFaults) -> None:
+def test_clock_jumps_add_up(now: InjectedFaults) -> None:
     for fault in (ClockJump(N1, 500), ClockJump(N1, -200), ClockDrift(N1, 1_100_000)):
         now.change(fault)
     assert now.message_for(N1) == pb.Faults(wall_offset_ms=300, clock_rate=1_100_000)
 
 
-def test_what_happens_once_does_not_outlive_the_process_and_all_else_does(now: InjectedFaults, tmp_path: Path) -> None:
+def test_only_one_time_faults_end_with_the_process(now: InjectedFaults, tmp_path: Path) -> None:
     for fault in (FullDisk(N1), FailingDisk(N1), CrashAt(N1, "before-send"), StallAt(N1, "after-reply", 5, visits=3)):
         now.change(fault)
     crash, stall = now.message_for(N1).failpoints
@@ -95,7 +95,7 @@ def test_what_happens_once_does_not_outlive_the_process_and_all_else_does(now: I
     assert again.message_for(N1).failpoints[0].number > stall.number, "the new one would be taken for an old one"
 
 
-def test_healing_takes_all_back(now: InjectedFaults) -> None:
+def test_healing_removes_all_faults(now: InjectedFaults) -> None:
     for fault in (ClientWeather(NetworkFaults(loss_per_mille=9), (N2,)), isolated(N1, NODES), FullDisk(N3)):
         now.change(fault)
     assert all(now.message_for(node).ByteSize() for node in NODES)
@@ -103,7 +103,7 @@ def test_healing_takes_all_back(now: InjectedFaults) -> None:
     assert not any(now.message_for(node).ByteSize() for node in NODES)
 
 
-def test_sides_are_parts_of_the_network_and_nobody_is_on_two(now: InjectedFaults) -> None:
+def test_sides_are_disjoint_parts_of_the_network(now: InjectedFaults) -> None:
     now.set_partition([{N1}, {N2, N3}])
     assert [link.peer for link in now.message_for(N1).links] == [N2, N3] and [
         link.peer for link in now.message_for(N2).links

@@ -1,4 +1,4 @@
-"""How an embedded database joins a cluster, when it cannot, and what becomes of one whose cluster is not the same."""
+"""An embedded database joins a cluster: refusals, and a cluster that was replaced."""
 
 import asyncio
 import shutil
@@ -40,7 +40,7 @@ def url(cluster: InProcessCluster) -> str:
     return f"kv://{cluster.members[0].client}"
 
 
-async def test_what_cannot_be_joined(cluster: InProcessCluster, tmp_path: Path) -> None:
+async def test_keyspaces_that_cannot_be_joined(cluster: InProcessCluster, tmp_path: Path) -> None:
     cases: list[tuple[str, str, type[KvError], str]] = [
         (url(cluster), "never", UnknownKeyspace, "no keyspace 'never'"),
         (url(cluster), "carts", WrongMode, "in leader mode: only multileader keyspaces can be joined"),
@@ -61,7 +61,7 @@ async def test_what_cannot_be_joined(cluster: InProcessCluster, tmp_path: Path) 
         await kvstore.open_async(tmp_path / "laptop", join=url(cluster), keyspace="notes")
 
 
-async def test_a_prefix_is_for_life(cluster: InProcessCluster, tmp_path: Path) -> None:
+async def test_a_prefix_cannot_be_changed(cluster: InProcessCluster, tmp_path: Path) -> None:
     async with await kvstore.open_async(tmp_path / "ada", join=f"{url(cluster)}/notes", prefix="ada:") as db:
         await db.put("ada:1", b"1")
     async with await kvstore.open_async(tmp_path / "ada", join=url(cluster), keyspace="notes", prefix="ada:") as db:
@@ -70,7 +70,7 @@ async def test_a_prefix_is_for_life(cluster: InProcessCluster, tmp_path: Path) -
         await kvstore.open_async(tmp_path / "ada", join=url(cluster), keyspace="notes", prefix="bob:")
 
 
-async def test_a_tombstone_waits_for_who_is_away_until_that_one_is_forgotten(
+async def test_a_tombstone_waits_for_an_absent_offline_leader_until_it_is_forgotten(
     cluster: InProcessCluster, tmp_path: Path
 ) -> None:
     async with kvstore.AsyncClient(url(cluster), keyspace="plans", timeout=TIMEOUT_S) as client:
@@ -111,9 +111,7 @@ async def test_where_the_last_writer_wins_old_writes_do_not_come_back(
 
 
 @pytest.mark.parametrize("other", [WrongTimeline, WrongCluster])
-async def test_a_cluster_that_was_made_anew_is_not_the_same(
-    cluster: InProcessCluster, tmp_path: Path, other: type[KvError]
-) -> None:
+async def test_a_recreated_cluster_is_refused(cluster: InProcessCluster, tmp_path: Path, other: type[KvError]) -> None:
     async with await kvstore.open_async(tmp_path / "laptop", join=url(cluster), keyspace="notes") as db:
         await db.put("1", b"sent")
         await db.sync(timeout=TIMEOUT_S)

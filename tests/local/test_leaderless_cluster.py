@@ -1,4 +1,4 @@
-"""A leaderless keyspace on real processes: both sides of a cut network take writes, and nothing of them is lost."""
+"""A leaderless keyspace on real processes: both sides of a network partition accept writes, and none is lost."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -32,14 +32,14 @@ def at(cluster: LocalCluster, node: str) -> Client:
 
 
 def put_at(cluster: LocalCluster, node: str, key: bytes, value: bytes) -> None:
-    """Written by this node, whichever others a client would like better."""
+    """Write with this node as coordinator, whichever the client would prefer."""
     options = [("grpc.max_send_message_length", 16 << 20)]
     with grpc.insecure_channel(cluster.node(node).client, options=options) as channel:
         request = kv_pb2.PutRequest(keyspace="carts", key=key, value=value)
         kv_pb2_grpc.KvStub(channel).Put(request, timeout=TIMEOUT_S)
 
 
-def test_two_sides_of_a_cut_network_write_and_agree_afterwards(cluster: LocalCluster) -> None:
+def test_both_sides_of_a_network_partition_write_and_converge_afterwards(cluster: LocalCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=4, write_quorum=1, read_quorum=2)
         carts = db.keyspace("carts")
@@ -63,7 +63,7 @@ def test_two_sides_of_a_cut_network_write_and_agree_afterwards(cluster: LocalClu
         assert all(carts.get(key) == b"both" for key in read)
 
 
-def test_siblings_that_are_more_than_a_request_together_can_be_resolved(cluster: LocalCluster) -> None:
+def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: LocalCluster) -> None:
     """Neither side of the cut knew that there would be another large value."""
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, write_quorum=1, value_bytes_max=15 << 20)
@@ -81,7 +81,7 @@ def test_siblings_that_are_more_than_a_request_together_can_be_resolved(cluster:
         assert carts.get("film") == record.siblings[0].value
 
 
-def test_a_minority_cannot_reach_a_quorum_and_says_who_is_there(cluster: LocalCluster) -> None:
+def test_a_minority_cannot_reach_a_quorum_and_names_the_reachable_replicas(cluster: LocalCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1)
         cluster.partition([1], [2, 3])

@@ -1,4 +1,4 @@
-"""A merge function on real processes: admitted by every node that can import it, and one that cannot serves nobody."""
+"""A merge function on real processes: nodes that can import it admit it, and others refuse clients of its keyspace."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,7 +44,7 @@ def cluster(tmp_path: Path, module: Path) -> Iterator[LocalCluster]:
         yield made
 
 
-def test_an_embedded_database_is_told_of_its_functions(
+def test_an_embedded_database_takes_its_functions_as_an_argument(
     tmp_path: Path, module: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.syspath_prepend(module.parent)
@@ -58,7 +58,7 @@ def test_an_embedded_database_is_told_of_its_functions(
         db.get("42")
 
 
-def test_carts_merge_and_a_node_without_the_function_serves_nobody(cluster: LocalCluster, module: Path) -> None:
+def test_carts_merge_and_a_node_without_the_function_refuses_clients(cluster: LocalCluster, module: Path) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         with pytest.raises(UnknownMergeFunction, match=r"cart@1, only cart@2, json-union@1"):
             db.create_keyspace("baskets", mode="leaderless", conflicts="merge:cart@1")

@@ -1,4 +1,4 @@
-"""A multileader keyspace on real processes: it goes on in a cut network, and without the hub of its star."""
+"""A multileader keyspace on real processes: it works during a network partition, and without the hub of its star."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,11 +23,11 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def near(cluster: LocalCluster, zone: str) -> Client:
-    """A client in this zone: it asks the leader that is there. Each of the three nodes has a zone of its own."""
+    """A client that uses the leader in this zone. Each of the three nodes has a zone of its own."""
     return Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=TIMEOUT_S)
 
 
-def test_leaders_write_alone_and_agree_when_the_network_is_whole_again(cluster: LocalCluster) -> None:
+def test_leaders_write_alone_and_converge_after_the_partition_heals(cluster: LocalCluster) -> None:
     with near(cluster, "z1") as left, near(cluster, "z2") as right:
         left.create_keyspace("notes", mode="multileader", partitions=4)
         for key in KEYS:
@@ -53,7 +53,7 @@ def test_leaders_write_alone_and_agree_when_the_network_is_whole_again(cluster: 
         assert wait_until(lambda: all(left.get(key) == b"both" for key in KEYS), TIMEOUT_S)
 
 
-def test_a_star_goes_on_without_its_hub(cluster: LocalCluster) -> None:
+def test_a_star_works_without_its_hub(cluster: LocalCluster) -> None:
     with near(cluster, "z1") as left, near(cluster, "z3") as right:
         made = left.create_keyspace("notes", mode="multileader", partitions=4, topology="star", hub="n2")
         assert (made.replicas, made.topology, made.hub) == (3, "star", "n2")
@@ -72,6 +72,6 @@ def test_a_star_goes_on_without_its_hub(cluster: LocalCluster) -> None:
 
 
 def hubs(client: Client) -> set[str]:
-    """Whom leaders that answer take for the hub."""
+    """Return the hubs that the responding leaders report."""
     groups = [group for node in client.status().nodes for group in node.get("groups", ())]
     return {group["hub"] for group in groups if group["keyspace"] == "notes"}

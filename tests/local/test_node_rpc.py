@@ -36,7 +36,7 @@ def node() -> Iterator[NodeRecord]:
         server.stop(None).wait()
 
 
-def test_a_proxy_is_not_asked(node: NodeRecord, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_proxy_is_not_used(node: NodeRecord, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as proxy:
         for name in ("http_proxy", "https_proxy", "grpc_proxy"):
             monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.getsockname()[1]}")

@@ -1,4 +1,4 @@
-"""Embedded databases that lead a cluster's keyspace, too: away for long, and even with it when they are back."""
+"""Embedded databases as offline leaders: they are disconnected for long, and converge when they are back."""
 
 import shutil
 import time
@@ -46,7 +46,7 @@ def notes(cluster: LocalCluster) -> Iterator[Client]:
         client.drop_keyspace("notes")
 
 
-def test_both_sides_write_while_they_are_apart_and_are_even_afterwards(
+def test_both_sides_write_while_disconnected_and_converge_afterwards(
     cluster: LocalCluster, notes: Client, tmp_path: Path
 ) -> None:
     notes.put_many({f"old:{i}": b"%d" % i for i in range(100)})
@@ -71,7 +71,7 @@ def test_both_sides_write_while_they_are_apart_and_are_even_afterwards(
         assert notes.get("mine") == b"written alone" and notes.get("old:1") == b"changed alone"
 
 
-def test_it_says_nothing_while_it_is_told_to_be_offline(cluster: LocalCluster, notes: Client, tmp_path: Path) -> None:
+def test_an_offline_database_sends_nothing(cluster: LocalCluster, notes: Client, tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as db:
         db.sync()
         with db.offline():
@@ -84,7 +84,7 @@ def test_it_says_nothing_while_it_is_told_to_be_offline(cluster: LocalCluster, n
         assert db.get("there") == b"too" and notes.get("quiet") == b"here"
 
 
-def test_one_with_a_prefix_has_only_its_keys(cluster: LocalCluster, notes: Client, tmp_path: Path) -> None:
+def test_a_leader_with_a_prefix_has_only_its_keys(cluster: LocalCluster, notes: Client, tmp_path: Path) -> None:
     notes.put_many({f"{whose}:{i}": b"before" for whose in ("ada", "bob") for i in range(40)})
     with kvstore.open(tmp_path / "ada", join=cluster.url, keyspace="notes", prefix="ada:") as ada:
         ada.sync(timeout=TIMEOUT_S)
@@ -99,7 +99,7 @@ def test_one_with_a_prefix_has_only_its_keys(cluster: LocalCluster, notes: Clien
         assert notes.get("bob:1") == b"before"
 
 
-def test_one_that_was_forgotten_is_told_so_and_comes_back_under_another_name(
+def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
     cluster: LocalCluster, notes: Client, tmp_path: Path
 ) -> None:
     folder = tmp_path / "laptop"
@@ -152,7 +152,7 @@ def test_of_two_copies_one_is_refused_and_nothing_of_either_is_lost(
             assert (one.get(f"one:{number}"), one.get(f"other:{number}")) == (b"1", b"2")
 
 
-def test_what_goes_wrong_once_does_not_end_the_sync(
+def test_a_transient_error_does_not_end_the_sync(
     cluster: LocalCluster, notes: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A disk that is slow when the database is opened, and a stream that ends while it is written to."""

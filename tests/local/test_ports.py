@@ -1,4 +1,4 @@
-"""Free ports are free, different, and not where outgoing connections come from."""
+"""Free ports are free, distinct, and outside the ephemeral range."""
 
 import socket
 
@@ -18,7 +18,7 @@ def test_a_port_in_use_is_not_free() -> None:
         assert not cluster_files.is_free(server.getsockname()[1])
 
 
-def test_ports_in_use_are_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ports_in_use_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     (free,) = cluster_files.free_ports(1)
     with socket.create_server((cluster_files.HOST, 0)) as server:
         monkeypatch.setattr(cluster_files.random, "sample", lambda *_: [server.getsockname()[1], free, free])

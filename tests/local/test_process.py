@@ -1,4 +1,4 @@
-"""A process that was started is never lost, never mistaken for another, and ends when it is told to."""
+"""A started process is never lost track of, never mistaken for another, and ends on request."""
 
 import os
 import signal
@@ -22,7 +22,7 @@ def run(tmp_path: Path, *command: str) -> Process:
     return start(command or SLEEPER, tmp_path / "log", dict(os.environ), ignore)
 
 
-def test_time_for_which_we_were_stopped_is_not_time_that_we_waited() -> None:
+def test_time_while_stopped_does_not_count_towards_a_timeout() -> None:
     moments = iter([100.0, 120.0, 145.0, 545.0, 560.0, 561.0])  # stopped between the second look and the third
     allowance = AwakeTimeout(60.0, lambda: next(moments))
     assert [allowance.is_exceeded for _ in range(5)] == [False, False, False, False, True]
@@ -61,7 +61,7 @@ def test_another_process_with_the_same_id_is_left_alone(tmp_path: Path) -> None:
     assert process.wait(TIMEOUT_S)
 
 
-def test_a_process_that_cannot_be_written_down_never_runs(tmp_path: Path) -> None:
+def test_a_process_that_cannot_be_recorded_never_runs(tmp_path: Path) -> None:
     seen: list[Process] = []
 
     def full_disk(process: Process) -> None:
@@ -74,7 +74,7 @@ def test_a_process_that_cannot_be_written_down_never_runs(tmp_path: Path) -> Non
     assert not (tmp_path / "ran").exists()
 
 
-def test_a_command_that_does_not_exist_ends_and_says_so(tmp_path: Path) -> None:
+def test_a_missing_command_ends_with_a_message(tmp_path: Path) -> None:
     assert run(tmp_path, "/no/such/program").wait(TIMEOUT_S)
     assert "/no/such/program" in (tmp_path / "log").read_text()
 
@@ -111,7 +111,7 @@ ctypes.CDLL(None).pthread_exit(None)
 
 
 def test_a_process_is_there_until_its_last_thread_is_gone(tmp_path: Path) -> None:
-    """Its first thread has ended, so the kernel calls it a zombie; but it goes on, and holds what it held."""
+    """Its first thread has ended, so the kernel reports a zombie; but it still runs and holds its resources."""
     process = run(tmp_path, sys.executable, "-c", MANY_THREADS)
     assert wait_until(lambda: process.state == "Z", TIMEOUT_S)
     assert process.is_alive
@@ -121,7 +121,7 @@ def test_a_process_is_there_until_its_last_thread_is_gone(tmp_path: Path) -> Non
         os.waitpid(process.pid, os.WNOHANG)
 
 
-def test_a_zombie_that_its_parent_forgot_is_gone(tmp_path: Path) -> None:
+def test_an_unreaped_zombie_counts_as_ended(tmp_path: Path) -> None:
     parent = run(tmp_path, "/bin/sh", "-c", "sleep 0 & echo $!; exec sleep 1000")
     assert wait_until(lambda: (tmp_path / "log").read_text().endswith("\n"), TIMEOUT_S)
     pid = (tmp_path / "log").read_text().strip()

@@ -83,7 +83,7 @@ def test_every_fault_in_turn(cluster: LocalCluster, store: Client) -> None:
 
 
 def test_values_expire_on_all_nodes_through_kills(cluster: LocalCluster, store: Client) -> None:
-    """Nobody writes any more: the new leader has to notice by itself."""
+    """There are no more writes, so the new leader must detect the expiry itself."""
     store.put_many(rows("brief"), ttl=3)
     store.put_many(rows("stays"))
     leader = store.where("brief:0").leader

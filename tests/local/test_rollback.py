@@ -1,4 +1,4 @@
-"""A real node whose folder is replaced by an older copy: no acknowledged write is lost, whoever is stopped then."""
+"""A real node whose folder is replaced by an older copy: no acknowledged write is lost, whichever node then stops."""
 
 import subprocess
 import time

@@ -1,4 +1,4 @@
-"""Sessions on real processes: a client at a node that is behind is not told what is old, in any mode."""
+"""Sessions on real processes: a client of a lagging node gets no stale data, in any mode."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -23,7 +23,7 @@ def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
 
 
 def near(cluster: LocalCluster, zone: str) -> Client:
-    """A client in this zone: any replica will do, and it asks the one that is there first."""
+    """A client that accepts any replica, and prefers the one in this zone."""
     return Client(f"{cluster.url}?zone={zone}", timeout=TIMEOUT_S)
 
 

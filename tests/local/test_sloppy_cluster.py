@@ -16,7 +16,7 @@ pytestmark = pytest.mark.cluster
 
 TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 3_600_000}}
-"""Without anti-entropy: hints must do it."""
+"""Anti-entropy is off, so only hints can repair."""
 KEYS = [f"cart:{number}" for number in range(60)]
 
 
@@ -32,7 +32,7 @@ def hints(cluster: LocalCluster, what: str) -> int:
     return sum(sum(document["hints"][what].values()) for document in documents)
 
 
-def test_writes_go_on_with_two_of_three_replicas_killed_and_come_back_from_stand_ins(cluster: LocalCluster) -> None:
+def test_writes_succeed_with_two_of_three_replicas_killed_and_return_from_fallback_nodes(cluster: LocalCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, sloppy=True)
         carts = db.keyspace("carts")

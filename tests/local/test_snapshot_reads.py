@@ -1,4 +1,4 @@
-"""The past on real nodes: one instant in all partitions while others write, and what is kept of a key."""
+"""Snapshot reads on real nodes: one instant in all partitions during writes, and the history of a key."""
 
 import threading
 import time
@@ -62,7 +62,7 @@ def moving(db: Client, keyspace: str) -> AbstractContextManager[None]:
 
 
 def check_instants(db: Client, rounds: int) -> None:
-    """Whoever sees a write sees all that were acknowledged before it began."""
+    """Check that a snapshot with a write has all writes that were acknowledged before it began."""
     for _ in range(rounds):
         time.sleep(0.05)
         now = time.time()
@@ -73,14 +73,14 @@ def check_instants(db: Client, rounds: int) -> None:
         assert {letter: int(db.get(letter, b"0", as_of=now)) for letter in found} == found
 
 
-def test_an_instant_is_the_same_in_all_partitions_while_somebody_writes(node: Client) -> None:
+def test_an_instant_is_the_same_in_all_partitions_during_writes(node: Client) -> None:
     node.create_keyspace("letters", history_versions=100_000)
     db = node.keyspace("letters")
     with writing(db):
         check_instants(db, rounds=20)
 
 
-def test_a_view_of_the_past_stays_where_it_is(node: Client) -> None:
+def test_a_snapshot_view_keeps_its_instant(node: Client) -> None:
     version = node.put("page", b"1")
     then = node.with_options(as_of=version)
     node.put("page", b"2")
@@ -93,7 +93,7 @@ def test_a_view_of_the_past_stays_where_it_is(node: Client) -> None:
     assert [record.value for record in node.history("page")] == [b"1", None, b"2", b"1"]
 
 
-def test_a_past_that_is_not_kept_says_what_is(node: Client) -> None:
+def test_an_expired_instant_names_the_oldest_available_one(node: Client) -> None:
     node.create_keyspace("brief", history_versions=5, history_seconds=1)
     brief = node.keyspace("brief")
     brief.put("key", b"1")

@@ -1,4 +1,4 @@
-"""The status names every node, and says of each what is true of it."""
+"""The status lists every node with its state."""
 
 import sys
 from collections.abc import Iterator
@@ -34,7 +34,7 @@ def test_a_healthy_cluster(cluster: LocalCluster) -> None:
     assert [node.pid for node in found.nodes] == [process.pid for process in cluster.record.alive]
 
 
-def test_nodes_that_say_nothing_are_named(cluster: LocalCluster) -> None:
+def test_nodes_that_do_not_answer_are_named(cluster: LocalCluster) -> None:
     cluster.kill(1)
     cluster.pause(2)
     assert wait_until(lambda: cluster.state(2) == "paused", TIMEOUT_S)
@@ -56,14 +56,14 @@ def test_a_node_that_is_not_ready_is_starting(cluster: LocalCluster) -> None:
     assert wait_until(lambda: states(cluster) == ["up", "up", "starting"], TIMEOUT_S)
 
 
-def test_the_document_for_machines_is_json(cluster: LocalCluster) -> None:
+def test_the_document_is_json(cluster: LocalCluster) -> None:
     cluster.stop(2)
     document = msgspec.json.decode(msgspec.json.encode(status(cluster).as_json()))
     assert (document["name"], document["url"], document["healthy"]) == ("demo", cluster.url, False)
     assert [node["state"] for node in document["nodes"]] == ["up", "stopped", "up"]
 
 
-def test_a_cluster_with_complaints_is_not_healthy(cluster: LocalCluster) -> None:
+def test_a_cluster_with_problems_is_not_healthy(cluster: LocalCluster) -> None:
     cluster.stop(2)
     (cluster.data_path(2) / "order").write_text("complain")
     cluster.start(2)

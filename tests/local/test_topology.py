@@ -76,6 +76,6 @@ def test_a_file_that_cannot_be_read(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("nodes", [0, -1, 101])
-def test_a_number_of_nodes_that_makes_no_sense(nodes: int) -> None:
+def test_an_invalid_number_of_nodes(nodes: int) -> None:
     with pytest.raises(ConfigError, match=f"expected 1 to 100 nodes, got {nodes}"):
         Topology.plain(nodes)

@@ -1,4 +1,4 @@
-"""Transactions on a real node and on three real processes: what is promised, and what happens when a node dies."""
+"""Transactions on a real node and on three real processes: their guarantees, also when a node dies."""
 
 import asyncio
 import threading
@@ -68,7 +68,7 @@ def test_everything_over_partitions_and_keyspaces(db: Client, strategy: str, lev
     assert space.get("new") == b"3", "and no lock is left"
 
 
-def test_a_keyspace_says_which_strategy_they_have_that_name_none(db: Client) -> None:
+def test_a_keyspace_sets_the_default_strategy(db: Client) -> None:
     made = db.create_keyspace("accounts", transactions="pessimistic")
     assert made.transactions == "pessimistic" == db.describe_keyspace("accounts").transactions
     for name, locks in {"accounts": True, "orders": False}.items():
@@ -96,7 +96,7 @@ def test_what_was_read_or_scanned_must_not_change(db: Client, key: str) -> None:
     assert not caught.value.maybe_applied and not space.exists("other")
 
 
-def test_what_makes_no_sense_is_refused_and_nothing_is_written(db: Client) -> None:
+def test_invalid_transactions_are_refused_and_write_nothing(db: Client) -> None:
     db.put("text", b"x")
     with pytest.raises(WrongType, match="b'text' is not a counter"), db.transaction() as tx:
         tx.counter("text").add()
@@ -119,7 +119,7 @@ def move(tx: Transaction[bytes], source: str, target: str, amount: int) -> None:
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_money_is_neither_made_nor_lost(db: Client, strategy: str) -> None:
-    """Many move money at once, and whoever looks at all accounts always finds the same sum."""
+    """Many clients transfer money at once, and every read of all accounts finds the same sum."""
     accounts = [f"{number}" for number in range(5)]
     bank = db.space(f"bank:{strategy}:")
     bank.put_many(dict.fromkeys(accounts, b"100"))
@@ -198,9 +198,7 @@ class Lists:
 @pytest.mark.parametrize(
     ("level", "promise"), [("serializable", "strict-serializable"), ("snapshot", "strong-snapshot-isolation")]
 )
-def test_what_clients_saw_is_what_the_level_promises_also_when_a_node_dies(
-    tmp_path: Path, level: str, promise: str
-) -> None:
+def test_histories_satisfy_the_isolation_level_also_when_a_node_dies(tmp_path: Path, level: str, promise: str) -> None:
     async def scenario(cluster: LocalCluster) -> None:
         async with kvstore.AsyncClient(cluster.url, timeout=TIMEOUT_S) as db:
             lists = Lists(db, level)

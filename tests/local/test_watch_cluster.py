@@ -1,4 +1,4 @@
-"""Watching real processes: leaders are killed and stopped, and whoever watches misses nothing."""
+"""Watches on real processes: leaders are killed and stopped, and no event is missed."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -43,7 +43,7 @@ def write_rounds(cluster: LocalCluster) -> None:
                     cluster.resume(node)
 
 
-def test_whoever_watches_sees_every_write_in_order_whatever_happens_to_leaders(cluster: LocalCluster) -> None:
+def test_a_watch_sees_every_write_in_order_whatever_happens_to_leaders(cluster: LocalCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db, db.watch(prefix="k") as events:
         writer = Thread(target=write_rounds, args=(cluster,))
         writer.start()
@@ -70,7 +70,7 @@ def test_whoever_watches_sees_every_write_in_order_whatever_happens_to_leaders(c
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_without_a_leader_the_last_that_is_told_of_a_key_is_what_it_holds(cluster: LocalCluster, mode: str) -> None:
+def test_without_a_leader_the_last_event_of_a_key_has_its_final_value(cluster: LocalCluster, mode: str) -> None:
     zones = [Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=TIMEOUT_S) for zone in ("z1", "z3")]
     with zones[0] as left, zones[1] as right:
         left.create_keyspace("notes", mode=mode, partitions=4)
@@ -95,5 +95,5 @@ def test_without_a_leader_the_last_that_is_told_of_a_key_is_what_it_holds(cluste
 
 
 def agree(db: Space[bytes], reported: dict[bytes, list[bytes]]) -> bool:
-    """Whether that is what the keys hold."""
+    """Return whether the events end with the current values of the keys."""
     return all(sorted(one.value for one in db.read(key).siblings) == values for key, values in reported.items())

@@ -23,7 +23,7 @@ class Replica:
         self.slice_is_out = False
 
     def go_on_flushing(self, rows_max: int, pieces: int = 1) -> None:
-        """One step: a piece of a slice is made, or the slice is handed out, or on disk, or the state hears of it."""
+        """Do one step: build a piece of a slice, submit the slice, write it, or report that to the state."""
         if self.engine.unsynced:
             self.engine.sync()
         elif self.slice_is_out:
@@ -45,6 +45,6 @@ class Replica:
         self.open()
 
     def flush(self, rows_max: int = 3) -> None:
-        """All of it, to the end."""
+        """Run a whole flush."""
         while self.state.needs_flush or self.state.is_flushing:
             self.go_on_flushing(rows_max)

@@ -1,4 +1,4 @@
-"""What a partition does, said naively: one dict, every answer ever given, every version there ever was."""
+"""A naive model of a partition: one dict, all answers and all versions."""
 
 from itertools import takewhile
 
@@ -21,7 +21,7 @@ def whole(answer: Answer) -> Whole:
 
 
 class PartitionModel:
-    """`apply` as `PartitionState.apply`; everything else is plain to see."""
+    """`apply` matches `PartitionState.apply`; all other state is public."""
 
     def __init__(self) -> None:
         self.versions: dict[bytes, list[Version]] = {}

@@ -94,7 +94,7 @@ def test_no_section_is_left_out_above() -> None:
     assert sections == {name for name, _, _ in SECTIONS} | {"node", "cluster", "listen"}
 
 
-def test_zone_and_doors_come_from_the_list_of_nodes() -> None:
+def test_zone_and_addresses_come_from_the_list_of_nodes() -> None:
     short = tables()
     del short["listen"], short["node"]["zone"]
     assert config_from(short, "n1.toml") == parse_config(FILE, "n1.toml")
@@ -202,7 +202,7 @@ def test_wrong_lines_of_the_list_of_nodes_are_numbered() -> None:
     assert refusal(changed).startswith("n1.toml: cluster.nodes[1].adress: there is no such key")
 
 
-def test_the_list_of_nodes_must_make_sense() -> None:
+def test_the_list_of_nodes_must_be_consistent() -> None:
     twice = tables()
     twice["cluster"]["nodes"][1]["id"] = "n1"
     assert refusal(twice) == 'n1.toml: cluster.nodes: expected every id once, got "n1" twice'
@@ -241,7 +241,7 @@ PLACES = sorted((section, key) for section, table in tables().items() for key in
 
 @given(place=st.sampled_from(PLACES), value=VALUES)
 def test_any_value_is_taken_or_refused_by_name(place: tuple[str, str], value: Any) -> None:
-    """Whatever stands there: a configuration that says so, or a ConfigError that names the file and the table."""
+    """Any value gives a configuration that has it, or a ConfigError that names the file and the table."""
     section, key = place
     changed = copy.deepcopy(tables())
     changed[section][key] = value

@@ -1,4 +1,4 @@
-"""An operation that is older than what is remembered is not done again, and nobody says that it has not happened."""
+"""An operation older than the outcome window is not applied again, and is not reported as not applied."""
 
 from collections.abc import Iterator
 
@@ -61,7 +61,7 @@ def is_expired(answer: Answer) -> bool:
     return isinstance(answer, Failure) and answer.code == "OperationExpired" and not answer.definite
 
 
-def test_a_retry_is_answered_as_before_or_refused_but_never_done_again(store: Store) -> None:
+def test_a_retry_is_answered_as_before_or_refused_but_never_applied_again(store: Store) -> None:
     first = store.put(3)
     assert isinstance(first, Written)
     store.wait(OUTCOME_WINDOW_MS // 2)
@@ -78,7 +78,7 @@ def test_a_retry_is_answered_as_before_or_refused_but_never_done_again(store: St
     assert isinstance(store.put(10), Written), "the client goes on"
 
 
-def test_what_was_not_seen_is_told_as_long_as_that_is_sure(store: Store) -> None:
+def test_not_seen_is_reported_only_within_the_outcome_window(store: Store) -> None:
     store.put(3)
     assert store.outcome(2) == store.outcome(4) == store.outcome(1, OTHER)
     assert isinstance(store.outcome(2), OutcomeFound)

@@ -33,7 +33,7 @@ KEY = b"key"
 
 @pytest.fixture
 def cluster() -> SteppedCluster:
-    """Three nodes with one partition that keeps no past."""
+    """Three nodes with one partition that keeps no history."""
     nodes = SteppedCluster(storage=StorageConfig(flush_interval_ms=500))
     nodes.run(3_000)
     made = CreateKeyspaceRequest(Settings("brief", partitions=1, history_versions=0, history_seconds=0))
@@ -63,7 +63,7 @@ def states(cluster: SteppedCluster) -> list[PartitionState]:
 
 
 def request(cluster: SteppedCluster, level: ReadLevel = ReadLevel.DEFAULT) -> int:
-    """Ask the leader for the key; the handle."""
+    """Request the key from the leader; return the handle."""
     group = cluster.group_of(KEY, "brief")
     return cluster.request(cluster.leader_of(KEY, "brief"), ReadRequest(group, [KEY], level))  # type: ignore[arg-type]
 
@@ -73,7 +73,7 @@ def found(answer: Answer) -> list[list[object] | None]:
     return msgspec.msgpack.decode(answer.versions)  # type: ignore[no-any-return]
 
 
-def test_it_is_gone_everywhere_though_nobody_writes_or_asks(cluster: SteppedCluster) -> None:
+def test_a_value_expires_everywhere_without_requests(cluster: SteppedCluster) -> None:
     written_at = cluster.now
     for number in range(50):
         write(cluster, b"%d" % number, 10_000 + number)
@@ -91,7 +91,7 @@ def test_it_is_gone_everywhere_though_nobody_writes_or_asks(cluster: SteppedClus
     assert all(host.raft.quiesced for host in hosts(cluster)), "it is quiet until the next one"
 
 
-def test_its_rows_leave_every_disk_and_so_does_their_index(cluster: SteppedCluster) -> None:
+def test_expired_rows_and_their_index_leave_every_disk(cluster: SteppedCluster) -> None:
     for number in range(50):
         write(cluster, b"%d" % number, 2_000)
     write(cluster, KEY)
@@ -109,8 +109,10 @@ def test_its_rows_leave_every_disk_and_so_does_their_index(cluster: SteppedClust
     assert all(state.expired_rows == 50 for state in states(cluster))
 
 
-def test_a_linearizable_read_never_finds_what_the_leaders_clock_calls_gone(cluster: SteppedCluster) -> None:
-    """It waits until the log says so; whoever asks for less gets what is there."""
+def test_a_linearizable_read_never_returns_a_value_that_expired_by_the_clock_of_the_leader(
+    cluster: SteppedCluster,
+) -> None:
+    """It waits for the log entry that expires the value; weaker reads return what is stored."""
     write(cluster, KEY, 1_000)
     leader = cluster.leader_of(KEY, "brief")
     cluster.run(900)
@@ -123,8 +125,8 @@ def test_a_linearizable_read_never_finds_what_the_leaders_clock_calls_gone(clust
     assert found(cluster.answers[handle]) == [None]
 
 
-def test_a_leader_that_is_cut_off_does_not_tell_it_either(cluster: SteppedCluster) -> None:
-    """Its lease may outlive the value, and nobody decides the entry that says so."""
+def test_an_isolated_leader_does_not_return_an_expired_value_either(cluster: SteppedCluster) -> None:
+    """Its lease may outlive the value, and the entry that expires it cannot be committed."""
     write(cluster, KEY, 1_000)
     expires_at = cluster.now + 1_000
     cluster.run(990)
@@ -150,7 +152,7 @@ def test_conditions_and_deletes_are_judged_by_the_log(cluster: SteppedCluster) -
 
 
 @pytest.mark.parametrize("ttl_ms", [-1, TTL_MS_MAX + 1])
-def test_a_senseless_ttl_is_refused(cluster: SteppedCluster, ttl_ms: int) -> None:
+def test_an_invalid_ttl_is_refused(cluster: SteppedCluster, ttl_ms: int) -> None:
     answer = cluster.answer(cluster.names[0], cluster.put(KEY, b"v", ttl_ms=ttl_ms))
     assert isinstance(answer, Failure) and answer.code == "InvalidRequest" and answer.definite
     answer = cluster.answer(cluster.names[0], cluster.delete(KEY, ttl_ms=5))
@@ -174,7 +176,7 @@ def digests(carts: Carts) -> set[bytes]:
     return {host.state.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
 
 
-def test_without_a_leader_readers_take_it_for_deleted_and_replicas_stay_equal() -> None:
+def test_without_a_leader_an_expired_value_reads_as_deleted_and_replicas_stay_equal() -> None:
     carts = Carts()
     put(carts, N1, b"short", 1_000)
     put(carts, N2, b"long", 3_000)
@@ -195,8 +197,8 @@ def test_without_a_leader_readers_take_it_for_deleted_and_replicas_stay_equal() 
     assert digests(carts) == equal and len(equal) == 1, "nothing changes by itself"
 
 
-def test_who_writes_replaces_what_has_expired() -> None:
-    """Else a cache that is written without contexts would be full of siblings that nobody can see."""
+def test_a_write_replaces_expired_values() -> None:
+    """Otherwise a cache that is written without contexts would fill with invisible siblings."""
     carts = Carts()
     for number in range(5):
         put(carts, N1, b"%d" % number, 500)
@@ -205,7 +207,7 @@ def test_who_writes_replaces_what_has_expired() -> None:
     assert [sibling.value for sibling in carts.read(N1, KEY).siblings] == [b"last"]
 
 
-def test_where_the_last_writer_wins_what_has_expired_hides_what_is_older() -> None:
+def test_with_last_writer_wins_an_expired_value_hides_older_ones() -> None:
     carts = Carts(conflicts="lww")
     put(carts, N1, b"stays", 0)
     put(carts, N1, b"brief", 500)

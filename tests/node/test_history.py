@@ -1,4 +1,4 @@
-"""The history of a key: what its leader keeps of it, page by page, asked of any node."""
+"""The history of a key: the versions that its leader keeps, page by page, through any node."""
 
 import msgspec
 import pytest
@@ -34,7 +34,7 @@ def written(cluster: SteppedCluster, *values: bytes | None) -> None:
         cluster.answer(NodeId("n1"), cluster.batch([Command(cluster.sequence, kind.value, KEY, value or b"")]))
 
 
-def test_every_node_tells_the_versions_newest_first_and_when_it_was_deleted(cluster: SteppedCluster) -> None:
+def test_every_node_returns_versions_and_deletions_newest_first(cluster: SteppedCluster) -> None:
     assert history(cluster, "n1") == ([], False)
     written(cluster, b"1", b"2", None, b"3")
     for name in cluster.names:
@@ -45,7 +45,7 @@ def test_every_node_tells_the_versions_newest_first_and_when_it_was_deleted(clus
             assert found == sorted(found, key=lambda version: -version.stamp)
 
 
-def test_who_asks_for_a_few_learns_whether_there_are_older_ones(cluster: SteppedCluster) -> None:
+def test_a_limited_page_reports_whether_there_are_older_versions(cluster: SteppedCluster) -> None:
     written(cluster, b"1", b"2", b"3")
     everything, _ = history(cluster, "n2")
     assert history(cluster, "n2", limit=3) == (everything, False)
@@ -67,7 +67,7 @@ def test_a_page_is_bounded_by_bytes_and_has_one_version_at_least(
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_other_modes_say_what_they_have_instead(cluster: SteppedCluster, mode: str) -> None:
+def test_other_modes_are_refused_with_an_alternative(cluster: SteppedCluster, mode: str) -> None:
     assert (
         cluster.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("carts", mode=mode, partitions=1))) == AdminResult()
     )

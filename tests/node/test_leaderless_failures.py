@@ -58,7 +58,7 @@ def again(carts: Carts) -> GroupId:
 
 
 @pytest.mark.parametrize("message", FROM_BEFORE, ids=lambda message: type(message).__name__)
-def test_what_replicas_said_under_another_ring_changes_nothing(message: Message) -> None:
+def test_messages_sent_under_another_ring_change_nothing(message: Message) -> None:
     """A tree, or records, of a keyspace that was dropped: the one that has its name now is another one."""
     carts = Carts()
     carts.write(N1, b"k", b"old")
@@ -73,7 +73,7 @@ def test_what_replicas_said_under_another_ring_changes_nothing(message: Message)
     assert carts.read(N3, b"k").values == [b"new"]
 
 
-def test_a_repair_goes_on_while_other_keyspaces_come_and_go() -> None:
+def test_a_repair_continues_while_other_keyspaces_are_created_and_dropped() -> None:
     carts = Carts(exchange_ms=3_600_000)
     for number in range(200):
         carts.write(N1, b"k%d" % number, b"v")
@@ -85,7 +85,7 @@ def test_a_repair_goes_on_while_other_keyspaces_come_and_go() -> None:
     assert [one.failed for one in msgspec.json.decode(reported.json, type=list[ComparedPeer])] == ["", ""]
 
 
-def test_a_repair_of_a_keyspace_that_is_dropped_meanwhile_says_so() -> None:
+def test_a_repair_reports_a_keyspace_that_is_dropped_meanwhile() -> None:
     carts = Carts(exchange_ms=3_600_000)
     carts.write(N1, b"k", b"v")
     carts.run(1_000)
@@ -125,8 +125,8 @@ def test_a_node_whose_clock_is_far_ahead_takes_no_writes_and_the_others_do(confl
     assert isinstance(carts.try_to_write(N1, b"k", b"v"), Written)
 
 
-def test_who_was_alone_with_a_wrong_clock_is_not_the_last_writer_for_ever() -> None:
-    """Alone it cannot know that it is ahead. Whoever knows its write has larger stamps from then on."""
+def test_an_isolated_node_with_a_wrong_clock_is_not_the_last_writer_for_ever() -> None:
+    """While isolated it cannot detect that it is ahead. Nodes that receive its write use larger stamps from then on."""
     carts = CartsWithFastClock(conflicts="lww", exchange_ms=500)
     carts.cut, carts.ahead_ms = {N1}, 86_400_000
     carts.run(3_000)

@@ -1,4 +1,4 @@
-"""Who is there, and whether we may trust our own disk: every case of the founding, restarts, silence, clocks."""
+"""Liveness of peers and trust in the own disk: all cases of the founding, restarts, silence and clocks."""
 
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import ClusterFormation, NodeHeartbeat
@@ -26,7 +26,7 @@ def heartbeat(
 # ── founding ──
 
 
-def test_all_fresh_the_founding_waits_for_the_last_and_remembers_everyone() -> None:
+def test_new_nodes_wait_for_the_last_one_and_record_all_incarnations() -> None:
     node = alive()
     node.on_heartbeat(N2, heartbeat(22), at(0))
     assert node.founding() is None
@@ -36,13 +36,13 @@ def test_all_fresh_the_founding_waits_for_the_last_and_remembers_everyone() -> N
     assert node.founding() is None, "there is one founding"
 
 
-def test_alone_there_is_nobody_to_wait_for() -> None:
+def test_a_single_node_does_not_wait() -> None:
     identity = Identity(ME, Incarnation(11), 5, {})
     Liveness(identity, (), HEARTBEAT_MS, ELECTION_TIMEOUT_MS)
     assert identity.founded and not identity.wiped
 
 
-def test_wiped_a_founded_peer_knows_another_incarnation_of_us() -> None:
+def test_a_node_is_wiped_if_a_founded_peer_knows_another_incarnation_of_it() -> None:
     node = alive()
     node.on_heartbeat(N2, heartbeat(22, formed=True, recorded=10), at(0))
     founding = node.founding()
@@ -50,8 +50,8 @@ def test_wiped_a_founded_peer_knows_another_incarnation_of_us() -> None:
     assert node.identity.wiped
 
 
-def test_a_founded_peer_that_has_never_heard_of_us_says_nothing_of_our_disk() -> None:
-    """N3 heard everyone and founded N2, whose word came here first: a cluster seemed to be wiped at its first start."""
+def test_a_founded_peer_without_a_record_of_this_node_proves_nothing_about_its_disk() -> None:
+    """N3 had all heartbeats and founded N2, whose heartbeat arrived here first: a new cluster seemed to be wiped."""
     node = alive()
     node.on_heartbeat(N2, heartbeat(22, formed=True, recorded=0), at(0))
     assert node.founding() is None
@@ -61,8 +61,8 @@ def test_a_founded_peer_that_has_never_heard_of_us_says_nothing_of_our_disk() ->
     assert node.founding() == ClusterFormation({"n2": 22, "n3": 33, "n1": 11}) and not node.identity.wiped
 
 
-def test_wiped_if_no_founded_peer_has_ever_heard_of_us() -> None:
-    """They may have been wiped themselves: when in doubt, we promised something."""
+def test_a_node_is_wiped_if_no_founded_peer_has_a_record_of_it() -> None:
+    """The peers may have been wiped themselves, so the node must assume that it has voted before."""
     node = alive()
     for peer, incarnation in ((N2, 22), (N3, 33)):
         assert node.founding() is None
@@ -70,14 +70,14 @@ def test_wiped_if_no_founded_peer_has_ever_heard_of_us() -> None:
     assert node.founding() is not None and node.identity.wiped
 
 
-def test_a_lost_note_a_founded_peer_knows_our_very_incarnation() -> None:
+def test_a_node_is_founded_if_a_founded_peer_knows_its_incarnation() -> None:
     node = alive()
     node.on_heartbeat(N2, heartbeat(22, formed=True, recorded=11), at(0))
     assert node.founding() == ClusterFormation({"n2": 22, "n1": 11})
     assert not node.identity.wiped
 
 
-def test_one_peer_that_knows_us_outweighs_one_that_does_not() -> None:
+def test_one_peer_that_knows_this_node_outweighs_one_that_does_not() -> None:
     node = alive()
     node.on_heartbeat(N3, heartbeat(33, formed=True, recorded=0), at(0))
     node.on_heartbeat(N2, heartbeat(22, formed=True, recorded=11), at(0))
@@ -91,12 +91,12 @@ def test_fresh_peers_beside_a_founded_one_make_no_founding() -> None:
     assert node.founding() is not None and node.identity.wiped
 
 
-def test_what_we_were_told_at_the_founding_outlives_a_restart() -> None:
+def test_the_members_recorded_at_the_founding_survive_a_restart() -> None:
     assert not alive({"n1": 11, "n2": 22, "n3": 33}).identity.wiped
     assert alive({"n1": 10, "n2": 22, "n3": 33}).identity.wiped
 
 
-def test_a_peers_new_incarnation_is_noted_once_it_says_that_it_was_founded_as_such() -> None:
+def test_a_new_incarnation_of_a_peer_is_recorded_once_it_reports_being_founded() -> None:
     node = alive({"n1": 11, "n2": 22, "n3": 33})
     node.on_heartbeat(N2, heartbeat(222), at(0))
     assert node.founding() is None, "its own disk does not know yet that it was wiped"
@@ -106,7 +106,7 @@ def test_a_peers_new_incarnation_is_noted_once_it_says_that_it_was_founded_as_su
     assert node.founding() is None
 
 
-def test_our_pulse_says_who_we_are_and_whom_we_take_them_for() -> None:
+def test_a_heartbeat_has_the_identity_of_the_sender_and_its_record_of_the_receiver() -> None:
     node = alive({"n1": 11, "n2": 22})
     assert node.heartbeat_for(N2, at(7)) == NodeHeartbeat(
         Incarnation(11), 5, Millis(1_000_007), True, Incarnation(22), newest_level=2
@@ -117,7 +117,7 @@ def test_our_pulse_says_who_we_are_and_whom_we_take_them_for() -> None:
 # ── who is there ──
 
 
-def test_a_peer_is_up_when_heard_and_down_when_silent_too_long() -> None:
+def test_a_peer_is_up_after_a_heartbeat_and_down_after_a_timeout() -> None:
     node = alive()
     assert node.on_frame(N2, at(0)) is PeerChange.UP
     assert node.on_frame(N2, at(50)) is None
@@ -128,14 +128,14 @@ def test_a_peer_is_up_when_heard_and_down_when_silent_too_long() -> None:
     assert node.on_frame(N2, at(5_000)) is PeerChange.UP
 
 
-def test_a_restart_is_seen_even_if_nobody_missed_a_beat() -> None:
+def test_a_restart_is_detected_even_without_a_missed_heartbeat() -> None:
     node = alive()
     assert node.on_heartbeat(N2, heartbeat(22, boot=1), at(0)) is None
     assert node.on_heartbeat(N2, heartbeat(22, boot=1), at(10)) is None
     assert node.on_heartbeat(N2, heartbeat(22, boot=2), at(20)) is PeerChange.RESTARTED
 
 
-def test_frames_of_an_earlier_life_and_of_strangers_are_stale() -> None:
+def test_frames_of_an_earlier_incarnation_and_of_unknown_nodes_are_stale() -> None:
     node = alive()
     assert not node.is_stale(N2, Incarnation(22)), "before its first pulse we take what comes"
     node.on_heartbeat(N2, heartbeat(22), at(0))
@@ -144,8 +144,8 @@ def test_frames_of_an_earlier_life_and_of_strangers_are_stale() -> None:
     assert node.is_stale(NodeId("n9"), Incarnation(22))
 
 
-def test_a_late_pulse_of_an_earlier_life_does_not_bring_it_back() -> None:
-    """What that life acknowledged was on a disk that is lost: counting it could lose a write."""
+def test_a_late_heartbeat_does_not_revive_an_earlier_incarnation() -> None:
+    """Its acknowledgements were on a disk that is lost: counting them could lose a write."""
     node = alive({"n1": 11, "n2": 22, "n3": 33})
     node.on_heartbeat(N2, heartbeat(22, formed=True, boot=1), at(0))
     node.on_heartbeat(N2, heartbeat(222, formed=True, boot=2), at(10))
@@ -163,7 +163,7 @@ def received(node: Liveness, peer: NodeId, ahead_ms: int) -> None:
     node.on_frame(peer, at(0))
 
 
-def test_our_clock_is_ahead_if_it_is_ahead_of_most() -> None:
+def test_the_clock_is_ahead_if_it_is_ahead_of_most_peers() -> None:
     node = alive()
     assert node.clock_ahead_ms() == 0
     received(node, N2, -60_000)
@@ -174,14 +174,14 @@ def test_our_clock_is_ahead_if_it_is_ahead_of_most() -> None:
     assert node.clock_ahead_ms() == 0, "one of two peers agrees with us: it may be the other that is behind"
 
 
-def test_being_behind_is_not_our_fault_to_tell() -> None:
+def test_a_clock_that_is_behind_is_not_reported() -> None:
     node = alive()
     received(node, N2, 60_000)
     received(node, N3, 60_000)
     assert node.clock_ahead_ms() == 0
 
 
-def test_peers_that_are_down_have_no_say_about_the_clock() -> None:
+def test_peers_that_are_down_do_not_count_for_the_clock() -> None:
     node = alive()
     received(node, N2, -60_000)
     node.check_timeouts(at(ELECTION_TIMEOUT_MS + 1))
@@ -192,7 +192,7 @@ def test_peers_that_are_down_have_no_say_about_the_clock() -> None:
 
 
 def beating(node: Liveness, beats: int = 20) -> int:
-    """Pulses of both peers, as they should come; the time of the last."""
+    """Deliver regular heartbeats of both peers; return the time of the last."""
     for beat in range(beats):
         now = at(1_000 + beat * HEARTBEAT_MS)
         for peer, incarnation in ((N2, 22), (N3, 33)):
@@ -202,7 +202,7 @@ def beating(node: Liveness, beats: int = 20) -> int:
     return now.monotonic
 
 
-def test_who_misses_a_few_pulses_is_slow_long_before_it_is_down() -> None:
+def test_a_peer_that_misses_a_few_heartbeats_is_slow_long_before_it_is_down() -> None:
     node = alive({"n1": 11})
     last = beating(node)
     assert node.slowness(N2, Millis(last + HEARTBEAT_MS)) == 0
@@ -212,7 +212,7 @@ def test_who_misses_a_few_pulses_is_slow_long_before_it_is_down() -> None:
     assert node.slowness(N2, Millis(last + 300)) == 0 < node.slowness(N3, Millis(last + 300))
 
 
-def test_a_node_that_was_away_itself_does_not_take_that_for_what_is_usual() -> None:
+def test_a_pause_of_this_node_does_not_count_as_a_usual_interval() -> None:
     node = alive({"n1": 11})
     last = beating(node)
     for late in (5_000, 5_100, 5_200):
@@ -221,7 +221,7 @@ def test_a_node_that_was_away_itself_does_not_take_that_for_what_is_usual() -> N
     assert node.slowness(N2, Millis(last + 5_200 + 3 * HEARTBEAT_MS)) > 0
 
 
-def test_an_outage_or_another_life_is_not_usual_either() -> None:
+def test_an_outage_or_a_restart_does_not_count_as_a_usual_interval() -> None:
     node = alive({"n1": 11})
     last = beating(node)
     for step in range(1, 20):
@@ -233,7 +233,7 @@ def test_an_outage_or_another_life_is_not_usual_either() -> None:
     assert node.slowness(N2, Millis(last + 2_100 + 3 * HEARTBEAT_MS)) > 0
 
 
-def test_peers_that_are_never_heard_are_down_after_some_patience_and_that_is_told_once() -> None:
+def test_peers_without_any_heartbeat_are_reported_down_once_after_a_timeout() -> None:
     node = alive({"n1": 11})
     reported: list[NodeId] = []
     for step in range(30):

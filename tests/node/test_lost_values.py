@@ -1,4 +1,4 @@
-"""What whole nodes drop is in their conflict ledgers: by whom, why, and once each."""
+"""Values that whole nodes drop are in their conflict ledgers, once each, with node and reason."""
 
 import msgspec
 
@@ -12,7 +12,7 @@ from tests.node.three_nodes import SteppedCluster
 
 
 def noted(cluster: SteppedCluster, name: NodeId, group: int) -> list[LedgerEntry]:
-    """What a node has, asked through another one."""
+    """Return the ledger entries of a node, requested through another one."""
     requested = next((other for other in cluster.nodes if other != name), name)
     answer = cluster.answer(requested, ConflictsRequest(name, [group]))
     assert isinstance(answer, AdminResult), answer
@@ -25,7 +25,7 @@ def values(cluster: SteppedCluster, name: NodeId, group: int) -> list[tuple[byte
 
 
 def torn(carts: Carts) -> None:
-    """The two sides of a cut network write the same key; then it heals."""
+    """Write the same key on both sides of a network partition, then heal it."""
     carts.write(N1, b"k", b"before")
     carts.run(300)
     carts.cut = {N3}
@@ -59,7 +59,7 @@ def test_where_siblings_stay_nothing_is_lost() -> None:
     assert not any(noted(carts, name, carts.group()) for name in carts.names)
 
 
-def test_a_value_for_which_there_was_no_room_beside_the_others_is_kept() -> None:
+def test_a_value_that_exceeded_the_sibling_limit_is_kept() -> None:
     carts = Carts()
     statuses = set()
     for number in range(120):
@@ -91,7 +91,7 @@ def clock_ahead(cluster: SteppedCluster, name: NodeId, ms: int) -> None:
     node.open_requests.clock_ahead_ms = node.liveness.clock_ahead_ms()
 
 
-def test_what_a_clock_refused_is_lost_if_nobody_else_took_it() -> None:
+def test_a_write_refused_by_the_clock_check_is_lost_unless_another_node_accepted_it() -> None:
     carts = Carts()
     clock_ahead(carts, N1, 60_000)
     for value in (b"taken elsewhere", b"given up"):
@@ -119,7 +119,7 @@ def test_the_same_where_there_is_a_leader() -> None:
     assert values(cluster, leader, cluster.group_of(b"k")) == [(b"given up", None)]
 
 
-def test_what_clocks_refuse_waits_in_bounded_memory() -> None:
+def test_writes_refused_by_the_clock_check_use_bounded_memory() -> None:
     carts = Carts()
     for _ in range(6):
         clock_ahead(carts, N1, 60_000)

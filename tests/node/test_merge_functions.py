@@ -1,4 +1,4 @@
-"""Keyspaces with a merge function on whole nodes: who has it serves them, who lacks it only keeps them."""
+"""Keyspaces with a merge function on whole nodes: nodes that have it serve clients, and others only store records."""
 
 from collections.abc import Mapping
 from random import Random
@@ -83,7 +83,7 @@ def test_replicas_keep_siblings_whatever_the_function_does() -> None:
     assert (reported.failures, reported.last_failure[:31]) == (1, "it raises ZeroDivisionError: in")
 
 
-def test_one_that_hangs_leaves_siblings_and_the_node_goes_on() -> None:
+def test_a_function_that_hangs_leaves_siblings_and_the_node_keeps_running() -> None:
     carts = Merged()
     carts.write(N1, b"k", b"tea")
     carts.write(N1, b"k", b"hang")
@@ -104,7 +104,7 @@ def test_writers_without_contexts_never_run_into_the_limit_of_siblings() -> None
     assert carts.read(N2, b"k").values == [b"".join(value + b"\n" for value in written)]
 
 
-def test_a_writer_beside_a_pile_replaces_nothing_that_it_has_not_seen() -> None:
+def test_a_write_beside_merged_siblings_replaces_nothing_that_it_has_not_seen() -> None:
     carts = Merged()
     for number in range(SURPLUS_SIBLINGS):
         carts.write(N1, b"k", b"%d" % number)
@@ -120,7 +120,7 @@ def test_a_writer_beside_a_pile_replaces_nothing_that_it_has_not_seen() -> None:
     ]
 
 
-def test_puts_that_travel_by_columns_are_merged_as_well() -> None:
+def test_puts_encoded_by_columns_are_merged_as_well() -> None:
     carts = Merged("merge:lines@1")
     for number in range(40):
         puts = [Command(2 * number + at + 1, Kind.PUT, key, b"%02d" % number) for at, key in enumerate((b"a", b"b"))]
@@ -135,7 +135,7 @@ def test_puts_that_travel_by_columns_are_merged_as_well() -> None:
         assert replica is not None and len(replica.state.known(key).siblings) <= SURPLUS_SIBLINGS
 
 
-def test_with_several_leaders_it_is_the_same() -> None:
+def test_multileader_keyspaces_merge_in_the_same_way() -> None:
     cluster = Carts()
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
@@ -153,7 +153,7 @@ def test_with_several_leaders_it_is_the_same() -> None:
     assert len({host(cluster, name, group).state.record(b"k") for name in cluster.names}) == 1
 
 
-def test_a_retry_beside_a_pile_gets_the_first_answer() -> None:
+def test_a_retry_beside_merged_siblings_gets_the_first_answer() -> None:
     cluster = Carts()
     made = Settings("notes", "multileader", partitions=1, conflicts="merge:lines@1")
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
@@ -183,7 +183,7 @@ def test_a_keyspace_is_not_created_where_its_function_is_unknown() -> None:
     assert ring is not None and "more" not in [keyspace.name for keyspace in ring.keyspaces]
 
 
-def test_a_node_without_the_function_keeps_what_it_is_told_and_serves_nobody() -> None:
+def test_a_node_without_the_function_stores_records_and_refuses_clients() -> None:
     carts = Merged()
     carts.functions = {N3: MergeFunctionRegistry(BUILT_IN, {"picky@1": "it is not associative"})}
     carts.crash(N3)

@@ -1,4 +1,4 @@
-"""A node among nodes: founding, writes and reads through any of them, crashes, lost disks, images, keyspaces."""
+"""Whole nodes: founding, writes and reads through any of them, crashes, lost disks, snapshots, keyspaces."""
 
 import msgspec
 import pytest
@@ -129,7 +129,7 @@ def test_a_retry_is_exact_after_the_leader_crashed_and_every_state_was_flushed(c
     assert stamp_of(cluster.answer("n3", write)) == stamp_of(first)
 
 
-def test_outcome_tells_how_an_operation_ended(cluster: SteppedCluster) -> None:
+def test_outcome_reports_how_an_operation_ended(cluster: SteppedCluster) -> None:
     cluster.answer("n1", cluster.put(b"key", b"1"))
     group = cluster.group_of(b"key")
     known = cluster.answer("n2", OutcomeRequest(group, 77, cluster.sequence))  # type: ignore[arg-type]
@@ -154,7 +154,7 @@ def test_an_atomic_batch_happens_whole_or_not_at_all(cluster: SteppedCluster) ->
     assert values(cluster.answer("n1", request)) == [None, None, b"there"]
 
 
-def test_writes_go_on_after_the_leader_is_gone_and_nothing_acknowledged_is_lost(cluster: SteppedCluster) -> None:
+def test_writes_continue_after_the_leader_is_gone_and_nothing_acknowledged_is_lost(cluster: SteppedCluster) -> None:
     leader = cluster.leader_of(b"key")
     cluster.answer(leader, cluster.put(b"key", b"1"))
     cluster.crash(leader)
@@ -188,7 +188,7 @@ def test_a_cut_off_leader_serves_no_linearizable_read_and_its_write_is_unknown_o
     assert values(get(cluster, leader, b"key")) == [b"3"]
 
 
-def test_followers_answer_within_the_staleness_asked_for(cluster: SteppedCluster) -> None:
+def test_followers_answer_within_the_requested_staleness(cluster: SteppedCluster) -> None:
     cluster.answer("n1", cluster.put(b"key", b"1"))
     cluster.run(1_000)
     for name in cluster.names:
@@ -201,7 +201,7 @@ def test_followers_answer_within_the_staleness_asked_for(cluster: SteppedCluster
 
 
 def test_without_leases_no_clock_decides_how_stale_a_read_is() -> None:
-    """A host may have paused this follower's virtual machine: its clock knows nothing of that."""
+    """A host may have paused this follower's virtual machine, which its clock does not show."""
     cluster = SteppedCluster(raft=RaftConfig(lease_reads=False))
     cluster.run(FOUNDED_MS)
     cluster.answer("n1", cluster.put(b"key", b"1"))
@@ -214,7 +214,7 @@ def test_without_leases_no_clock_decides_how_stale_a_read_is() -> None:
     assert isinstance(unbounded, Found) and unbounded.receipt.node == follower
 
 
-def test_all_replicas_have_it_when_all_were_asked_for(cluster: SteppedCluster) -> None:
+def test_acks_all_is_answered_when_all_replicas_have_the_write(cluster: SteppedCluster) -> None:
     command = Command(900, Kind.PUT.value, b"key", b"1")
     answer = cluster.answer("n1", cluster.batch([command], acks=3))
     assert isinstance(answer, Written) and answer.receipt.on_disk == 3
@@ -286,7 +286,7 @@ def test_a_keyspace_created_after_a_recovery_is_new_to_the_recovered_node(cluste
     assert all(host is not None and host.raft.voter_status is VoterStatus.VOTER for host in hosts)
 
 
-def test_a_follower_far_behind_gets_an_image() -> None:
+def test_a_follower_far_behind_gets_a_snapshot() -> None:
     parts = {
         "raft": RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
         "storage": StorageConfig(flush_rows_max=4, flush_interval_ms=20),
@@ -395,7 +395,7 @@ def _elsewhere(cluster: SteppedCluster, group: int) -> bytes:
     return next(key for key in (b"x%d" % i for i in range(100)) if cluster.group_of(key) != group)
 
 
-def test_a_full_queue_says_overloaded_and_when_to_come_back() -> None:
+def test_a_full_queue_answers_overloaded_with_a_retry_time() -> None:
     cluster = SteppedCluster(limits=LimitsConfig(queue_requests_max=3))
     cluster.run(FOUNDED_MS)
     leader = cluster.leader_of(b"key")
@@ -444,7 +444,7 @@ def test_leadership_moves_on_request(cluster: SteppedCluster) -> None:
     assert cluster.leader_of(b"key") == other
 
 
-def test_a_scan_page_stops_at_its_limits_and_says_so(cluster: SteppedCluster) -> None:
+def test_a_scan_page_stops_at_its_limits_and_reports_that(cluster: SteppedCluster) -> None:
     keys = [b"p%03d" % i for i in range(200)]
     group = cluster.group_of(keys[0])
     mine = sorted(key for key in keys if cluster.group_of(key) == group)
@@ -491,7 +491,7 @@ def test_a_stopping_node_hands_over_and_refuses(cluster: SteppedCluster) -> None
     assert cluster.now > Millis(0)
 
 
-def test_a_lost_link_ends_the_quiet_of_the_groups_that_peer_led(cluster: SteppedCluster) -> None:
+def test_a_lost_connection_wakes_the_quiesced_groups_that_the_peer_led(cluster: SteppedCluster) -> None:
     cluster.answer("n1", cluster.put(b"key", b"1"))
     cluster.run(25_000)
     leader = cluster.leader_of(b"key")
@@ -505,7 +505,7 @@ def test_a_lost_link_ends_the_quiet_of_the_groups_that_peer_led(cluster: Stepped
     assert cluster.leader_of(b"key") in others
 
 
-def test_the_end_of_a_connection_of_another_life_is_not_the_end_of_the_peer(cluster: SteppedCluster) -> None:
+def test_the_end_of_a_connection_of_an_earlier_process_does_not_mark_the_peer_down(cluster: SteppedCluster) -> None:
     leader, peer, other = (
         cluster.leader_of(b"key"),
         *(name for name in cluster.names if name != cluster.leader_of(b"key")),

@@ -1,4 +1,4 @@
-"""The gate: what a node takes on, what it refuses and how, and that every request is answered once."""
+"""Admission control: which requests a node accepts or refuses, and that each is answered once."""
 
 from collections.abc import Callable
 
@@ -100,7 +100,7 @@ def test_what_is_refused_is_not_counted(
     assert (open_requests.requests_open, open_requests.bytes_open) == (0, 0)
 
 
-def test_too_many_requests_and_too_many_bytes_are_overload_with_a_time_to_come_back(
+def test_too_many_requests_or_bytes_are_refused_as_overloaded_with_a_retry_time(
     open_requests: OpenRequests,
 ) -> None:
     for handle in (1, 2):
@@ -115,7 +115,7 @@ def test_too_many_requests_and_too_many_bytes_are_overload_with_a_time_to_come_b
         open_requests.admit(5, ReadRequest(GROUP, []), LATER, NOW)
 
 
-def test_those_whose_deadline_has_passed_are_told_so(open_requests: OpenRequests) -> None:
+def test_requests_are_answered_when_their_deadline_passes(open_requests: OpenRequests) -> None:
     open_requests.admit(1, ReadRequest(GROUP, []), Millis(1_500), NOW)
     open_requests.admit(2, ReadRequest(GROUP, []), Millis(1_501), NOW)
     out = StepOutput(Instant(Millis(1_500), Millis(0)))
@@ -125,7 +125,7 @@ def test_those_whose_deadline_has_passed_are_told_so(open_requests: OpenRequests
     assert (answer.code, answer.definite) == ("DeadlineExceeded", False), "a write may have happened"
 
 
-def test_who_only_waits_for_news_is_in_nobodys_way(open_requests: OpenRequests) -> None:
+def test_waiting_polls_do_not_count_against_the_limit(open_requests: OpenRequests) -> None:
     for handle in range(10):
         open_requests.admit(handle, FeedRequest(GROUP), LATER, NOW)
     assert (open_requests.requests_open, open_requests.bytes_open) == (0, 0)
@@ -139,7 +139,7 @@ def test_who_only_waits_for_news_is_in_nobodys_way(open_requests: OpenRequests) 
 # ── writes ──
 
 
-def test_a_good_batch_comes_back_decoded(open_requests: OpenRequests) -> None:
+def test_a_valid_batch_is_returned_decoded(open_requests: OpenRequests) -> None:
     batch = open_requests.check_write(
         write(put(1), put(2, value=b"v" * 100), Command(7, Kind.DELETE.value, MINE)), PLACE
     )
@@ -203,7 +203,7 @@ def test_a_full_disk_takes_what_frees_space_and_nothing_else(open_requests: Open
     open_requests.check_write(write(put(1), delete), PLACE)
 
 
-def test_what_passes_finds_room_with_all_that_passed_before(open_requests: OpenRequests) -> None:
+def test_admitted_writes_fit_on_the_disk_together_with_earlier_ones(open_requests: OpenRequests) -> None:
     request = puts((MINE, b"v" * 90))
     open_requests.free_bytes, open_requests.unflushed_bytes_left = 10_000, 2 * len(request.commands)
     for _ in range(2):
@@ -272,7 +272,7 @@ def test_a_bad_read_is_refused(open_requests: OpenRequests, request_: AnyRead, k
 
 
 def test_every_refusal_survives_the_wire() -> None:
-    """What the gate says, a client on the other side of two nodes hears."""
+    """A client behind a forwarding node gets the same error."""
     for request_, kind, _ in BAD_WRITES:
         with pytest.raises(kind) as caught:
             OpenRequests(LimitsConfig()).check_write(request_, PLACE)

@@ -1,4 +1,4 @@
-"""Groups: which replicas a node opens, and whether it may trust what it remembers of them."""
+"""Which replicas a node opens, and whether it may trust their stored state."""
 
 from collections.abc import Callable
 
@@ -38,7 +38,7 @@ def groups_of(cluster: SteppedCluster, keyspace: str, by: NodeId) -> list[GroupI
     return [partition.group for partition in ring.keyspace(keyspace).partitions]
 
 
-def test_a_node_that_dies_right_after_an_image_told_it_of_its_groups_opens_them_afterwards() -> None:
+def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_afterwards() -> None:
     parts = {
         "raft": RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
         "storage": StorageConfig(flush_rows_max=4, flush_interval_ms=20),
@@ -70,8 +70,8 @@ def test_a_node_that_dies_right_after_an_image_told_it_of_its_groups_opens_them_
     assert cluster.nodes[name].is_ready
 
 
-def test_a_group_that_may_be_older_than_a_loss_recovers_even_if_younger_news_come_with_it() -> None:
-    """The change that created it, and one after the floor, are heard of at once."""
+def test_a_group_that_may_be_older_than_a_disk_loss_recovers_even_if_newer_changes_arrive_with_it() -> None:
+    """The change that created it and one after the recovery floor arrive together."""
     cluster = SteppedCluster(single_groups=True)
     cluster.run(FOUNDED_MS)
     name, other, _ = cluster.names
@@ -94,7 +94,7 @@ def test_a_group_that_may_be_older_than_a_loss_recovers_even_if_younger_news_com
     assert replica.raft.voter_status is VoterStatus.VOTER
 
 
-def test_a_replica_whose_ballot_is_damaged_forgets_its_log_and_remembers_that_it_has_to_recover() -> None:
+def test_a_replica_with_a_damaged_hard_state_drops_its_log_and_records_that_it_must_recover() -> None:
     cluster = SteppedCluster(single_groups=True)
     cluster.run(FOUNDED_MS)
     cluster.answer("n1", cluster.put(b"key", b"v"))
@@ -125,8 +125,8 @@ def dropped(cluster: SteppedCluster) -> GroupId:
     return group
 
 
-def test_a_group_whose_drop_is_not_on_disk_yet_is_opened_again_with_all_its_promises() -> None:
-    """Otherwise it would vote again in a term in which it has voted, before it hears that it is gone."""
+def test_a_group_whose_drop_is_not_on_disk_yet_is_reopened_with_its_hard_state_and_log() -> None:
+    """Otherwise it could vote twice in a term before it applies the drop."""
     cluster = SteppedCluster(single_groups=True, storage=StorageConfig(flush_interval_ms=60_000, flush_rows_max=2))
     cluster.run(FOUNDED_MS)
     group, name = dropped(cluster), cluster.names[1]

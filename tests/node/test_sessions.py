@@ -1,4 +1,4 @@
-"""Replicas that are behind what a session has seen: asked all the same, they do not answer from what they have."""
+"""Replicas that are behind a session do not answer it from their own state."""
 
 import msgspec
 import pytest
@@ -63,7 +63,7 @@ def test_a_session_from_the_future_is_refused_at_once(cluster: SteppedCluster) -
         assert isinstance(refused, Failure) and refused.message == UNKNOWN_WRITES and not refused.retryable
 
 
-def test_a_position_that_is_none_is_refused(cluster: SteppedCluster) -> None:
+def test_an_invalid_position_is_refused(cluster: SteppedCluster) -> None:
     request = ReadRequest(GroupId(cluster.group_of(KEY)), [KEY], ReadLevel.FOLLOWER, after=b"nonsense")
     refused = cluster.answer(NodeId("n1"), request, ms=500)
     assert isinstance(refused, Failure) and refused.code == "InvalidRequest"
@@ -83,7 +83,7 @@ class Notes:
         return ReadRequest(self.group, [KEY], after=after)
 
     def put(self, node: str, value: bytes, after: bytes = b"") -> bytes:
-        """Write there; how far the leader had come then."""
+        """Write at this node; return the position of its leader afterwards."""
         request = msgspec.structs.replace(self.cluster.put(KEY, value), group=self.group, after=after)
         written = self.cluster.answer(NodeId(node), request)
         assert isinstance(written, Written)
@@ -127,7 +127,7 @@ def test_a_leader_that_stays_cut_off_sends_sessions_elsewhere(cluster: SteppedCl
     assert cluster.now - asked_at < Millis(2_000), "before the deadline: there is time to ask another"
 
 
-def test_a_leader_knows_what_it_never_wrote(cluster: SteppedCluster) -> None:
+def test_a_leader_refuses_a_position_with_writes_that_it_never_made(cluster: SteppedCluster) -> None:
     notes = Notes(cluster)
     position = notes.put("n1", b"x")
     pairs = msgspec.msgpack.decode(position, type=list[tuple[int, int]])

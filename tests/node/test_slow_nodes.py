@@ -1,4 +1,4 @@
-"""A replica that has become slow is not asked while others are enough: nobody waits for it, nor until it is down."""
+"""A slow replica is not queried while others suffice, so reads wait neither for it nor for its failure timeout."""
 
 import pytest
 
@@ -13,13 +13,13 @@ from tests.node.leaderless.test_partition import Carts
 
 
 class CartsWithSlowNode(Carts):
-    """One node can be made slow: what it says comes late."""
+    """One node can be made slow: its messages arrive late."""
 
     def __init__(self, count: int = 3) -> None:
         self.slow: NodeId | None = None
         self.late: list[tuple[int, NodeId, FrameArrived]] = []
         self.asked: list[NodeId] = []
-        """Who was asked what it knows."""
+        """Return the nodes that were queried."""
         super().__init__(count)
         self.run(2_000)
 
@@ -64,7 +64,7 @@ def other_than(one: NodeId, two: NodeId, carts: CartsWithSlowNode) -> NodeId:
     return other
 
 
-def test_a_slow_node_is_asked_when_the_others_are_not_enough() -> None:
+def test_a_slow_node_is_queried_when_the_others_are_not_enough() -> None:
     carts = CartsWithSlowNode()
     n1, n2 = carts.names[0], carts.names[1]
     carts.write(n1, b"k", b"v")
@@ -75,7 +75,7 @@ def test_a_slow_node_is_asked_when_the_others_are_not_enough() -> None:
     assert n2 in carts.asked
 
 
-def test_a_node_that_is_quick_again_is_asked_as_before() -> None:
+def test_a_node_that_is_fast_again_is_queried_as_before() -> None:
     carts = CartsWithSlowNode()
     n1, n2 = carts.names[0], carts.names[1]
     carts.slow = n2
@@ -101,7 +101,7 @@ def test_requests_are_passed_on_to_a_replica_that_is_not_slow() -> None:
     assert handle in carts.answers and carts.now == before
 
 
-def test_nobody_is_suspected_while_all_is_well() -> None:
+def test_no_healthy_node_is_suspected() -> None:
     carts = CartsWithSlowNode()
     for _ in range(20):
         carts.run(90)
@@ -110,7 +110,7 @@ def test_nobody_is_suspected_while_all_is_well() -> None:
             assert all(peer.suspicion < 1 for peer in node_status(carts.nodes[name], now).peers.values())
 
 
-def test_a_late_answer_is_hedged_and_told_and_all_partitions_learn_from_it() -> None:
+def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estimate() -> None:
     carts = CartsWithSlowNode()
     n1 = carts.names[0]
     carts.write(n1, b"k", b"v")
@@ -131,7 +131,7 @@ def test_a_late_answer_is_hedged_and_told_and_all_partitions_learn_from_it() -> 
 
 
 class Unhedged(CartsWithSlowNode):
-    """Its reads ask nobody further."""
+    """Its reads query no further replica."""
 
     leaderless = LeaderlessConfig(hedged_reads_percent=0)
 

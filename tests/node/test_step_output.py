@@ -1,4 +1,4 @@
-"""A tick's batch on a disk with a journal: a node never misses what is there, and survives with half of a batch."""
+"""The batch of a step on a disk with a journal: a node never reads rows in the journal, and survives half a batch."""
 
 from kvstore.core.ids import NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
@@ -32,7 +32,7 @@ from tests.node.three_nodes import SteppedCluster
 
 
 class Journaled(SteppedCluster):
-    """Nodes on disks with a journal: the data file hears of the journal's rows when it must, and never before."""
+    """Nodes on disks with a journal: the journal's rows reach the data file when they must, and never before."""
 
     def __init__(self, **parts: object) -> None:
         self.pending: dict[NodeId, PendingRows] = {}
@@ -100,7 +100,7 @@ class Journaled(SteppedCluster):
 
 
 def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_batch() -> None:
-    """Everything a node does to its disk: votes, writes, cut logs, flushes, images, drops, recovery, restarts."""
+    """Covers all disk writes of a node: votes, entries, truncation, flushes, snapshots, drops, recovery, restarts."""
     cluster = Journaled(
         raft=RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
         storage=StorageConfig(flush_rows_max=4, flush_slice_rows=3, flush_interval_ms=20),

@@ -1,5 +1,5 @@
-"""Transactions on the states of three partitions, and nothing else: any messages in any order, lost or sent twice,
-coordinators lost, flushes and crashes anywhere. What happened can be told as one transaction after the other.
+"""Transactions on the states of three partitions are serializable, with messages in any order, lost or repeated, with
+lost coordinators, and with flushes and crashes anywhere.
 """
 
 from typing import NamedTuple
@@ -82,7 +82,7 @@ class ClientTransaction(NamedTuple):
 
 
 class Message(NamedTuple):
-    """On its way to a log, for a coordinator that may be gone, and what that was doing."""
+    """A request in flight to a log, with its coordinator, which may be gone, and the phase of that."""
 
     request: LogRequest
     coordinator: Coordinator | None
@@ -107,7 +107,7 @@ class TransactionMachine(RuleBasedStateMachine):
         self.refused: set[TransactionId] = set()
         self.messages: list[Message] = []
         self.asked: list[tuple[int, Commit]] = []
-        """Of coordinators: the anchor, and what."""
+        """For each coordinator: its anchor and its transaction."""
 
     # ── clients ──
 
@@ -115,7 +115,7 @@ class TransactionMachine(RuleBasedStateMachine):
                                  st.sampled_from(["read", "put", "put", "delete", "both"]), min_size=1, max_size=5),
           range_of=st.sampled_from([None, None, 1, 2]))  # fmt: skip
     def commit(self, places: dict[Place, str], range_of: int | None) -> None:
-        """Somebody has read and wants to write; by the time it is judged, others may have written."""
+        """A client has read and commits; other clients may write before the commit is validated."""
         me = TransactionId(CLIENT, len(self.wanted) + 1)
         reads = {place: self.read(place) for place, does in places.items() if does in ("read", "both")}
         writes = {
@@ -133,7 +133,7 @@ class TransactionMachine(RuleBasedStateMachine):
 
     @rule(which=st.integers(0, 50))
     def ask_again(self, which: int) -> None:
-        """Another coordinator, while the first may still be at it."""
+        """Start another coordinator, while the first may still be running."""
         if self.asked:
             coordinator = Coordinator.of(*self.asked[which % len(self.asked)])
             self._send(coordinator, coordinator.begin())
@@ -175,7 +175,8 @@ class TransactionMachine(RuleBasedStateMachine):
         fault_drawn=st.sampled_from(["heard", "heard", "heard", "heard", "unheard", "given up"]),
     )
     def deliver(self, which: int, fault_drawn: str) -> None:
-        """`unheard`: it was done, and will be sent again. `given up`: so it is, and its coordinator no longer waits."""
+        """`unheard`: it is applied, and will be sent again. `given up`: the same, and its coordinator no longer waits.
+        """
         if not self.messages:
             return
         message = self.messages.pop(which % len(self.messages))
@@ -218,7 +219,7 @@ class TransactionMachine(RuleBasedStateMachine):
 
     @rule(which=st.integers(0, 50))
     def lose_a_coordinator(self, which: int) -> None:
-        """With all that it has sent."""
+        """Remove a coordinator with all its requests."""
         lost = [message.coordinator for message in self.messages if message.coordinator is not None]
         if lost:
             gone = lost[which % len(lost)]
@@ -226,7 +227,7 @@ class TransactionMachine(RuleBasedStateMachine):
 
     @rule(group=st.sampled_from([1, 2, 3]))
     def look_after_open_transactions(self, group: int) -> None:
-        """As leaders do: participants ask the anchor, and the anchor tells participants."""
+        """As in leaders: participants query the anchor, and the anchor notifies participants."""
         open_here = self.partitions[group].replica.state.open
         for prepared in list(open_here.locks.prepared.values()):
             ended = self.partitions[prepared.anchor].put(DecisionQuery(*prepared.id))

@@ -1,4 +1,4 @@
-"""Transactions on whole nodes: all of it or nothing, in one partition or over several, whoever is lost on the way."""
+"""Transactions on whole nodes are atomic, in one partition or over several, whichever node fails."""
 
 from collections.abc import Iterator
 
@@ -52,7 +52,7 @@ def cluster() -> SteppedCluster:
 
 
 class Bank:
-    """Keys in different partitions, and transactions on them by hand."""
+    """Keys in different partitions, and transactions on them without a client."""
 
     def __init__(self, cluster: SteppedCluster) -> None:
         self.cluster = cluster
@@ -110,7 +110,7 @@ class Bank:
         return result
 
     def open(self) -> list[str]:
-        """What any replica still holds, or has to tell."""
+        """Return the transactions that any replica still holds, or has to notify participants of."""
         hosts = [host for node in self.cluster.nodes.values() for host in node.groups.leader_partitions()]
         return [
             f"{host.group}: {state.open.locks.prepared or state.open.decided}"
@@ -161,7 +161,7 @@ def test_a_snapshot_shows_all_of_a_transaction_or_nothing_of_it(bank: Bank) -> N
 
 
 @pytest.mark.parametrize("first", ["the same", "another"])
-def test_who_begins_after_a_commit_was_told_sees_it_though_its_stamp_is_ahead_of_our_clock(
+def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_of_the_clock(
     bank: Bank, first: str
 ) -> None:
     """Whichever key of the partition is read first: the next one is read as of the same instant."""
@@ -193,7 +193,7 @@ def test_a_new_leader_shows_what_one_whose_clock_was_ahead_has_written(bank: Ban
     assert bank.read(bank.a)[1] == b"1"
 
 
-def test_a_participant_whose_coordinator_is_lost_asks_the_anchor(bank: Bank) -> None:
+def test_a_participant_whose_coordinator_is_lost_queries_the_anchor(bank: Bank) -> None:
     cluster, coordinator = bank.cluster, bank.cluster.leader_of(bank.a)
     other = cluster.leader_of(bank.b)
     cluster.request(coordinator, bank.request(bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})))
@@ -223,7 +223,7 @@ def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
     assert outcomes[0] is None and outcomes[1][0] == Status.ABORTED, "nobody ever told its anchor"
 
 
-def test_nobody_waits_longer_where_stamps_are_ahead_of_the_clock(bank: Bank) -> None:
+def test_stamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:
     cluster, ahead = bank.cluster, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
     bank.tell(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=cluster.group_of(bank.a)))
     assert bank.open()
@@ -231,7 +231,7 @@ def test_nobody_waits_longer_where_stamps_are_ahead_of_the_clock(bank: Bank) -> 
     assert bank.open() == []
 
 
-def test_who_asks_again_while_participants_are_still_being_told_hears_at_once_how_it_ended(
+def test_a_retry_gets_the_decision_at_once_while_participants_are_still_being_notified(
     cluster: SteppedCluster,
 ) -> None:
     bank, unknown_client = Bank(cluster), 1 << 40
@@ -286,7 +286,7 @@ def test_what_was_locked_late_may_have_changed_since_the_snapshot(bank: Bank) ->
     assert bank.commit(bank.share({bank.a: 0}, {bank.a: b"2"}, as_of)).status == Status.CONFLICT
 
 
-def test_who_began_earlier_takes_a_lock_from_who_began_later(bank: Bank) -> None:
+def test_an_older_transaction_takes_a_lock_from_a_younger_one(bank: Bank) -> None:
     cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
 
     def wish(sequence: int, started: int) -> ReadRequest:
@@ -305,8 +305,8 @@ def test_who_began_earlier_takes_a_lock_from_who_began_later(bank: Bank) -> None
     assert plain in cluster.answers and bank.read(bank.a)[1] == b"plain"
 
 
-def test_who_waits_for_somebody_whose_locks_were_taken_away_goes_on(bank: Bank) -> None:
-    """Though whoever took them has taken another key, and keeps that for long."""
+def test_a_waiter_proceeds_when_the_holder_loses_its_locks(bank: Bank) -> None:
+    """This holds although the transaction that took them took another key, and keeps it for long."""
     cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
     beside = next(key for key in (b"n%d" % i for i in range(500)) if cluster.group_of(key) == group)
 
@@ -357,7 +357,7 @@ def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
     return requests
 
 
-def test_what_no_client_may_say_is_refused_and_harms_nobody(bank: Bank) -> None:
+def test_internal_messages_from_a_client_are_refused_without_harm(bank: Bank) -> None:
     for name, request in _forged(bank).items():
         answer = bank.cluster.answer(bank.cluster.leader_of(bank.a), request)
         assert isinstance(answer, Failure) and answer.definite and not answer.retryable, name
@@ -365,7 +365,7 @@ def test_what_no_client_may_say_is_refused_and_harms_nobody(bank: Bank) -> None:
 
 
 def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanwhile(bank: Bank) -> None:
-    """It would have allowed to tell what there was; nobody writes, so no other one comes."""
+    """That entry would have closed the timestamp; there are no writes, so no other entry comes."""
     cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
     leader, ahead = cluster.leader_of(bank.a), bank.read(bank.a)[2] + (9_000 << COUNTER_BITS)
     snapshot = ReadRequest(group, [bank.a], SNAPSHOT, as_of=ahead)

@@ -1,4 +1,4 @@
-"""Whole nodes in one list, for tests of the node layer: messages and disks move when the test says so."""
+"""Whole nodes in one list, for tests of the node layer: the test drives messages and disks."""
 
 from collections import deque
 from random import Random
@@ -67,7 +67,7 @@ class SteppedCluster:
         self.answers: dict[int, Answer] = {}
         self.failures: dict[NodeId, str] = {}
         self.behind: dict[NodeId, str] = {}
-        """Nodes whose disks were found to be older than they were, and what they said."""
+        """Nodes whose disks were detected as rolled back, with their messages."""
         self.cut: set[NodeId] = set()
         self.handles = 0
         self.sequence = 0

@@ -1,4 +1,4 @@
-"""The planner's workbench keeps rows legal, and chains find a way whenever there is one."""
+"""The planner's table keeps rows legal, and a chain is found whenever one exists."""
 
 import itertools
 from random import Random
@@ -21,7 +21,7 @@ def table(zones: list[int], replicas: int, rows: list[list[int]]) -> Table:
 
 
 def legal_rows(zones: list[int], replicas: int) -> set[frozenset[int]]:
-    """Every legal row, said naively: among all choices of n nodes those whose zones are levelled best."""
+    """Return every legal row by brute force: among all choices of n nodes, those with the most even zones."""
     size = {zone: zones.count(zone) for zone in zones}
     level = next(top for top in itertools.count(1) if sum(min(top, s) for s in size.values()) >= replicas)
     rows = set()
@@ -77,7 +77,7 @@ def test_a_swap_is_allowed_exactly_if_the_row_stays_legal(drawn: tuple[list[int]
         assert 0 not in built.held[leaving]
 
 
-def test_an_illegal_swap_is_a_mistake_of_ours() -> None:
+def test_an_illegal_swap_is_an_internal_error() -> None:
     built = table([0, 0, 1], 2, [[0, 2]])
     with pytest.raises(AssertionError, match="may not swap"):
         built.replace(0, 2, 1)

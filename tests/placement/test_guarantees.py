@@ -1,4 +1,4 @@
-"""What settings promise: said from a table over them, and never two things that contradict each other."""
+"""The guarantees of settings: generated from a table, and never contradictory."""
 
 import doctest
 from itertools import product
@@ -63,7 +63,7 @@ def test_leader_mode_in_words(n: int, acks: str, durable: str, holds: bool, up: 
     assert output["conditions"].holds
 
 
-def test_all_settings_that_can_be_made_are_told() -> None:
+def test_all_valid_settings_are_explained() -> None:
     reported = 0
     for n, r, w, sloppy, conflicts in product(
         range(1, 6), range(7), range(7), (False, True), ("siblings", "lww", "crdt", "merge:lines@1")
@@ -85,7 +85,7 @@ def test_all_settings_that_can_be_made_are_told() -> None:
     assert reported > 200
 
 
-def test_values_that_merge_in_words() -> None:
+def test_crdts_in_words() -> None:
     output = {promise.about: promise.text for promise in guarantees_of(made(conflicts="crdt:set"))}
     assert output["conflicts"].startswith("Every value is a set: updates at the same time merge")
     assert "happens once" in output["retries"] and "context" not in output["conditions"]
@@ -93,7 +93,7 @@ def test_values_that_merge_in_words() -> None:
     assert not counters["retries"].holds and "count it twice" in counters["retries"].text
 
 
-def test_warnings_are_of_what_was_chosen() -> None:
+def test_warnings_concern_the_chosen_settings() -> None:
     assert warnings_of(made()) == []
     assert len(warnings_of(made(3, 1, 1))) == 3  # stale, going back, one disk
     assert any("last writer wins" in text for text in warnings_of(made(conflicts="lww")))

@@ -1,4 +1,4 @@
-"""Keys hash as the published test vectors say, and partitions are the top bits."""
+"""Keys hash as in the published test vectors, and partitions are the top bits."""
 
 import json
 from pathlib import Path

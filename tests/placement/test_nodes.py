@@ -1,4 +1,4 @@
-"""A node's description is right, or refused with the reason."""
+"""The description of a node is valid, or refused with the reason."""
 
 import msgspec
 import pytest
@@ -11,7 +11,7 @@ N1 = NodeInfo(NodeId("n1"), "a", "127.0.0.1:7401", "127.0.0.1:7501", "127.0.0.1:
 
 
 @pytest.mark.parametrize("node", [N1, NodeInfo(NodeId("n.1_x-2")), NodeInfo(NodeId("x" * 64), weight=WEIGHT_MAX)])
-def test_a_right_description_passes(node: NodeInfo) -> None:
+def test_a_valid_description_passes(node: NodeInfo) -> None:
     check_node(node)
 
 
@@ -54,6 +54,6 @@ def test_a_node_survives_the_log_of_group_0() -> None:
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(N1), type=NodeInfo) == N1
 
 
-def test_a_node_says_itself_in_one_line() -> None:
+def test_a_node_is_printed_in_one_line() -> None:
     assert str(N1) == "n1 up zone=a weight=100 peers=127.0.0.1:7601"
     assert str(NodeInfo(NodeId("n2"))) == "n2 up weight=100 peers=-"

@@ -1,4 +1,4 @@
-"""Leaders outside: who is admitted under which name, and how the second of two copies is found out."""
+"""Offline leaders: admission under a name, and the detection of the second of two copies."""
 
 import pytest
 from hypothesis import given
@@ -16,7 +16,7 @@ def leader(session: int, name: str = "laptop", seen_ms: int = 0) -> OfflineLeade
     return OfflineLeader(NodeId(name), session, b"ada:", Millis(1), Millis(seen_ms))
 
 
-def test_a_new_one_then_the_same_then_its_next_life() -> None:
+def test_a_new_leader_is_admitted_again_and_after_a_restart() -> None:
     first = with_session((), leader(7), (), NODES)
     assert first == (leader(7),)
     assert with_session(first, leader(7, seen_ms=5), (), NODES) is first, (
@@ -25,7 +25,7 @@ def test_a_new_one_then_the_same_then_its_next_life() -> None:
     assert with_session(first, leader(8, seen_ms=9), (6, 7), NODES) == (leader(8, seen_ms=9),)
 
 
-def test_who_is_not_admitted() -> None:
+def test_leaders_that_are_not_admitted() -> None:
     there = (leader(7),)
     many = tuple(leader(1, f"l{i}") for i in range(OFFLINE_LEADERS_MAX))
     cases: list[tuple[tuple[OfflineLeader, ...], OfflineLeader, tuple[int, ...], type[KvError]]] = [
@@ -43,8 +43,8 @@ def test_who_is_not_admitted() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.booleans()), max_size=20))
-def test_of_any_number_of_copies_one_goes_on(lives: list[tuple[int, bool]]) -> None:
-    """Copies of one folder open again and again; the answer of the cluster may be lost. Who is refused stays so."""
+def test_only_one_of_several_copies_stays_admitted(lives: list[tuple[int, bool]]) -> None:
+    """Copies of one folder open repeatedly; the answer of the cluster may be lost. A refused copy stays refused."""
     leaders = with_session((), leader(1), (), NODES)
     before: dict[int, tuple[int, ...]] = dict.fromkeys(range(3), (1,))
     offered: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""Phi accrual: what Hayashibara et al. promise of it, for any arrivals."""
+"""Phi accrual: the properties given by Hayashibara et al., for any arrivals."""
 
 from math import isclose
 from random import Random
@@ -25,7 +25,7 @@ def after(intervals: list[int], expected_ms: int = 100) -> tuple[PhiAccrualDetec
 
 
 @given(INTERVALS, st.integers(0, 100_000), st.integers(0, 100_000))
-def test_silence_never_makes_it_less(intervals: list[int], first: int, second: int) -> None:
+def test_suspicion_never_falls_during_silence(intervals: list[int], first: int, second: int) -> None:
     suspicion, now = after(intervals)
     early, late = sorted((first, second))
     assert 0 <= suspicion.phi(Millis(now + early)) <= suspicion.phi(Millis(now + late))
@@ -39,7 +39,7 @@ def test_a_failed_node_is_suspected_beyond_any_level(intervals: list[int]) -> No
 
 
 @given(INTERVALS, st.integers(0, 100_000))
-def test_a_sign_of_life_ends_suspicion(intervals: list[int], silence: int) -> None:
+def test_a_message_ends_suspicion(intervals: list[int], silence: int) -> None:
     suspicion, now = after(intervals)
     suspicion.on_message(Millis(now + silence))
     assert suspicion.phi(Millis(now + silence)) <= suspicion.phi(Millis(now + silence + 1)) < SLOW_PHI
@@ -54,7 +54,7 @@ def test_mean_and_deviation_are_those_of_the_last_intervals(intervals: list[int]
 
 
 @pytest.mark.parametrize("silence", [0, 50, 100, 150, 250, 400, 1_000, 1_099, 1_100, 1_101, 1_500])
-def test_it_is_the_logarithm_of_being_wrong(silence: int) -> None:
+def test_phi_is_the_logarithm_of_the_probability_of_a_false_suspicion(silence: int) -> None:
     suspicion, now = after([100] * 50)
     wrong = 1 - NormalDist(100, 50).cdf(silence) if silence < 400 else 0.0
     phi = suspicion.phi(Millis(now + silence))
@@ -76,7 +76,7 @@ def test_one_suspicion_in_a_thousand_is_wrong_at_3() -> None:
     assert 10 <= wrong <= 150, f"{wrong} of 50,000"
 
 
-def test_it_learns_what_is_usual() -> None:
+def test_the_detector_learns_the_usual_intervals() -> None:
     """A node with irregular heartbeats is given more time than one with regular ones."""
     regular, at = after([100] * 60)
     irregular, then = after([50, 350] * 30)
@@ -91,7 +91,7 @@ def test_other_messages_end_silence_and_are_not_taken_for_heartbeats() -> None:
     assert suspicion.phi(Millis(now + 49 + 100)) < 1
 
 
-def test_the_time_of_an_outage_is_not_usual() -> None:
+def test_an_outage_does_not_count_as_an_interval() -> None:
     suspicion, now = after([100] * 20)
     suspicion.reset_interval()
     suspicion.on_heartbeat(Millis(now + 60_000))
@@ -99,7 +99,7 @@ def test_the_time_of_an_outage_is_not_usual() -> None:
     assert suspicion.mean == 100 and suspicion.phi(Millis(now + 60_500)) > SLOW_PHI
 
 
-def test_nothing_is_said_of_who_was_never_heard() -> None:
+def test_a_node_without_any_heartbeat_is_not_suspected() -> None:
     assert PhiAccrualDetector(100).phi(Millis(1_000_000)) == 0
 
 

@@ -11,7 +11,7 @@ SIZES = st.lists(st.integers(1, 6), min_size=1, max_size=6)
 
 
 @given(SIZES, st.data())
-def test_zones_fill_like_connected_vessels(sizes: list[int], data: st.DataObject) -> None:
+def test_zones_fill_evenly(sizes: list[int], data: st.DataObject) -> None:
     replicas = data.draw(st.integers(1, sum(sizes)))
     spread = spread_over(sizes, replicas)
     assert sum(spread.least) <= replicas <= sum(spread.most)
@@ -51,7 +51,7 @@ def test_weights_are_kept_as_far_as_distinct_nodes_allow() -> None:
     assert quotas([giant, light, light], spread_over([3], 2), 16) == [16, 8, 8]
 
 
-def test_the_odd_one_goes_to_who_has_it_then_to_who_carries_least() -> None:
+def test_an_extra_replica_stays_where_it_is_or_goes_to_the_least_loaded_node() -> None:
     spread = spread_over([2], 1)
     assert quotas([Candidate(0, 1, 0, 5), Candidate(0, 1, 0, 4)], spread, 1) == [0, 1]
     assert quotas([Candidate(0, 1, 1, 5), Candidate(0, 1, 0, 4)], spread, 1) == [1, 0]
@@ -82,7 +82,7 @@ def test_quotas_add_up_and_obey_every_bound(nodes: list[Candidate], power: int, 
 
 @given(st.lists(st.integers(1, 400), min_size=2, max_size=12), st.integers(0, 7))
 def test_no_swap_of_one_replica_would_be_fairer(weights: list[int], power: int) -> None:
-    """In one zone: nobody's next replica is owed more than somebody's last."""
+    """In one zone: no node has a better claim to its next replica than another node to its last."""
     partitions = 1 << power
     nodes = [Candidate(0, weight, 0, 0) for weight in weights]
     dealt = quotas(nodes, spread_over([len(nodes)], 2), partitions)

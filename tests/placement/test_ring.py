@@ -1,4 +1,4 @@
-"""The ring answers who holds a key, quickly and without ever changing."""
+"""The ring finds the replicas of a key, and is immutable."""
 
 import pytest
 
@@ -60,7 +60,7 @@ def test_an_unknown_keyspace_names_the_known_ones() -> None:
         ring().keyspace("carts")
 
 
-def test_where_says_every_step() -> None:
+def test_where_reports_every_step() -> None:
     found = RING.where("carts", b"hello, world", {GroupId(1): N3, GroupId(2): N2})
     assert found.hashed == 0x342FAC623A5EBC8E
     assert (found.partition, found.group, found.leader) == (0, 1, N3)
@@ -94,5 +94,5 @@ def test_a_ring_that_contradicts_itself_is_not_built() -> None:
         ring(CARTS, keyspace(2, "users", 4))
 
 
-def test_a_ring_says_itself_in_one_line() -> None:
+def test_a_ring_is_printed_in_one_line() -> None:
     assert str(RING) == "ring epoch=5 cluster=c nodes=3 keyspaces=2 groups=8"

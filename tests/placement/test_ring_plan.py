@@ -1,4 +1,4 @@
-"""Plans keep their promises: distinct nodes, even zones, bounded load, little movement, the same on every machine."""
+"""The guarantees of plans: distinct nodes, even zones, bounded load, little movement, the same on every machine."""
 
 import os
 import subprocess
@@ -47,7 +47,7 @@ def clusters(draw: st.DrawFn, weighted: bool = True) -> tuple[list[NodeInfo], in
 
 
 def check_rows(plan: Plan, nodes: list[NodeInfo], partitions: int, replicas: int) -> None:
-    """The promises that hold for every plan, whatever came before."""
+    """Check the guarantees that hold for every plan, whatever the previous one was."""
     zone = {node.id: node.zone for node in nodes}
     sizes = Counter(zone.values())
     assert len(plan.rows) == partitions
@@ -62,7 +62,7 @@ def check_rows(plan: Plan, nodes: list[NodeInfo], partitions: int, replicas: int
 
 
 @given(clusters(), POWERS)
-def test_a_first_plan_keeps_the_promises(drawn: tuple[list[NodeInfo], int], partitions: int) -> None:
+def test_a_first_plan_keeps_the_guarantees(drawn: tuple[list[NodeInfo], int], partitions: int) -> None:
     nodes, replicas = drawn
     plan = plan_rows(nodes, partitions=partitions, replicas=replicas)
     check_rows(plan, nodes, partitions, replicas)
@@ -72,7 +72,7 @@ def test_a_first_plan_keeps_the_promises(drawn: tuple[list[NodeInfo], int], part
 
 @given(st.integers(1, 4), st.integers(1, 4), POWERS, st.data())
 def test_load_is_the_average_rounded(zones: int, each: int, partitions: int, data: st.DataObject) -> None:
-    """Equal weights in zones of equal size: nobody has more than the average rounded up, nor less than rounded down."""
+    """With equal weights in zones of equal size, each node has the average load, rounded up or down."""
     nodes = cluster(zones * each, zones)
     replicas = data.draw(st.integers(1, min(5, len(nodes))))
     held, led = loads(plan_rows(nodes, partitions=partitions, replicas=replicas), nodes)
@@ -83,7 +83,7 @@ def test_load_is_the_average_rounded(zones: int, each: int, partitions: int, dat
 
 
 @given(clusters(), clusters(), POWERS, st.data())
-def test_any_change_of_nodes_keeps_the_promises(
+def test_any_change_of_nodes_keeps_the_guarantees(
     drawn: tuple[list[NodeInfo], int], other: tuple[list[NodeInfo], int], partitions: int, data: st.DataObject
 ) -> None:
     """From any cluster to any other, with other zones, weights and numbers of replicas."""
@@ -96,7 +96,7 @@ def test_any_change_of_nodes_keeps_the_promises(
 
 @given(st.integers(1, 3), st.integers(1, 3), POWERS, st.data())
 def test_load_is_bounded_whatever_was_before(zones: int, each: int, partitions: int, data: st.DataObject) -> None:
-    """Rows nobody would plan, on nodes that are partly gone: afterwards everything is level again."""
+    """Starts from arbitrary rows, on nodes that are partly gone; afterwards the load is even again."""
     nodes = cluster(zones * each, zones)
     replicas = data.draw(st.integers(1, min(4, len(nodes))))
     seen = [node.id for node in cluster(zones * each + 2)]
@@ -111,7 +111,7 @@ def test_load_is_bounded_whatever_was_before(zones: int, each: int, partitions: 
 
 
 def test_load_is_passed_through_third_nodes_where_there_is_no_direct_way() -> None:
-    """n2 has one too few and nobody who has too many shares a row that could take it: a third node hands it on."""
+    """n2 has one too few, and no overloaded node has a row that n2 could join: a third node passes one on."""
     nodes = [NodeInfo(NodeId(f"n{i}"), zone=zone) for i, zone in enumerate("babaa", 1)]
     rows = ("n1 n3 n4", "n5 gone n4", "n5 n4 n3", "n1 n5 n4")
     before = [tuple(map(NodeId, row.split())) for row in rows]
@@ -121,7 +121,7 @@ def test_load_is_passed_through_third_nodes_where_there_is_no_direct_way() -> No
 
 
 def check_moves(plan: Plan, before: tuple[tuple[NodeId, ...], ...]) -> None:
-    """What is said to move is exactly the difference between the tables."""
+    """Check that the reported moves are exactly the difference between the tables."""
     rows = [set(row) for row in before]
     for move in plan.moves:
         assert move.leaving != move.arriving
@@ -180,7 +180,7 @@ def test_moves_where_zones_are_uneven() -> None:
 
 
 def test_leaders_stay_when_a_node_joins() -> None:
-    """Only the newcomer's share of leaderships changes hands."""
+    """Only the new node's share of leaderships moves."""
     before = plan_rows(cluster(5), partitions=1024, replicas=3)
     plan = plan_rows(cluster(6), partitions=1024, replicas=3, before=before.rows)
     assert len(plan.new_leaders) <= ceiling(1024, 6) + 6
@@ -197,7 +197,7 @@ def test_replicas_that_stay_keep_their_order() -> None:
 
 
 def test_a_first_plan_for_three_nodes() -> None:
-    """The everyday case: everybody holds everything and leads a third."""
+    """The usual case: every node holds every partition and leads a third."""
     held, led = loads(plan_rows(cluster(3), partitions=8, replicas=3), cluster(3))
     assert held == [8, 8, 8]
     assert sorted(led) == [2, 3, 3]
@@ -227,7 +227,7 @@ def test_equal_nodes_do_not_always_meet_in_the_same_rows() -> None:
     assert len(neighbours) == 9
 
 
-def test_other_keyspaces_decide_who_gets_the_odd_one() -> None:
+def test_other_keyspaces_decide_which_node_gets_the_extra_replica() -> None:
     nodes = cluster(3)
     other_load = NodeLoad([(NodeId("n1"),)] * 4)
     plan = plan_rows(nodes, partitions=2, replicas=1, other_load=other_load)
@@ -270,7 +270,7 @@ def test_replanning_everything_balances_over_all_keyspaces() -> None:
         check_rows(plan, cluster(5), 8, 3)
 
 
-def test_a_keyspace_is_no_burden_to_itself() -> None:
+def test_the_load_of_a_keyspace_does_not_count_against_itself() -> None:
     (space,) = keyspaces(cluster(4), 1)
     alone = plan_rows(cluster(5), partitions=8, replicas=3, before=space.rows())
     assert replan([space], cluster(5)) == {space.id: alone}
@@ -300,7 +300,7 @@ def test_partitions_are_a_power_of_two() -> None:
         plan_rows(cluster(3), partitions=6, replicas=3)
 
 
-def test_a_plan_says_itself_in_one_line() -> None:
+def test_a_plan_is_printed_in_one_line() -> None:
     before = plan_rows(cluster(3), partitions=2, replicas=3).rows
     plan = plan_rows(cluster(4)[1:], partitions=2, replicas=3, before=before)
     assert plan.moves == (Move(plan.moves[0].partition, NodeId("n1"), NodeId("n4")), plan.moves[1])

@@ -1,7 +1,7 @@
 """One test per sentence of the thesis (Ongaro, "Consensus: Bridging Theory and Practice"), its section in the name.
 
-Every test is a cluster in the laboratory under the eyes of the laws (tests/replication/raft/invariants.py). What the
-thesis does with empty AppendEntries, our heartbeats do.
+Every test runs an in-memory cluster under the invariants of tests/replication/raft/invariants.py. Heartbeats take the
+place of the thesis's empty AppendEntries.
 """
 
 import pytest
@@ -42,7 +42,7 @@ def receive(replicas: RaftCluster, name: str, sender: str, message: Message) -> 
 
 
 def alarm(replicas: RaftCluster, name: str) -> Effects:
-    """That node's alarm goes off; the others have not heard a leader for long enough either."""
+    """Let that node's election timer fire; the others have had no message from a leader for long enough, too."""
     replicas.now += replicas.settings.election_timeout_ms_min
     node = replicas.nodes[NodeId(name)]
     node.clock_offset += max(0, (node.alive.wake_at or Millis(0)) - replicas.clock(node))
@@ -115,7 +115,7 @@ def test_3_4_servers_begin_as_followers() -> None:
     assert [node.alive.role for node in replicas.nodes.values()] == [Role.FOLLOWER] * 3
 
 
-def test_3_4_a_follower_that_hears_nobody_begins_an_election() -> None:
+def test_3_4_a_follower_without_messages_begins_an_election() -> None:
     """If a follower receives no communication over a period of time, then it begins an election."""
     replicas = cluster()
     replicas.pass_time(replicas.settings.election_timeout_ms_max)
@@ -279,7 +279,9 @@ def test_3_5_followers_learn_what_is_committed_and_apply_it() -> None:
 
 
 def test_3_5_a_follower_commits_only_what_equals_the_leaders_log() -> None:
-    """Its log may be longer than what it knows to be the leader's: that part is not committed by the leader's word."""
+    """Its log may be longer than the part known to match the leader's; the leader's commit index does not cover the
+    rest.
+    """
     replicas = cluster()
     replicas.observer = Observer()  # the leaders here are ghosts, and the laws would look for their disks
     receive(replicas, "n1", "n2", append(1, LOG_START, 1, 1, 1))
@@ -450,7 +452,7 @@ def test_6_2_a_leader_with_a_majority_stays() -> None:
     assert replicas["n1"].is_leader
 
 
-def test_9_6_nobody_records_a_pre_vote() -> None:
+def test_9_6_a_pre_vote_changes_no_state() -> None:
     """A candidate only increments its term if it first learns from a majority that they would grant their votes."""
     replicas = cluster()
     alarm(replicas, "n3")
@@ -478,7 +480,7 @@ def test_6_4_no_reads_before_an_entry_of_the_own_term_is_committed() -> None:
     assert replicas.nodes[N1].answered == [(1, 1)]
 
 
-def test_6_4_a_read_asks_a_majority_whether_we_still_lead() -> None:
+def test_6_4_a_read_confirms_the_leadership_with_a_majority() -> None:
     """The leader needs to make sure it has not been superseded by a newer leader of which it is unaware."""
     replicas = led_by_n1()
     replicas.cut(["n1"], ["n2", "n3"])

@@ -1,4 +1,4 @@
-"""Trees: whatever changes they were told, they are as if made anew, and they differ exactly where the keys do."""
+"""Merkle trees: after any changes they equal a newly built tree, and they differ exactly where the keys do."""
 
 import doctest
 from collections.abc import Mapping
@@ -42,7 +42,7 @@ def everything(tree: Tree) -> list[list[int]]:
 
 
 @given(st.lists(st.tuples(KEYS, RECORDS), max_size=40), BITS)
-def test_after_any_changes_the_tree_is_as_if_made_anew(changes: list[tuple[bytes, bytes]], bits: int) -> None:
+def test_after_any_changes_the_tree_equals_a_newly_built_one(changes: list[tuple[bytes, bytes]], bits: int) -> None:
     tree, known = Tree(bits), dict[bytes, bytes]()
     for key, record in changes:
         hashed = key_hash(key)
@@ -96,12 +96,12 @@ def test_swapped_records_are_noticed() -> None:
     assert tree_of({b"a": b"1", b"b": b"2"}).root != tree_of({b"a": b"2", b"b": b"1"}).root
 
 
-def test_what_is_not_known_is_like_what_never_was() -> None:
+def test_a_removed_key_leaves_no_trace() -> None:
     assert everything(tree_of({b"a": b""})) == everything(Tree())
 
 
-def test_a_change_told_twice_stays_wrong() -> None:
-    """The weakness the module's text confesses."""
+def test_a_change_applied_twice_leaves_the_tree_wrong() -> None:
+    """The weakness that the module's docstring describes."""
     tree = tree_of({b"a": b"1"})
     tree.change(key_hash(b"a"), 0, record_digest(key_hash(b"a"), b"1"))
     assert tree.root == 0 != tree_of({b"a": b"1"}).root
@@ -114,18 +114,18 @@ def test_all_partitions_of_a_keyspace_have_a_bounded_number_of_leaves() -> None:
 
 
 @pytest.mark.parametrize(("depth", "node"), [(7, 0), (17, 0), (8, 256), (16, 1 << 16), (16, 1 << 70)])
-def test_there_is_no_such_node(depth: int, node: int) -> None:
+def test_an_invalid_node_is_refused(depth: int, node: int) -> None:
     with pytest.raises(InvalidRequest, match="depth"):
         Tree().hashes(depth, [node])
 
 
 @pytest.mark.parametrize("depth", [1, 16, 40])
-def test_there_is_nothing_below(depth: int) -> None:
+def test_a_leaf_has_no_children(depth: int) -> None:
     with pytest.raises(InvalidRequest, match="nothing below"):
         Tree().below(depth)
 
 
-def test_its_examples() -> None:
+def test_examples_in_docstrings_are_true() -> None:
     assert doctest.testmod(merkle).failed == 0
 
 

@@ -1,4 +1,4 @@
-"""Counting agrees with etcd's vectors and with a twin that simply tries everything."""
+"""Quorum arithmetic agrees with etcd's vectors and with a brute-force reference."""
 
 import json
 from itertools import product
@@ -16,7 +16,7 @@ VERDICTS = {"VoteWon": Verdict.WON, "VoteLost": Verdict.LOST, "VotePending": Ver
 
 
 def vectors(kind: str) -> list[dict[str, Any]]:
-    """Those of one majority; joint configurations are not ours yet."""
+    """Those of one majority; joint configurations are not implemented."""
     if not VECTORS.exists():
         pytest.skip("etcd's quorum vectors are not beside this checkout")
     found = [v for v in json.loads(VECTORS.read_text()) if v["kind"] == kind and v["joint_voters"] is None]
@@ -39,14 +39,14 @@ def test_votes_agree_with_etcd() -> None:
 
 
 @given(st.lists(st.integers(0, 20), min_size=1, max_size=9))
-def test_what_a_majority_has_reached_like_the_slow_twin(values: list[int]) -> None:
+def test_the_index_of_a_majority_equals_that_of_the_reference(values: list[int]) -> None:
     """The largest number that more than half of the values are at least."""
     slow = max(number for number in range(21) if sum(value >= number for value in values) * 2 > len(values))
     assert reached_by_majority(values) == slow
 
 
 @pytest.mark.parametrize("voters", range(8))
-def test_verdicts_like_the_slow_twin(voters: int) -> None:
+def test_verdicts_equal_those_of_the_reference(voters: int) -> None:
     """Won if every way the rest may vote wins, lost if none does."""
     for yes in range(voters + 1):
         for no in range(voters - yes + 1):
@@ -56,6 +56,6 @@ def test_verdicts_like_the_slow_twin(voters: int) -> None:
             assert verdict(yes, no, voters) is slow, (yes, no, voters)
 
 
-def test_any_two_majorities_meet() -> None:
+def test_any_two_majorities_intersect() -> None:
     for voters in range(1, 10):
         assert 2 * majority(voters) > voters

@@ -1,4 +1,4 @@
-"""A folder with a data file and its journal, opened and left as often as a test likes."""
+"""A folder with a data file and its journal, which a test can open and close repeatedly."""
 
 import shutil
 from collections.abc import Iterator

@@ -60,7 +60,7 @@ class WriterHarness:
         return {done.ticket: type(done.error) if done.error else None for done in self.completions}
 
     async def completed(self, tickets: int) -> list[Completion]:
-        """Everything reported, once it is about so many tickets."""
+        """Return all completions, once they cover this number of tickets."""
         while len(self.completions) < tickets:
             self._completed.clear()
             await self._completed.wait()

@@ -51,7 +51,7 @@ def config_of(member: MemberConfig, members: tuple[MemberConfig, ...], data: Pat
 
 
 async def until(holds: Callable[[], bool], what: str) -> None:
-    """Come back when it holds; fail with the words if it never does."""
+    """Wait until the condition holds; fail with the message if it never does."""
     async with asyncio.timeout(TIMEOUT_S):
         while not holds():  # noqa: ASYNC110 - the node tells nobody but its clients
             await asyncio.sleep(0.01)
@@ -125,7 +125,7 @@ class InProcessCluster:
 
 @contextlib.asynccontextmanager
 async def running_cluster(folder: Path, count: int, **parts: Any) -> AsyncIterator[InProcessCluster]:
-    """So many nodes, ready to serve."""
+    """Yield this number of nodes, ready to serve."""
     cluster = InProcessCluster(folder, count, **parts)
     try:
         for member in cluster.members:
@@ -154,7 +154,7 @@ async def refused(kind: type[KvError], status: grpc.StatusCode) -> AsyncIterator
 
 
 class RawSession:
-    """One Session stream, spoken by hand."""
+    """One Session stream, driven without the client."""
 
     def __init__(self, stub: kv_pb2_grpc.KvStub) -> None:
         self._stream = stub.Session()
@@ -170,7 +170,7 @@ class RawSession:
         return await self._stream.read()
 
     async def receive(self) -> bool:
-        """The next message; False when the stream is over."""
+        """Read the next message; return False when the stream is over."""
         async with asyncio.timeout(TIMEOUT_S):
             message = await self._read()
         if message is grpc.aio.EOF:
@@ -193,7 +193,7 @@ class RawSession:
         return [self.replies[number] for number in ids]
 
     async def end(self) -> None:
-        """Everything the other side has to say, until it closes."""
+        """Close the sending side, and read all messages until the node closes the stream."""
         await self._stream.done_writing()
         while await self.receive():
             pass

@@ -11,7 +11,7 @@ PASSED_S = {time.CLOCK_MONOTONIC: 100, time.CLOCK_BOOTTIME: 160}
 """The machine was suspended for a minute."""
 
 
-def test_leases_deadlines_and_locks_are_measured_on_the_clock_that_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leases_deadlines_and_locks_use_the_clock_that_counts_suspension(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time, "clock_gettime_ns", lambda which: PASSED_S[which] * 1_000_000_000)
     monkeypatch.setattr(time, "clock_gettime", lambda which: PASSED_S[which])
     assert clock.Clock().monotonic() == clock.Clock().now().monotonic == 160_000

@@ -1,4 +1,4 @@
-"""The file is found, read and understood, or the message says what is wrong with it."""
+"""The file is found, read and parsed, or the message names what is wrong with it."""
 
 from pathlib import Path
 
@@ -17,7 +17,7 @@ nodes = [{id = "n1", client = "127.0.0.1:7401", peer = "127.0.0.1:7601", http = 
 """
 
 
-def test_data_lies_beside_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_relative_data_folder_is_beside_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "n1.toml").write_text(FILE)
     monkeypatch.chdir(tmp_path.parent)
     config = read_config(Path(tmp_path.name) / "n1.toml")

@@ -39,7 +39,7 @@ async def kv(cluster: InProcessCluster) -> AsyncIterator[Any]:
 
 
 async def events_of(call: Any, count: int) -> list[pb.WatchReply]:
-    """Replies with so many events."""
+    """Read replies until they have this number of events."""
     replies: list[pb.WatchReply] = []
     async with asyncio.timeout(TIMEOUT_S):
         while sum(len(reply.events) for reply in replies) < count:
@@ -67,10 +67,10 @@ async def test_streams_come_in_messages_that_fit(cluster: InProcessCluster, kv: 
         assert sorted(reported) == KEYS
 
 
-async def test_a_client_that_does_not_read_makes_the_node_keep_little(
+async def test_a_client_that_does_not_read_takes_little_memory_of_the_node(
     cluster: InProcessCluster, kv: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The node asks for more only when gRPC has sent what it was given."""
+    """The node fetches more only when gRPC has sent what it was given."""
     made = {"watch": 0, "scan": 0}
 
     def counted(kind: str, function: Any) -> Any:
@@ -96,7 +96,7 @@ async def test_a_client_that_does_not_read_makes_the_node_keep_little(
     assert reported == rows, "and nothing is lost"
 
 
-async def test_a_large_transaction_is_told_in_parts_that_say_so(kv: Any) -> None:
+async def test_a_large_transaction_is_delivered_in_marked_parts(kv: Any) -> None:
     watch = kv.Watch(pb.WatchRequest())
     begun = await watch.read()
     group = [pb.TransactPut(key=key, value=VALUE) for key in KEYS]
@@ -112,7 +112,7 @@ async def test_a_large_transaction_is_told_in_parts_that_say_so(kv: Any) -> None
     assert sum(len(reply.events) for reply in await events_of(kv.Watch(one), len(KEYS))) == len(KEYS)
 
 
-async def test_many_values_are_refused_with_the_way_out(cluster: InProcessCluster, kv: Any) -> None:
+async def test_many_values_are_refused_with_advice(cluster: InProcessCluster, kv: Any) -> None:
     await fill(kv, "")
     async with refused(errors.RequestTooLarge, grpc.StatusCode.INVALID_ARGUMENT) as reported:
         await kv.GetMany(pb.GetManyRequest(keys=KEYS, reply_bytes_max=4 << 20))
@@ -126,7 +126,7 @@ async def test_many_values_are_refused_with_the_way_out(cluster: InProcessCluste
 async def test_a_watch_on_a_node_that_is_cut_off_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
 ) -> None:
-    """Until then it does not say that everything was looked at; and our own client is told that it is late."""
+    """Until then it reports no progress; and the Python client gets an event that it is late."""
     monkeypatch.setattr(watching, "OUTAGE_S", 1.0)
     monkeypatch.setattr(watchers, "CUT_OFF_NOTICE_MS", 6_000)
     async with running_cluster(tmp_path, 3) as cluster:
@@ -148,8 +148,8 @@ async def test_a_watch_on_a_node_that_is_cut_off_ends(
             assert event.behind > 0
 
 
-async def test_a_call_without_a_deadline_has_an_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also if it asks many partitions, one after the other."""
+async def test_a_call_without_a_deadline_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also if it queries many partitions, one after the other."""
     monkeypatch.setattr(deadlines, "DEADLINE_MS_DEFAULT", 1_000)
     async with running_cluster(tmp_path, 3) as cluster:
         kv = cluster.kv()

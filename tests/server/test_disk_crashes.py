@@ -118,7 +118,7 @@ class FolderCopier:
         self._standing_still = Lock()
         self.submitted = 0
         self.taken: list[tuple[Path, set[int], int]] = []
-        """Picture, and which batches had been reported and how many submitted when it was taken."""
+        """Each copy, with the batches that were reported and the number that were submitted when it was made."""
 
     def take(self, chance: float, torn: bool = False) -> None:
         if self._rng.random() > chance:
@@ -155,7 +155,7 @@ def is_hot(key: bytes) -> bool:
 
 
 def explains(history: BatchHistory, found: Rows, reported: set[int], submitted: int) -> bool:
-    """Whether these are the rows of the journal's tables after so many batches, and of the others after so many.
+    """Return whether the journal's tables have the rows after this number of batches, and the others after that one.
 
     Both have what was reported. A batch for both files is in the journal first, and any other that is not for the
     journal alone is in both or in none.

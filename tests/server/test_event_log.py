@@ -1,4 +1,4 @@
-"""The log says each change once."""
+"""The log reports each change once."""
 
 import logging
 from types import SimpleNamespace
@@ -32,14 +32,14 @@ def test_peers_that_come_and_go(caplog: pytest.LogCaptureFixture) -> None:
     assert caplog.messages == ["n2 is up", "n3 is up", "n2 is down"]
 
 
-def test_leadership_is_told_when_it_changed(caplog: pytest.LogCaptureFixture) -> None:
+def test_leadership_is_logged_when_it_changes(caplog: pytest.LogCaptureFixture) -> None:
     event_log = ClusterEventLog()
     for leads in ([False, False], [True, False], [False, True], [True, True], [False, False]):
         event_log.log_leaderships(node({}, leads))
     assert caplog.messages == ["leads 1 of 2 groups", "leads 2 of 2 groups", "leads 0 of 2 groups"]
 
 
-def test_a_disk_that_fills_is_told_before_and_when_it_is_full(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_disk_that_fills_is_logged_before_and_when_it_is_full(caplog: pytest.LogCaptureFixture) -> None:
     event_log, gib = ClusterEventLog(), 1 << 30
     for free_bytes, full in ((5 * gib, False), (gib // 2, False), (gib // 4, False), (0, True), (5 * gib, False)):
         requests, engine = (
@@ -54,7 +54,7 @@ def test_a_disk_that_fills_is_told_before_and_when_it_is_full(caplog: pytest.Log
     ]
 
 
-def test_keys_with_many_siblings_are_told_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_keys_with_many_siblings_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     event_log, crowding = ClusterEventLog(), SiblingCounter()
     host = SimpleNamespace(group=7, replica=SimpleNamespace(sibling_counter=crowding))
     whole = cast(Node, SimpleNamespace(groups=SimpleNamespace(leaderless_partitions=lambda: iter([host]))))

@@ -1,4 +1,4 @@
-"""Real nodes on a bad day: rows that rot on a real disk, a disk that is full, a clock that is far off, other people."""
+"""Real nodes under failures: damaged rows on a real disk, a full disk, a clock that is far off, foreign clients."""
 
 import asyncio
 import contextlib
@@ -70,7 +70,7 @@ def rot(folder: Path, start: bytes, end: bytes) -> bytes:
 
 
 async def with_rotten_value(cluster: InProcessCluster, name: str) -> None:
-    """The node again, after its disk spoilt the value while it was down."""
+    """Restart the node after damaging the value on its disk."""
     row = value_prefix(data_of(cluster, name)) + b"key"
     await cluster.stop(name)
     rot(cluster.folder / name, row, row + b"\0")
@@ -79,7 +79,7 @@ async def with_rotten_value(cluster: InProcessCluster, name: str) -> None:
 
 
 async def make_leader(cluster: InProcessCluster, name: str) -> None:
-    """Ask for it until it is so: who is not up to date, or not yet heard, is passed over."""
+    """Request it until it holds: a replica that is not up to date, or not yet known to be up, is skipped."""
     group = cluster.group_of(b"key")
     async with asyncio.timeout(TIMEOUT_S):
         while cluster.runtimes[name].node.leader_of(group) != name:
@@ -91,7 +91,7 @@ async def make_leader(cluster: InProcessCluster, name: str) -> None:
 # ── a value ──
 
 
-async def test_a_rotten_value_on_a_follower_is_never_returned_but_mended_by_the_others(
+async def test_a_damaged_value_on_a_follower_is_never_returned_and_is_repaired_by_the_others(
     cluster: InProcessCluster,
 ) -> None:
     name = next(name for name in cluster.runtimes if name != cluster.leader_of(b"key"))
@@ -114,7 +114,7 @@ def damaged(cluster: InProcessCluster, name: str) -> bool:
     return host.raft.damaged
 
 
-async def test_a_client_gets_the_value_whoever_leads_with_a_rotten_one(cluster: InProcessCluster) -> None:
+async def test_a_client_gets_the_value_even_if_the_leader_has_a_damaged_one(cluster: InProcessCluster) -> None:
     name = cluster.leader_of(b"key")
     await with_rotten_value(cluster, name)
     group = cluster.group_of(b"key")
@@ -134,8 +134,8 @@ async def test_a_client_gets_the_value_whoever_leads_with_a_rotten_one(cluster: 
     assert found.record.value == b"precious"
 
 
-async def test_rot_travels_to_nobody_that_has_to_be_told_everything(tmp_path: Path) -> None:
-    """The leader's own row is rotten, unread, when a node without a disk fetches the whole state."""
+async def test_damage_is_not_sent_in_a_snapshot(tmp_path: Path) -> None:
+    """The leader's own row is damaged, undetected, when a node without a disk fetches the whole state."""
     async with running_cluster(tmp_path, 3, storage=SOON, raft=RaftConfig(log_entries_max=16)) as cluster:
         kv = cluster.kv()
         for value in (b"old", b"precious"):
@@ -175,7 +175,7 @@ def has_it(cluster: InProcessCluster, name: str) -> bool:
 
 
 @pytest.mark.parametrize("what", ["its log", "its ballot"])
-async def test_a_node_whose_promises_are_rotten_recovers_from_the_others(cluster: InProcessCluster, what: str) -> None:
+async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster: InProcessCluster, what: str) -> None:
     group = cluster.one.node.groups.raft_group(cluster.group_of(b"key")).group
     await cluster.stop("n2")
     start, end = log_range(group) if what == "its log" else (hard_state_key(group), hard_state_key(group) + b"\0")
@@ -194,7 +194,7 @@ async def test_a_node_whose_promises_are_rotten_recovers_from_the_others(cluster
     assert found.record.value == b"new"
 
 
-async def test_a_node_that_cannot_read_what_its_cluster_is_does_not_start_and_lets_go(
+async def test_a_node_that_cannot_read_its_metadata_does_not_start_and_releases_its_directory(
     cluster: InProcessCluster,
 ) -> None:
     host = cluster.runtimes["n2"].node.groups.get(METADATA_GROUP)
@@ -214,7 +214,7 @@ async def test_a_node_that_cannot_read_what_its_cluster_is_does_not_start_and_le
 # ── a full disk ──
 
 
-async def test_a_full_cluster_takes_deletes_only_says_so_and_recovers(tmp_path: Path) -> None:
+async def test_a_full_cluster_accepts_only_deletes_reports_that_and_recovers(tmp_path: Path) -> None:
     storage = StorageConfig(map_bytes_max=8 * MIB, map_bytes_start=MIB, flush_interval_ms=50)
     async with running_cluster(tmp_path, 3, storage=storage) as cluster:
         kv, written = cluster.kv(), 0
@@ -251,7 +251,7 @@ async def test_a_full_cluster_takes_deletes_only_says_so_and_recovers(tmp_path: 
 
 
 def facts(runtime: NodeRuntime) -> tuple[object, ...]:
-    """What a node without room may be stuck in."""
+    """Return the state of a full node, for the message of a failed test."""
     node, groups = runtime.node, list(runtime.node.groups.all())
     behind = [(host.group, host.raft.last.index - host.raft.commit) for host in groups if host.raft.is_leader]
     size = runtime.engine.size_bytes(), runtime.engine.is_full()
@@ -269,7 +269,7 @@ def facts(runtime: NodeRuntime) -> tuple[object, ...]:
 
 
 def put_forward(cluster: InProcessCluster, name: str, ms: int) -> None:
-    """From now on the wall clock of that node is so far ahead."""
+    """Put the wall clock of that node ahead by this amount."""
     runtime = cluster.runtimes[name]
     right = runtime.clock.now
 
@@ -303,7 +303,7 @@ async def test_a_node_whose_clock_is_far_ahead_gives_its_leaderships_away_and_st
         )
 
 
-async def test_a_node_whose_clock_is_far_behind_harms_nobody(tmp_path: Path) -> None:
+async def test_a_node_whose_clock_is_far_behind_does_no_harm(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         name = cluster.leader_of(b"key")
         first = await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"1"))
@@ -318,7 +318,7 @@ async def test_a_node_whose_clock_is_far_behind_harms_nobody(tmp_path: Path) -> 
 # ── other people ──
 
 
-async def test_a_client_of_another_cluster_is_refused_and_nothing_it_asked_happens(tmp_path: Path) -> None:
+async def test_a_client_of_another_cluster_is_refused_and_its_calls_are_not_executed(tmp_path: Path) -> None:
     """It learnt the ring of one cluster; at one of the addresses another one listens by now."""
     async with running_cluster(tmp_path / "first", 1) as first:
         address = first.members[0].client

@@ -20,7 +20,7 @@ async def fetch(cluster: InProcessCluster, name: str, path: str) -> tuple[int, s
         return response.status, await response.text()
 
 
-async def test_a_node_that_waits_for_its_founding_lives_but_is_not_ready(tmp_path: Path) -> None:
+async def test_a_node_that_waits_for_its_founding_is_live_but_not_ready(tmp_path: Path) -> None:
     cluster = InProcessCluster(tmp_path, 3)
     try:
         await cluster.start("n1")
@@ -143,7 +143,7 @@ async def test_the_status_document(tmp_path: Path) -> None:
         assert (await fetch(cluster, "n1", "/"))[1].startswith("kvstore node n1: ")
 
 
-async def test_somebody_who_does_not_speak_http_is_not_worth_a_line(
+async def test_a_client_that_does_not_use_http_is_not_logged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with running_cluster(tmp_path, 1) as cluster:

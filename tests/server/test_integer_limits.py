@@ -1,4 +1,4 @@
-"""Every integer that another language can send, at the borders of its type: an answer or a typed error."""
+"""Every integer that another language can send, at the limits of its type: an answer or a typed error."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -48,7 +48,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
 
 
 def variants(request: Message) -> Iterator[tuple[str, Message]]:
-    """The request with one of its integers at a border, for each border of each of them."""
+    """Yield the request with one of its integers at a limit, for each limit of each of them."""
 
     def places(message: Message, path: tuple[Any, ...]) -> Iterator[tuple[tuple[Any, ...], FieldDescriptor]]:
         for field in message.DESCRIPTOR.fields:
@@ -85,9 +85,7 @@ async def status_of(cluster: InProcessCluster, name: str, request: Any) -> str:
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
-async def test_integers_at_their_borders_end_in_an_answer_or_a_typed_error(
-    cluster: InProcessCluster, mode: str
-) -> None:
+async def test_integers_at_their_limits_end_in_an_answer_or_a_typed_error(cluster: InProcessCluster, mode: str) -> None:
     await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
     requested = []
     for name, request in REQUESTS.items():

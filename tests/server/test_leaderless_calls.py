@@ -45,7 +45,7 @@ async def put(kv: Any, key: bytes, value: bytes, context: str = "") -> pb.WriteR
     return await kv.Put(pb.PutRequest(keyspace="carts", key=key, value=value, context=context, write_quorum=1))
 
 
-async def test_siblings_are_told_and_replaced_by_who_has_seen_them(kv: Any) -> None:
+async def test_siblings_are_returned_and_replaced_by_a_put_that_has_seen_them(kv: Any) -> None:
     never = await get(kv, b"42")
     assert not never.exists and isinstance(Version.parse(never.version), CausalVersion)
     first = await put(kv, b"42", b"milk", never.version)
@@ -60,7 +60,7 @@ async def test_siblings_are_told_and_replaced_by_who_has_seen_them(kv: Any) -> N
     assert (await get(kv, b"42")).value == b"both"
 
 
-async def test_whoever_puts_again_and_again_finds_no_value_of_its_own(kv: Any) -> None:
+async def test_repeated_puts_of_one_client_create_no_siblings(kv: Any) -> None:
     await put(kv, b"42", b"somebody else's")
     version = ""
     for number in range(4):
@@ -103,7 +103,7 @@ async def test_many_keys_and_scans(kv: Any) -> None:
     assert [row.key for row in keys] == [b"k2", b"k4", b"k5"] and not any(row.value or row.siblings for row in keys)
 
 
-async def test_wrong_terms_are_refused(kv: Any) -> None:
+async def test_conditions_of_another_mode_are_refused(kv: Any) -> None:
     mine = (await put(kv, b"42", b"milk")).version
     led = (await kv.Put(pb.PutRequest(key=b"42", value=b"1"))).version
     cases = [
@@ -125,7 +125,7 @@ async def test_wrong_terms_are_refused(kv: Any) -> None:
     assert (await get(kv, b"42")).value == b"milk"
 
 
-async def test_quorums_that_cannot_be_are_refused(cluster: InProcessCluster) -> None:
+async def test_impossible_quorums_are_refused(cluster: InProcessCluster) -> None:
     """0 is the keyspace's own; a keyspace of one node has one replica."""
     kv = cluster.kv()
     calls = [
@@ -158,7 +158,7 @@ async def test_a_context_of_another_timeline_is_refused(kv: Any) -> None:
 
 
 @pytest.mark.parametrize("context", [b"\xc1", b"milk", b"\x91\x92\x01\x00", b"\x91\x92\x01\xff"])
-async def test_a_context_that_makes_no_sense_is_refused(cluster: InProcessCluster, context: bytes) -> None:
+async def test_an_invalid_context_is_refused(cluster: InProcessCluster, context: bytes) -> None:
     """Sessions send contexts as they are, without the checksum of a token."""
     session = RawSession(cluster.kv())
     await session.send(pb.SessionHello())
@@ -173,7 +173,7 @@ async def test_a_context_that_makes_no_sense_is_refused(cluster: InProcessCluste
     assert not (await get(cluster.kv(), b"42")).exists
 
 
-async def test_siblings_have_an_end_and_a_way_out(kv: Any) -> None:
+async def test_the_number_of_siblings_is_limited_and_the_error_gives_advice(kv: Any) -> None:
     for number in range(SIBLINGS_MAX):
         await put(kv, b"42", b"%d" % number)
     async with refused(errors.SiblingsExceeded, grpc.StatusCode.FAILED_PRECONDITION) as reported:
@@ -226,8 +226,8 @@ async def test_the_outcome_of_a_write(kv: Any) -> None:
     assert reported.outcome == pb.OutcomeReply.OUTCOME_WRITTEN
 
 
-async def test_the_outcome_is_asked_of_all_replicas(tmp_path: Path) -> None:
-    """Nobody tells the others of this write: no hints, no comparisons."""
+async def test_the_outcome_is_requested_from_all_replicas(tmp_path: Path) -> None:
+    """The other replicas never get this write: there are no hints and no comparisons."""
     alone = LeaderlessConfig(hints_max=0, exchange_interval_ms=3_600_000)
     async with running_cluster(tmp_path, 2, leaderless=alone) as cluster:
         await cluster.admin().CreateKeyspace(

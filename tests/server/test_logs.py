@@ -54,7 +54,7 @@ def test_without_a_file_opening_again_changes_nothing() -> None:
     assert [line.split()[-1] for line in lines] == ["before", "open", "after", "native"]
 
 
-def test_a_log_file_is_bounded_if_that_is_wanted(tmp_path: Path) -> None:
+def test_a_log_file_is_bounded_if_configured(tmp_path: Path) -> None:
     run(MANY_LINES, tmp_path / "node.log", KVSTORE_LOG_BYTES_MAX="10000")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["node.log", "node.log.1"]
     before, now = ((tmp_path / name).read_text() for name in ("node.log.1", "node.log"))

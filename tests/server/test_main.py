@@ -1,4 +1,4 @@
-"""Starting and stopping: doors that are taken, nodes that cannot start, a hand-over, and a real process."""
+"""Starting and stopping: ports in use, nodes that cannot start, a hand-over, and a real process."""
 
 import asyncio
 import re
@@ -24,7 +24,7 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.parametrize("listener", ["client", "peer", "http"])
-async def test_a_port_in_use_is_named_with_its_door(tmp_path: Path, listener: str) -> None:
+async def test_a_port_in_use_is_named_with_its_listener(tmp_path: Path, listener: str) -> None:
     cluster = InProcessCluster(tmp_path, 1)
     address = getattr(cluster.members[0], listener)
     with socket.socket() as taken:
@@ -75,7 +75,7 @@ async def test_a_cluster_is_not_changed_by_editing_the_list_of_nodes(tmp_path: P
         await cluster.ready()
 
 
-def test_a_node_that_cannot_start_ends_with_1_and_says_why(
+def test_a_node_that_cannot_start_exits_with_1_and_gives_the_reason(
     tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, "setswitchinterval", lambda seconds: None)
@@ -117,7 +117,7 @@ async def test_what_was_acknowledged_is_there_after_a_restart(tmp_path: Path) ->
         assert [record.version for record in found.records] == list(written.versions)
 
 
-async def test_a_full_store_takes_deletes_only_says_so_and_recovers(tmp_path: Path) -> None:
+async def test_a_full_store_accepts_only_deletes_reports_that_and_recovers(tmp_path: Path) -> None:
     mib = 1 << 20
     storage = StorageConfig(map_bytes_max=8 * mib, map_bytes_start=mib, flush_interval_ms=50)
     async with running_cluster(tmp_path, 1, storage=storage) as cluster:
@@ -152,7 +152,7 @@ async def is_ready(http: str) -> bool:
 
 
 @pytest.mark.cluster
-async def test_a_real_process_ends_with_0_when_asked_to_and_finds_everything_again(tmp_path: Path) -> None:
+async def test_a_real_process_exits_with_0_on_request_and_finds_everything_again(tmp_path: Path) -> None:
     cluster = InProcessCluster(tmp_path, 1)
     member = cluster.members[0]
     (tmp_path / "n1.toml").write_text(toml_of(member))
@@ -185,7 +185,7 @@ def toml_of(member: MemberConfig) -> str:
     return f'[node]\nid = "n1"\ndata = "./n1"\n[cluster]\nid = "stage"\nnodes = [{{{line}}}]\n'
 
 
-async def test_doors_that_never_opened_can_be_closed(tmp_path: Path) -> None:
+async def test_listeners_that_never_opened_can_be_closed(tmp_path: Path) -> None:
     cluster = InProcessCluster(tmp_path, 1)
     config = cluster.config("n1")
     assert config.listen is not None

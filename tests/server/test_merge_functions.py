@@ -1,4 +1,4 @@
-"""Merge functions that somebody names: tried in processes of their own, and let in or not, with the reason."""
+"""Configured merge functions: tried in separate processes, and admitted or rejected with the reason."""
 
 import sys
 from collections.abc import Iterator
@@ -55,7 +55,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     sys.path.remove(str(folder))
 
 
-def test_lawful_ones_are_admitted_and_work(shop: str) -> None:
+def test_lawful_functions_are_admitted_and_work(shop: str) -> None:
     functions = admit([f"{shop}:cart"])
     assert [str(each.function) for each in functions] == ["json-union@1", "lines@1", "longest@1", "cart@1"]
     assert not functions.refused
@@ -70,7 +70,7 @@ REFUSED = [
 ]
 
 
-def test_others_are_not_and_the_log_says_why(shop: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_other_functions_are_rejected_and_the_log_gives_the_reason(shop: str, caplog: pytest.LogCaptureFixture) -> None:
     functions = admit([*(f"{shop}:{name}" for name, _, _ in REFUSED), "nowhere:cart"])
     assert len(list(functions)) == 3 and len(functions.refused) == len(REFUSED) + 1
     for _, name, why in REFUSED:
@@ -79,13 +79,13 @@ def test_others_are_not_and_the_log_says_why(shop: str, caplog: pytest.LogCaptur
     assert "is its package installed, or on PYTHONPATH?" in functions.refused["nowhere:cart"]
 
 
-def test_one_that_never_comes_back_from_c_is_given_up(shop: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_function_that_hangs_in_c_code_is_given_up(shop: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(merge_functions, "TRIAL_S_MAX", 0.2)
     broken = run_trials(f"{shop}:in_c").broken
     assert broken is not None and str(broken) == "the trial did not finish within 0.2 s"
 
 
-def test_two_of_one_name_and_version_are_one_too_many(shop: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_functions_of_one_name_and_version_are_refused(shop: str, monkeypatch: pytest.MonkeyPatch) -> None:
     installed = EntryPoints([EntryPoint("cart", f"{shop}:cart", merge_functions.GROUP)])
     monkeypatch.setattr(merge_functions, "entry_points", lambda group: installed.select(group=group))
     assert [(each.reference, each.origin) for each in find_all([f"{shop}:cart"])][3:] == [

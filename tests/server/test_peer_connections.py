@@ -1,4 +1,4 @@
-"""Links between nodes: strangers and damage end a connection and are counted; the node goes on unharmed."""
+"""Connections between nodes: unknown peers and damage end a connection and are counted; the node is unharmed."""
 
 import asyncio
 import contextlib
@@ -58,7 +58,7 @@ def flipped(data: bytes, place: int) -> bytes:
 
 @contextlib.asynccontextmanager
 async def dialled(cluster: InProcessCluster, data: bytes) -> AsyncIterator[asyncio.StreamReader]:
-    """A connection to the peer port of n1 on which this was said."""
+    """Yield a connection to the peer port of n1 on which these bytes were sent."""
     host, port = split_address(cluster.members[0].peer)
     reader, writer = await asyncio.open_connection(host, port)
     writer.write(data)
@@ -71,7 +71,7 @@ async def dialled(cluster: InProcessCluster, data: bytes) -> AsyncIterator[async
 
 
 async def is_ended(reader: asyncio.StreamReader) -> bool:
-    """Whether the other side has closed: it never says anything on a connection that was dialled to it."""
+    """Return whether the other side has closed: it never sends on an incoming connection."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return await reader.read() == b""
@@ -106,7 +106,7 @@ BAD_STREAMS = {
 
 
 @pytest.mark.parametrize("data", BAD_STREAMS.values(), ids=BAD_STREAMS)
-async def test_what_makes_no_sense_ends_the_connection_and_is_counted(cluster: InProcessCluster, data: bytes) -> None:
+async def test_invalid_data_ends_the_connection_and_is_counted(cluster: InProcessCluster, data: bytes) -> None:
     async with dialled(cluster, data) as reader:
         assert await is_ended(reader)
     assert malformed(cluster) == 1
@@ -130,14 +130,14 @@ async def test_what_is_well_formed_but_out_of_place_is_ignored(cluster: InProces
         assert not reader.at_eof() and malformed(cluster) == 0 and not cluster.one.ended.done()
 
 
-async def test_a_connection_that_is_cut_in_the_middle_of_a_frame_is_forgotten(cluster: InProcessCluster) -> None:
+async def test_a_connection_that_is_cut_in_the_middle_of_a_frame_is_dropped(cluster: InProcessCluster) -> None:
     async with dialled(cluster, GOOD_GREETING + FRAME[:-1]):
         await until(lambda: bool(cluster.one.peer_connections.incoming), "the connection never arrived")
     await until(lambda: not cluster.one.peer_connections.incoming, "the connection is still known")
     assert malformed(cluster) == 0
 
 
-async def test_a_cluster_under_fire_from_strangers_goes_on(tmp_path: Path) -> None:
+async def test_a_cluster_works_while_unknown_peers_flood_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         vote = encode_frame([(cluster.group_of(b"key"), VoteRequest(Term(10**9), (0, 0)))])  # type: ignore[arg-type]
         for data in [*BAD_STREAMS.values(), greeting("another", "n2") + vote]:
@@ -151,7 +151,7 @@ async def test_a_cluster_under_fire_from_strangers_goes_on(tmp_path: Path) -> No
 
 
 async def test_only_the_end_of_a_peers_own_last_connection_is_its_end(cluster: InProcessCluster) -> None:
-    """Neither that of an earlier life, nor of a second connection, nor of a stranger under the peer's name."""
+    """Neither that of an earlier process, nor of a second connection, nor of another node under the peer's name."""
     received: list[LinkLost] = []
     on_events = cluster.one.peer_connections.on_events
 
@@ -176,7 +176,7 @@ async def test_only_the_end_of_a_peers_own_last_connection_is_its_end(cluster: I
     assert received[1:] == [LinkLost(NodeId("n2"), Incarnation(5))]
 
 
-async def test_a_peer_that_is_gone_without_a_word_is_found_out_by_the_kernel(cluster: InProcessCluster) -> None:
+async def test_a_peer_that_vanishes_is_detected_by_the_kernel(cluster: InProcessCluster) -> None:
     async with dialled(cluster, GOOD_GREETING + HEARTBEAT):
         await until(lambda: bool(cluster.one.peer_connections.incoming), "the connection never arrived")
         [link] = cluster.one.peer_connections.incoming
@@ -188,7 +188,7 @@ async def test_a_peer_that_is_gone_without_a_word_is_found_out_by_the_kernel(clu
 
 @contextlib.asynccontextmanager
 async def dialling(address: str) -> AsyncIterator[OutgoingPeerConnection]:
-    """A way to whoever is at that address."""
+    """Return an outgoing connection to that address."""
     link = OutgoingPeerConnection(NodeId("n2"), address, GOOD_GREETING, 1 << 20, Metrics())
     try:
         yield link
@@ -197,7 +197,7 @@ async def dialling(address: str) -> AsyncIterator[OutgoingPeerConnection]:
 
 
 async def test_a_peer_that_swallows_what_it_is_sent_is_dialled_anew(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As a network does that was cut: nothing is acknowledged, and nobody says that the connection is over."""
+    """As in a network partition: nothing is acknowledged, and the connection is not reset."""
     monkeypatch.setattr(peer_connections, "UNACKNOWLEDGED_MS_MAX", 100)
     taken: list[asyncio.StreamWriter] = []
     server = await asyncio.start_server(lambda _, writer: taken.append(writer), "127.0.0.1", 0, limit=1)
@@ -213,7 +213,7 @@ async def test_a_peer_that_swallows_what_it_is_sent_is_dialled_anew(monkeypatch:
 
 
 async def test_a_peer_that_does_not_answer_is_dialled_again_soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel would ask ever more rarely, and a peer that is back would not be noticed."""
+    """The kernel would retry ever more rarely, and a peer that is back would not be noticed."""
     monkeypatch.setattr(peer_connections, "DIAL_S_MAX", 0.01)
     tries = []
 
@@ -266,8 +266,8 @@ async def report_of(cluster: InProcessCluster, name: str) -> Any:
     return msgspec.json.decode(report)
 
 
-async def test_nodes_with_different_lists_do_not_found_a_cluster_and_say_why(tmp_path: Path) -> None:
-    """n2 was not told of n3: it must not form a cluster of two with an n1 that waits for three."""
+async def test_nodes_with_different_lists_do_not_found_a_cluster_and_give_the_reason(tmp_path: Path) -> None:
+    """The list of n2 lacks n3: it must not form a cluster of two with an n1 that waits for three."""
     cluster = InProcessCluster(tmp_path, 3)
     try:
         short = replace(cluster.config("n2"), cluster=replace(cluster.config("n2").cluster, nodes=cluster.members[:2]))
@@ -294,7 +294,7 @@ async def test_nodes_with_different_lists_do_not_found_a_cluster_and_say_why(tmp
         await cluster.close()
 
 
-async def test_a_link_is_dialled_again_and_what_could_not_leave_was_counted(tmp_path: Path) -> None:
+async def test_a_connection_is_dialled_again_and_unsent_frames_are_counted(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         await cluster.stop("n3")
         n1 = cluster.runtimes["n1"]

@@ -1,4 +1,4 @@
-"""The past in unary calls, as another language makes them."""
+"""Snapshot reads and history in unary calls, as another language makes them."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -59,7 +59,7 @@ async def test_all_is_written_at_one_instant_over_partitions_and_keyspaces(clust
 
 
 @pytest.mark.parametrize("is_alone", [True, False], ids=["one partition", "two"])
-async def test_nothing_is_written_if_a_key_is_otherwise_and_the_reply_tells_it(
+async def test_nothing_is_written_if_a_compare_fails_and_the_reply_has_the_current_record(
     cluster: InProcessCluster, is_alone: bool
 ) -> None:
     kv, (a, b) = cluster.kv(), apart(cluster)
@@ -89,7 +89,7 @@ async def version_of_gone(cluster: InProcessCluster, key: bytes) -> str:
     return written.version
 
 
-async def test_compares_alone_tell_whether_all_of_it_is_so(cluster: InProcessCluster) -> None:
+async def test_a_transaction_of_compares_only_reports_whether_all_hold(cluster: InProcessCluster) -> None:
     kv, (a, b) = cluster.kv(), apart(cluster)
     written = await kv.Put(pb.PutRequest(key=a, value=b"1"))
     compares = [pb.Compare(key=a, version=written.version), pb.Compare(key=b)]
@@ -118,7 +118,7 @@ async def test_a_retry_with_an_operation_id_is_exact_and_its_outcome_is_known(cl
     assert not (await record(cluster, a)).exists
 
 
-async def test_who_transfers_at_the_same_time_loses_nothing(cluster: InProcessCluster) -> None:
+async def test_concurrent_transfers_lose_nothing(cluster: InProcessCluster) -> None:
     kv, keys = cluster.kv(), apart(cluster)
     await kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=key, value=b"100") for key in keys]))
 
@@ -135,7 +135,9 @@ async def test_who_transfers_at_the_same_time_loses_nothing(cluster: InProcessCl
     assert [(await record(cluster, key)).value for key in keys] == [b"97", b"103"]
 
 
-async def test_who_meets_a_lock_is_tried_again_unless_the_operation_has_a_name(cluster: InProcessCluster) -> None:
+async def test_a_transaction_that_meets_a_lock_is_retried_unless_it_has_an_operation_id(
+    cluster: InProcessCluster,
+) -> None:
     kv, (a, b) = cluster.kv(), apart(cluster)
     request = pb.TransactRequest(puts=[pb.TransactPut(key=key, value=b"1") for key in (a, b)])
     named = pb.TransactRequest(puts=request.puts, operation=pb.OperationId(client=99, sequence=1))
@@ -153,7 +155,7 @@ async def test_who_meets_a_lock_is_tried_again_unless_the_operation_has_a_name(c
     assert (await record(cluster, b)).value == b"1"
 
 
-async def test_what_makes_no_sense_is_refused_by_name_and_changes_nothing(cluster: InProcessCluster) -> None:
+async def test_an_invalid_transaction_is_refused_by_name_and_changes_nothing(cluster: InProcessCluster) -> None:
     await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="free", mode="leaderless"))
     kv, (a, b) = cluster.kv(), apart(cluster)
     put = pb.TransactPut(key=a, value=b"1")

@@ -1,4 +1,4 @@
-"""Values that merge by unary calls, for other languages: updated, read as JSON, refused with typed errors."""
+"""CRDTs by unary calls, for other languages: updated, read as JSON, refused with typed errors."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -56,7 +56,7 @@ async def test_updates_by_unary_calls(kv: Kv) -> None:
     assert not (await kv.get()).exists and not (await kv.update("FLAG", "REMOVE")).found
 
 
-async def test_nonsense_is_refused(kv: Kv) -> None:
+async def test_invalid_updates_are_refused(kv: Kv) -> None:
     await kv.update("COUNTER", "ADD", 1)
     async with refused(errors.WrongType, INVALID):
         await kv.update("SET", "ADD", "x")

@@ -35,7 +35,7 @@ async def keyspace_of(cluster: InProcessCluster, mode: str) -> str:
 
 
 class Watcher:
-    """One call, and what it has told so far."""
+    """One call, and the events that it has delivered so far."""
 
     def __init__(self, cluster: InProcessCluster, **requested: Any) -> None:
         self._call = cluster.kv().Watch(pb.WatchRequest(**requested))
@@ -61,7 +61,7 @@ class Watcher:
         return [(event.kind, event.record.key, event.record.value) for event in self.events]
 
 
-async def test_every_write_is_told_once_with_its_version_and_operation(cluster: InProcessCluster) -> None:
+async def test_every_write_is_delivered_once_with_its_version_and_operation(cluster: InProcessCluster) -> None:
     kv, watcher = cluster.kv(), Watcher(cluster, prefix=b"k")
     first = await watcher.receive()
     assert first.cursor and not first.events, "it says that it has begun"
@@ -89,7 +89,7 @@ async def test_a_snapshot_is_followed_by_what_is_written_after_it(cluster: InPro
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_cursors_are_those_of_our_own_client(cluster: InProcessCluster, mode: str) -> None:
+async def test_cursors_are_those_of_the_python_client(cluster: InProcessCluster, mode: str) -> None:
     kv, keyspace = cluster.kv(), await keyspace_of(cluster, mode)
     watcher = Watcher(cluster, keyspace=keyspace, key=b"a")
     await watcher.receive()
@@ -107,7 +107,7 @@ async def test_cursors_are_those_of_our_own_client(cluster: InProcessCluster, mo
     assert await again.until(1) == [(PUT, b"a", b"3")]
 
 
-async def test_values_written_at_the_same_time_are_a_conflict(cluster: InProcessCluster) -> None:
+async def test_concurrent_values_are_a_conflict(cluster: InProcessCluster) -> None:
     kv, keyspace = cluster.kv(), await keyspace_of(cluster, "leaderless")
     watcher = Watcher(cluster, keyspace=keyspace)
     await watcher.receive()
@@ -117,7 +117,7 @@ async def test_values_written_at_the_same_time_are_a_conflict(cluster: InProcess
     assert [one.value for one in watcher.events[1].record.siblings] == [b"milk", b"tea"]
 
 
-async def test_who_wants_it_hears_how_far_everything_was_looked_at(cluster: InProcessCluster) -> None:
+async def test_progress_is_reported_on_request(cluster: InProcessCluster) -> None:
     watcher = Watcher(cluster, key=b"a", progress_ms=50)
     for _ in range(3):
         reply = await watcher.receive()
@@ -125,7 +125,7 @@ async def test_who_wants_it_hears_how_far_everything_was_looked_at(cluster: InPr
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless"])
-async def test_it_goes_on_while_nodes_go_and_come(tmp_path: Path, mode: str) -> None:
+async def test_a_watch_continues_while_nodes_stop_and_start(tmp_path: Path, mode: str) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         kv, keyspace = cluster.kv(), await keyspace_of(cluster, mode)
         watcher = Watcher(cluster, keyspace=keyspace)
@@ -141,7 +141,7 @@ async def test_it_goes_on_while_nodes_go_and_come(tmp_path: Path, mode: str) -> 
         assert sorted(await watcher.until(len(KEYS))) == [(PUT, key, b"1") for key in KEYS]
 
 
-async def test_partitions_are_asked_no_longer_than_the_call_lasts(cluster: InProcessCluster) -> None:
+async def test_partitions_are_polled_no_longer_than_the_call_lasts(cluster: InProcessCluster) -> None:
     def is_asking() -> bool:
         return any("WatchCall._request_feed" in repr(task.get_coro()) for task in asyncio.all_tasks())
 
@@ -152,7 +152,7 @@ async def test_partitions_are_asked_no_longer_than_the_call_lasts(cluster: InPro
     await until(lambda: not is_asking(), "they are still asked")
 
 
-async def test_what_the_log_has_lost_is_said_or_made_up_for_by_a_snapshot(cluster: InProcessCluster) -> None:
+async def test_a_compacted_log_is_reported_or_replaced_by_a_snapshot(cluster: InProcessCluster) -> None:
     kv, keyspace = cluster.kv(), await keyspace_of(cluster, "leaderless")
     await kv.Put(pb.PutRequest(keyspace=keyspace, key=b"a", value=b"1"))
     watcher = Watcher(cluster, keyspace=keyspace)
@@ -169,7 +169,7 @@ async def test_what_the_log_has_lost_is_said_or_made_up_for_by_a_snapshot(cluste
     assert await late.until(1) == [(SNAPSHOT, b"a", b"1")]
 
 
-async def test_what_makes_no_sense_is_refused_by_name(cluster: InProcessCluster) -> None:
+async def test_an_invalid_watch_is_refused_by_name(cluster: InProcessCluster) -> None:
     one_key = Watcher(cluster, key=b"a")
     await one_key.receive()
     for requested, kind, status in (

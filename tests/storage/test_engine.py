@@ -22,7 +22,7 @@ MakeEngine = Callable[[int], Engine]
 
 @pytest.fixture(params=["memory", "lmdb"])
 def make_engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MakeEngine]:
-    """A maker of one engine with a limit in bytes."""
+    """Return a factory of one engine with a limit in bytes."""
     made: list[Engine] = []
 
     def make(limit: int) -> Engine:
@@ -148,7 +148,7 @@ def test_an_empty_batch_is_fine(engine: Engine) -> None:
 # ── views ──
 
 
-def test_a_snapshot_does_not_move(engine: Engine) -> None:
+def test_a_snapshot_does_not_change(engine: Engine) -> None:
     engine.commit(rows_of({b"a": b"1", b"c": b"1"}))
     snapshot = engine.snapshot()
     engine.commit(batch_of((b"a", b"2", None), (b"b", b"2", None), (b"c", None, None)))
@@ -169,7 +169,7 @@ def test_snapshots_are_independent(engine: Engine) -> None:
         snapshot.close()
 
 
-def test_a_closed_snapshot_says_so(engine: Engine) -> None:
+def test_a_closed_snapshot_raises(engine: Engine) -> None:
     snapshot = engine.snapshot()
     snapshot.close()
     snapshot.close()
@@ -179,7 +179,7 @@ def test_a_closed_snapshot_says_so(engine: Engine) -> None:
         list(snapshot.scan(b"", b"\xff"))
 
 
-def test_a_scan_under_way_does_not_move(engine: Engine) -> None:
+def test_a_scan_in_progress_does_not_change(engine: Engine) -> None:
     rows = {b"%03d" % number: b"1" for number in range(100)}
     engine.commit(rows_of(rows))
     scan = engine.scan(b"", b"\xff")
@@ -188,7 +188,7 @@ def test_a_scan_under_way_does_not_move(engine: Engine) -> None:
     assert dict(taken + list(scan)) == rows
 
 
-def test_a_closed_engine_says_so(engine: Engine) -> None:
+def test_a_closed_engine_raises(engine: Engine) -> None:
     engine.close()
     with pytest.raises(Unavailable, match="closed"):
         engine.get(b"a")
@@ -275,7 +275,7 @@ END = b"\xff" * 4
 
 
 def apply(model: Model, operations: list[Operation]) -> None:
-    """What a batch means, said naively."""
+    """Apply a batch to the reference dict."""
     for key, value, end in operations:
         if value is not None:
             model[key] = value

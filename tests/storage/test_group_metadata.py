@@ -1,4 +1,4 @@
-"""Places survive, damaged ones are named, and no data id is given out twice."""
+"""The metadata of groups round-trips, damage is reported, and no data id is used twice."""
 
 from random import Random
 
@@ -41,7 +41,7 @@ def engine_with(places: dict[int, GroupMetadata]) -> MemoryEngine:
     return engine
 
 
-def test_places_are_loaded_as_they_were_put_and_in_order() -> None:
+def test_metadata_is_loaded_as_it_was_put_and_in_order() -> None:
     engine = engine_with({300: BUSY, 0: PLAIN, (1 << 32) - 1: PLAIN})
     assert load_metadata(engine, GroupId(300)) == BUSY
     assert load_metadata(engine, GroupId(1)) is None
@@ -70,7 +70,7 @@ def test_what_was_never_received_cannot_be_installed() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_damaged_place_is_named(seed: int) -> None:
+def test_damaged_metadata_is_named(seed: int) -> None:
     engine = engine_with({5: BUSY})
     engine.flip_bit(Random(seed), [GROUP_METADATA])
     with pytest.raises(Corruption, match="group 5: its metadata"):
@@ -80,7 +80,7 @@ def test_a_damaged_place_is_named(seed: int) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"\x90", b"\x93\x01\x02\x03", b"\xc1"])
-def test_a_place_that_makes_no_sense(body: bytes) -> None:
+def test_invalid_metadata(body: bytes) -> None:
     engine, batch = MemoryEngine(), Batch()
     batch.put(group_metadata_key(GroupId(5)), seal(body))
     engine.commit(batch)

@@ -1,4 +1,4 @@
-"""A ballot is never forgotten, and a damaged one is never guessed."""
+"""A hard state is never lost, and a damaged one is never guessed."""
 
 from random import Random
 
@@ -34,12 +34,12 @@ def test_a_group_that_never_voted() -> None:
 
 
 @given(BALLOTS, BALLOTS)
-def test_the_last_ballot_counts(first: HardState, second: HardState) -> None:
+def test_the_last_hard_state_counts(first: HardState, second: HardState) -> None:
     assert load_hard_state(engine_with(first, second), GROUP) == second
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_damaged_ballot_is_named_and_not_guessed(seed: int) -> None:
+def test_a_damaged_hard_state_is_named_and_not_guessed(seed: int) -> None:
     engine = engine_with(HardState(Term(4), NodeId("n2")))
     engine.flip_bit(Random(seed), [HARD_STATE])
     with pytest.raises(Corruption, match="group 3: its hard state"):
@@ -47,7 +47,7 @@ def test_a_damaged_ballot_is_named_and_not_guessed(seed: int) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"12345678", bytes(8) + b"\x01\xff\xfe"])
-def test_a_ballot_that_makes_no_sense(body: bytes) -> None:
+def test_an_invalid_hard_state(body: bytes) -> None:
     engine, batch = MemoryEngine(), Batch()
     batch.put(hard_state_key(GROUP), seal(body))
     engine.commit(batch)

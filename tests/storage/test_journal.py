@@ -1,4 +1,4 @@
-"""The journal's format: which batch goes which way, and that records come back whole, in order, or not at all."""
+"""The journal's format: the route of each batch, and that records are read back whole, in order, or not at all."""
 
 import pytest
 from hypothesis import assume, given
@@ -101,7 +101,7 @@ META_ROW, VALUE_ROW, PLACE_ROW = put(meta_key(1)), put(value_prefix(1) + b"key")
         ([(b"\xff", None, b"\xff\xff")], Destination.ENGINE),
     ],
 )
-def test_the_tables_say_which_way(operations: list[tuple[bytes, ...]], way: Destination) -> None:
+def test_the_tables_decide_the_route(operations: list[tuple[bytes, ...]], way: Destination) -> None:
     ranges = [each if len(each) == 3 else (each[0], None, each[1]) for each in operations]
     assert route_of(batch_of(*ranges)) is way  # type: ignore[arg-type]
     assert route_of(batch_of(*reversed(ranges))) is way  # type: ignore[arg-type]
@@ -161,14 +161,14 @@ def found(data: bytes, after: int = 0, salt: int = SALT) -> list[int]:
 
 
 @given(RECORDS, st.integers(0, 2**40), st.integers(0, 2**32 - 1))
-def test_records_come_back_as_they_were_written(records: list[list[Operation]], after: int, salt: int) -> None:
+def test_records_round_trip(records: list[list[Operation]], after: int, salt: int) -> None:
     data = b"".join(encode_record(after + 1 + place, each, salt) for place, each in enumerate(records))
     assert read_records(data, JournalPosition(after, 0, salt)) == records
     assert read_records(data + bytes(100), JournalPosition(after, 0, salt)) == records
 
 
 @pytest.mark.parametrize("value", ["text", 5, bytearray(b"b"), memoryview(b"m")])
-def test_what_is_no_bytes_is_never_written(value: object) -> None:
+def test_a_value_that_is_not_bytes_is_never_written(value: object) -> None:
     """It might be encoded, and never be decoded again."""
     with pytest.raises(TypeError, match="bytes"):
         encode_record(1, [(b"l", value, None)], SALT)  # type: ignore[list-item]
@@ -205,7 +205,7 @@ def test_sectors_of_the_last_record_may_be_written_in_any_order() -> None:
 
 
 @pytest.mark.parametrize("at", range(1, 4))
-def test_damage_before_whole_records_is_told(at: int) -> None:
+def test_damage_before_whole_records_is_reported(at: int) -> None:
     records = [record(number) for number in range(1, 6)]
     start = sum(len(each) for each in records[: at - 1])
     for byte in range(len(records[at - 1])):
@@ -217,7 +217,7 @@ def test_damage_before_whole_records_is_told(at: int) -> None:
             found(bytes(data), at - 1)
 
 
-def test_damage_to_what_the_data_file_has_is_of_no_interest() -> None:
+def test_damage_to_records_that_the_data_file_has_is_ignored() -> None:
     records = [record(number) for number in range(1, 6)]
     for byte in range(3 * len(records[0])):
         data = bytearray(written(records))
@@ -231,7 +231,7 @@ def test_the_last_record_damaged_looks_torn() -> None:
     assert found(bytes(data)) == [1]
 
 
-def test_a_body_that_makes_no_sense_is_told() -> None:
+def test_an_invalid_body_is_reported() -> None:
     body = b"\xc1"  # no MessagePack begins like this
     data = journal._HEAD.pack(1, len(body), journal._checksum(1, body, SALT)) + body
     with pytest.raises(Corruption, match="record 1 of the journal cannot be decoded"):
@@ -259,7 +259,7 @@ def test_earlier_rounds_never_come_back(rounds: list[list[int]], data: st.DataOb
 
 
 @pytest.mark.parametrize("size", [20, 60, 5])
-def test_an_old_record_right_behind_the_last_one_is_none(size: int) -> None:
+def test_an_old_record_right_behind_the_last_one_is_ignored(size: int) -> None:
     """Equally long records leave the old ones at their places, whole."""
     data = written([record(number) for number in range(1, 11)], [record(11, size), record(12, size)])
     assert found(data, 10) == [11, 12]
@@ -267,28 +267,28 @@ def test_an_old_record_right_behind_the_last_one_is_none(size: int) -> None:
     assert found(data, 12) == []
 
 
-def test_records_of_another_journal_are_none() -> None:
+def test_records_of_another_journal_are_ignored() -> None:
     foreign = [record(number, salt=SALT + 1) for number in range(1, 9)]
     assert found(written(foreign)) == []
     assert found(written(foreign, [record(1), record(2)])) == [1, 2]
 
 
 def test_a_value_cannot_pass_itself_off_as_a_record() -> None:
-    """Whoever may write a value knows the numbers, but not the salt."""
+    """A client that may write a value can know the numbers, but not the salt."""
     forged = b"".join(encode_record(number, operations(number), 0) for number in range(1, 9))
     big = encode_record(1, [(log_key(G, Index(1)), forged, None)], SALT)
     for torn in range(len(big)):
         assert found(big[:torn] + bytes(50)) == []
 
 
-def test_a_journal_of_a_later_time_than_the_data_file_is_told() -> None:
+def test_a_journal_that_is_newer_than_the_data_file_is_reported() -> None:
     """The data file was put back from a copy: what the journal held in between is nowhere."""
     with pytest.raises(Corruption, match=r"begins with record 8.*nothing from record 5 on"):
         found(written([record(8), record(9)]), 4)
     assert found(written([record(5), record(6)]), 4) == [5, 6]
 
 
-def test_a_journal_that_was_cut_off_is_told() -> None:
+def test_a_truncated_journal_is_reported() -> None:
     data = written([record(1)])
     with pytest.raises(Corruption, match=f"cut off: 100 of {SIZE} bytes"):
         read_records(data[:100], JournalPosition(0, SIZE, SALT))
@@ -309,7 +309,7 @@ def test_the_mark_is_a_row() -> None:
 
 
 @pytest.mark.parametrize("row", [b"", b"\0" * 24, seal(b"12345678")])
-def test_a_damaged_mark_is_told(row: bytes) -> None:
+def test_a_damaged_mark_is_reported(row: bytes) -> None:
     engine = MemoryEngine()
     engine.commit(batch_of((JOURNAL_POSITION, row, None)))
     with pytest.raises(Corruption, match="the journal's position"):

@@ -1,4 +1,4 @@
-"""The disk door: what survives a killed process, how the map grows, who may pin pages, and how damage is told."""
+"""The LMDB engine: what survives a killed process, growth of the map, pinned pages, and reports of damage."""
 
 import os
 import shlex
@@ -162,7 +162,7 @@ def test_a_write_transaction_belongs_to_the_thread_that_began_it(
     assert engine.get(b"a") == b"1"
 
 
-def test_two_writers_are_a_mistake_and_no_deadlock(open_engine: Open) -> None:
+def test_two_writers_are_an_error_and_no_deadlock(open_engine: Open) -> None:
     engine = open_engine()
     transaction = engine.begin()
     failures: list[BaseException] = []
@@ -211,7 +211,7 @@ def test_range_deletes_can_be_bounded(open_engine: Open) -> None:
 # ── the map ──
 
 
-def test_the_map_grows_and_what_was_open_says_so(open_engine: Open) -> None:
+def test_the_map_grows_and_views_that_were_open_raise(open_engine: Open) -> None:
     engine = open_engine(map_bytes_start=MIB)
     engine.commit(put(first=b"1"))
     snapshot, scan = engine.snapshot(), engine.scan(b"", b"\xff")
@@ -258,7 +258,7 @@ def test_without_views_rewriting_does_not_grow_the_file(open_engine: Open) -> No
 # ── the watchdog ──
 
 
-def test_old_snapshots_are_closed_and_say_so(open_engine: Open, clock: Clock) -> None:
+def test_old_snapshots_are_closed_and_raise(open_engine: Open, clock: Clock) -> None:
     engine = open_engine()
     engine.commit(put(a=b"1"))
     old, scan = engine.snapshot(), engine.scan(b"", b"\xff")
@@ -290,8 +290,8 @@ def test_a_snapshot_of_what_is_still_the_latest_is_never_too_old(open_engine: Op
     assert snapshot.get(b"a") == b"1"
 
 
-def test_the_watchdog_lets_go_of_a_view_that_nobody_renewed(open_engine: Open) -> None:
-    """Commits of another thread, and no reads: only the watchdog comes by."""
+def test_the_watchdog_closes_a_view_that_was_not_renewed(open_engine: Open) -> None:
+    """Commits of another thread, and no reads: only the watchdog runs."""
     engine = open_engine(map_bytes_max=4 * MIB, reserve_bytes=MIB)
 
     def write() -> None:
@@ -346,7 +346,7 @@ def test_a_file_that_is_no_database_is_refused(open_engine: Open, folder: Path) 
         open_engine()
 
 
-def test_a_page_of_rubbish_is_told_as_corruption(open_engine: Open, folder: Path) -> None:
+def test_a_page_of_garbage_is_reported_as_corruption(open_engine: Open, folder: Path) -> None:
     open_engine().commit(many(1_000, 1_000))
     open_engine().close()
     data = bytearray((folder / DATA_FILE).read_bytes())
@@ -469,14 +469,14 @@ def test_a_disk_that_is_really_full(tmp_path: Path) -> None:
         (lmdb.Error, Unavailable),
     ],
 )
-def test_foreign_errors_stop_here(theirs: type[lmdb.Error], ours: type[KvError]) -> None:
+def test_errors_of_lmdb_are_translated(theirs: type[lmdb.Error], ours: type[KvError]) -> None:
     error = translated(theirs("what"), "doing")
     assert type(error) is ours
     assert str(error).startswith("doing: what")
     assert error.facts == ({"map_full": True} if theirs is lmdb.MapFullError else {})
 
 
-def test_a_condemned_engine_still_reads(open_engine: Open) -> None:
+def test_a_failed_engine_still_reads(open_engine: Open) -> None:
     engine = open_engine()
     engine.commit(put(a=b"1"))
     engine.refuse_writes("a test said so")

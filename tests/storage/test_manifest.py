@@ -1,4 +1,4 @@
-"""A manifest says what was written, or refuses; nothing in between."""
+"""A manifest is parsed exactly as it was written, or refused."""
 
 import json
 
@@ -31,14 +31,14 @@ def test_what_was_encoded_is_parsed(manifest: Manifest) -> None:
     assert parse(encode(manifest), "here") == manifest
 
 
-def test_founding_is_written_down() -> None:
+def test_the_founding_is_recorded() -> None:
     assert not PLAIN.is_founded
     assert FOUNDED.is_founded
     assert parse(encode(FOUNDED), "here").members == {"n1": 77, "n2": 78}
     assert parse(encode(FOUNDED), "here").timeline == 5
 
 
-def test_people_may_reformat_it() -> None:
+def test_a_reformatted_manifest_is_accepted() -> None:
     content = json.dumps(json.loads(encode(FOUNDED)), indent=8).encode()
     assert parse(content, "here") == FOUNDED
 

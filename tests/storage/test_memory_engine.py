@@ -1,4 +1,4 @@
-"""What only the twin can do: lose the unsynced, rot, and be thousands at once. The rest is in test_engine.py."""
+"""What only the memory engine can do: lose unsynced batches and flip bits. The rest is in test_engine.py."""
 
 from collections import Counter
 from random import Random
@@ -61,7 +61,7 @@ def test_a_crash_keeps_a_prefix_of_whole_batches() -> None:
     assert set(seen) == {0, 1, 2, 3}
 
 
-def test_a_crash_forgets_what_the_lost_batches_would_have_done() -> None:
+def test_a_crash_undoes_the_effects_of_lost_batches() -> None:
     engine = MemoryEngine(size_bytes_max=1_000)
     engine.commit_unsynced(put(b"a", b"v" * 900))
     with pytest.raises(StorageFull):
@@ -84,7 +84,7 @@ def test_the_same_seed_crashes_in_the_same_way() -> None:
     assert history(7) == history(7) != history(8)
 
 
-def test_reopening_is_the_next_life_on_the_same_disk() -> None:
+def test_reopening_is_a_restart_on_the_same_disk() -> None:
     engine = MemoryEngine()
     engine.commit(put(b"a", b"1"))
     engine.commit_unsynced(put(b"b", b"1"))
@@ -111,7 +111,7 @@ def test_bit_rot_changes_one_bit_of_one_value_in_the_tables_named() -> None:
         unseal(engine.get(rotten) or b"")
 
 
-def test_nothing_rots_where_nothing_is() -> None:
+def test_no_bit_is_flipped_in_an_empty_engine() -> None:
     engine = MemoryEngine()
     engine.commit(put(b"e", b""))
     assert engine.flip_bit(Random(0), [b"e", b"v"]) is None

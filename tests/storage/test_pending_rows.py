@@ -1,4 +1,4 @@
-"""What is left of the operations is as good as all of them: on any rows, once or twice, and from any start."""
+"""The pending rows are equivalent to all their operations: on any rows, once or twice, and from any start."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -72,7 +72,7 @@ def test_what_is_left_does_the_same_once_and_twice(base: dict[bytes, bytes], ope
 
 
 @given(BASES, OPERATIONS, st.integers(0, 20))
-def test_it_may_be_taken_over_again_by_who_has_some_of_it(
+def test_pending_rows_may_be_taken_over_again_after_a_partial_copy(
     base: dict[bytes, bytes], operations: list[Operation], count: int
 ) -> None:
     wanted = rows_after(base, batch_of(operations))
@@ -94,7 +94,7 @@ def test_what_the_next_batch_deletes_need_not_be_put(
 
 
 @given(st.lists(OPERATIONS, max_size=4))
-def test_it_knows_its_size_at_every_moment(steps: list[list[Operation]]) -> None:
+def test_the_size_is_known_at_every_moment(steps: list[list[Operation]]) -> None:
     pending = PendingRows()
     for operations in steps:
         pending.add(operations)
@@ -118,5 +118,5 @@ def test_of_ten_votes_the_last_one_stays_and_of_compacted_entries_nothing() -> N
     ]
 
 
-def test_it_is_urgent_for_it_was_accepted() -> None:
+def test_pending_rows_are_urgent_because_they_were_accepted() -> None:
     assert pending_of([(KEYS[0], b"vote", None)]).as_batch().urgent

@@ -1,4 +1,4 @@
-"""Locks of transactions: who waits, who begins anew, and that nobody holds one after its end."""
+"""Locks of transactions: which one waits, which one restarts, and that none holds a lock after its end."""
 
 from kvstore.core.ids import Millis
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest
@@ -8,11 +8,11 @@ NOW = Millis(1_000)
 
 
 def wish(sequence: int, *, exclusive: bool = True) -> LockRequest:
-    """Of a transaction that began as its number says."""
+    """Return the id of a transaction that began at the time of its number."""
     return LockRequest(1, sequence, sequence, exclusive, 10_000)
 
 
-def test_the_younger_one_waits_and_the_older_one_takes_it_away() -> None:
+def test_the_younger_transaction_waits_and_the_older_one_takes_the_lock() -> None:
     locks = LockTable()
     assert locks.acquire(wish(2), [b"a"], NOW) is LockResult.GRANTED
     assert locks.acquire(wish(3), [b"a"], NOW) is LockResult.WAIT
@@ -20,8 +20,8 @@ def test_the_younger_one_waits_and_the_older_one_takes_it_away() -> None:
     assert locks.acquire(wish(2), [b"b"], NOW) is LockResult.WOUNDED
 
 
-def test_a_wish_that_comes_after_the_end_of_its_transaction_gets_nothing() -> None:
-    """It was sent twice, or waited for somebody else: nobody would ever give that lock back."""
+def test_a_lock_request_that_comes_after_the_end_of_its_transaction_gets_nothing() -> None:
+    """It was sent twice, or waited for another transaction: that lock would never be released."""
     locks = LockTable()
     ended = TransactionId(1, 2)
     assert locks.acquire(wish(2), [b"a"], NOW) is LockResult.GRANTED and locks.has(ended)

@@ -1,7 +1,7 @@
-"""What a database of an earlier revision was told, and what today's must find of it.
+"""What an earlier revision writes to a database, and what today's must find in it.
 
-Each deed is a pair of functions: the first runs under the earlier revision and may return facts, as JSON can hold them;
-the second runs today. `make_fixture.py` starts this file as a program, so it imports nothing but `kvstore`.
+Each feature is a pair of functions: the first runs under the earlier revision and may return facts as JSON values; the
+second runs today. `make_fixture.py` starts this file as a program, so it imports nothing but `kvstore`.
 """
 
 import json
@@ -160,7 +160,7 @@ FEATURES: dict[str, tuple[Callable[[Any], Any], Callable[[Any, Any], None]]] = {
 
 @contextmanager
 def left_out(name: str) -> Iterator[None]:
-    """A revision that lacks something says so in its own way."""
+    """Revisions that lack a feature raise different errors."""
     try:
         yield
     except (AttributeError, TypeError, kvstore.errors.KvError) as error:

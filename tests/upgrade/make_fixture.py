@@ -31,7 +31,7 @@ def make(revision: str, file: Path) -> None:
 
 
 def _without_locks(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Whose process it was says nothing elsewhere."""
+    """Leave out lock files, which name a process of this machine."""
     return None if member.name.endswith(("/lock", "/lock.mdb")) else member
 
 

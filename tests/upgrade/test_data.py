@@ -1,6 +1,6 @@
 """Databases that earlier revisions wrote are opened by today's code, and everything is there.
 
-The oldest is of the first revision whose data can be read: before it log entries did not say which form they have.
+The oldest is of the first revision whose data can be read: before it, log entries had no tag for their form.
 """
 
 import json
@@ -46,7 +46,7 @@ def test_what_cannot_be_read_is_refused(tmp_path: Path) -> None:
         db.get_many(f"row:{i:03}" for i in range(200))
 
 
-def test_every_deed_was_done_by_some_revision() -> None:
+def test_every_feature_was_written_by_some_revision() -> None:
     done = set()
     for file in FIXTURES:
         with tarfile.open(file) as packed:

@@ -1,4 +1,4 @@
-"""What newer clients and nodes say beyond what we know goes on to others unchanged."""
+"""Unknown fields of newer clients and nodes are passed on unchanged."""
 
 import msgspec
 
@@ -11,7 +11,7 @@ from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 from tests.node.three_nodes import SteppedCluster
 
 
-def test_a_batch_with_more_fields_than_we_know_reaches_every_log_as_it_was_sent() -> None:
+def test_a_batch_with_unknown_fields_reaches_every_log_as_it_was_sent() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
     request = cluster.put(b"key", b"value")

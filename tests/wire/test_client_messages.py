@@ -1,4 +1,4 @@
-"""Requests and answers about data come back as they went; calls and replies that say nothing are malformed."""
+"""Data requests and answers round-trip; empty calls and replies are malformed."""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
@@ -22,20 +22,20 @@ SLOW = settings(suppress_health_check=[HealthCheck.too_slow])
 
 @SLOW
 @given(U64, U32, DATA_REQUESTS)
-def test_a_request_comes_back(number: int, deadline_ms: int, request: DataRequest) -> None:
+def test_a_request_round_trips(number: int, deadline_ms: int, request: DataRequest) -> None:
     call = pb.Call.FromString(encode_call(number, deadline_ms, request).SerializeToString())
     assert (call.id, call.deadline_ms, decode_request(call)) == (number, deadline_ms, request)
 
 
 @SLOW
 @given(U64, DATA_ANSWERS)
-def test_an_answer_comes_back(number: int, answer: Answer) -> None:
+def test_an_answer_round_trips(number: int, answer: Answer) -> None:
     reply = pb.Reply.FromString(encode_reply(number, answer).SerializeToString())
     assert (reply.id, decode_answer(reply)) == (number, answer)
 
 
 @given(st.binary(max_size=40))
-def test_bytes_from_anywhere_are_a_request_or_malformed(data: bytes) -> None:
+def test_any_bytes_are_a_request_or_malformed(data: bytes) -> None:
     try:
         call = pb.Call.FromString(data)
     except Exception as error:
@@ -49,14 +49,14 @@ def test_bytes_from_anywhere_are_a_request_or_malformed(data: bytes) -> None:
         assert decode_request(encode_call(call.id, call.deadline_ms, request)) == request
 
 
-def test_a_call_that_asks_nothing_and_a_reply_that_answers_nothing() -> None:
+def test_an_empty_call_and_an_empty_reply_are_malformed() -> None:
     with pytest.raises(MalformedFrame, match="call 7 has no request"):
         decode_request(pb.Call(id=7, group=1, deadline_ms=5))
     with pytest.raises(MalformedFrame, match="reply 7 has no response"):
         decode_answer(pb.Reply(id=7))
 
 
-def test_news_of_the_cluster_has_no_place_in_a_session() -> None:
+def test_an_admin_result_cannot_be_sent_in_a_session() -> None:
     with pytest.raises(MalformedFrame, match="cannot be sent in a session"):
         encode_reply(1, AdminResult(b"{}"))
 

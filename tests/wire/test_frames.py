@@ -55,8 +55,8 @@ def test_any_flipped_bit_is_malformed_or_nothing(data: st.DataObject) -> None:
 
 
 @given(st.data())
-def test_who_damages_a_length_is_not_waited_for(data: st.DataObject) -> None:
-    """Peers would be deaf for megabytes: what they say next begins where more of the damaged frame should be."""
+def test_a_frame_with_a_damaged_length_is_not_waited_for(data: st.DataObject) -> None:
+    """The peer would lose megabytes: its next frames begin where the rest of the damaged frame should be."""
     frame = encode_frame([*ONE, (GroupId(9), TimeoutNow(Term(77)))])
     damaged = bytearray(frame)
     damaged[data.draw(st.integers(0, 3))] ^= 1 << data.draw(st.integers(0, 7))
@@ -68,7 +68,7 @@ def test_who_damages_a_length_is_not_waited_for(data: st.DataObject) -> None:
             assert reader.feed(output[middle:]) == []
 
 
-def test_a_long_frame_is_looked_into_and_waited_for() -> None:
+def test_a_long_frame_is_inspected_and_waited_for() -> None:
     newer = pb.Frame.FromString(b"\x18\x05" + b"\xa2\x06\x03new").SerializeToString()  # numbers, and field 100
     ticks = [(GroupId(i), VoteReply(Term(1 << i), True)) for i in range(60)]
     body = encode_frame(ticks)[HEAD.size :] + newer
@@ -79,8 +79,8 @@ def test_a_long_frame_is_looked_into_and_waited_for() -> None:
 
 @given(st.binary(max_size=60))
 @example(b"\x00" * 8)
-def test_bytes_that_are_no_frame_of_ours(body: bytes) -> None:
-    """With an honest checksum, too: a newer or a foreign program may send anything."""
+def test_foreign_bytes_are_no_frame(body: bytes) -> None:
+    """Also with a valid checksum: a newer or a foreign program may send anything."""
     sealed = HEAD.pack(len(body), crc32(body)) + body
     try:
         for frame in FrameReader().feed(sealed):
@@ -109,8 +109,8 @@ def test_the_longest_frame_is_waited_for() -> None:
     assert FrameReader().feed(HEAD.pack(FRAME_BYTES_MAX, 0)) == []
 
 
-def test_a_tick_that_is_more_than_a_frame_may_hold_is_cut_into_several() -> None:
-    """A reader would end the connection over it, and the next one too: the peers would never meet again."""
+def test_a_step_that_is_more_than_a_frame_may_hold_is_cut_into_several() -> None:
+    """A reader would end the connection because of it, and the next one too: the peers would never reconnect."""
     ticks: list[Addressed] = [(GroupId(i), VoteReply(Term(i), True)) for i in range(100)]
     cut = encode_frames(ticks, bytes_max=64)
     assert len(cut) > 5 and all(len(frame) <= 64 + HEAD.size for frame in cut)
@@ -120,7 +120,7 @@ def test_a_tick_that_is_more_than_a_frame_may_hold_is_cut_into_several() -> None
     assert len(encode_frames(ONE, bytes_max=1)) == 1, "a single message cannot be cut"
 
 
-def test_a_greeting_says_who_and_which_protocol() -> None:
+def test_a_greeting_has_the_sender_and_the_protocol() -> None:
     [frame] = FrameReader().feed(encode_greeting("demo", NodeId("n1"), Incarnation(77), {NodeId("n2"), NodeId("n1")}))
     assert frame.greeting == pb.Greeting(
         protocol=PROTOCOL, cluster="demo", node="n1", incarnation=77, members=["n1", "n2"], newest_level=2
@@ -128,7 +128,7 @@ def test_a_greeting_says_who_and_which_protocol() -> None:
     assert decode_messages(frame) == []
 
 
-def test_a_message_of_a_newer_version_is_passed_over_and_what_is_beside_it_is_not() -> None:
+def test_a_message_of_a_newer_version_is_skipped_and_the_others_are_read() -> None:
     unknown = pb.Addressed.FromString(b"\x08\x01\xfa\x3f\x02hi")  # group 1, and field 1023
     known = pb.Frame.FromString(encode_frame(ONE)[HEAD.size :]).messages[0]
     body = pb.Frame(messages=[unknown, known]).SerializeToString()

@@ -29,7 +29,7 @@ def test_there_is_a_strategy_for_every_message_and_a_field_for_it() -> None:
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=50, suppress_health_check=[HealthCheck.too_slow])
 @given(data=st.data())
-def test_every_message_comes_back(kind: type[Any], data: st.DataObject) -> None:
+def test_every_message_round_trips(kind: type[Any], data: st.DataObject) -> None:
     addressed = (GroupId(7), data.draw(BY_KIND[kind]))
     frames = FrameReader().feed(encode_frame([addressed]))
     assert [decode_messages(frame) for frame in frames] == [[addressed]]
@@ -38,8 +38,8 @@ def test_every_message_comes_back(kind: type[Any], data: st.DataObject) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 @given(data=st.data())
 @settings(max_examples=10, suppress_health_check=[HealthCheck.too_slow])
-def test_what_comes_back_has_the_types_of_the_house(kind: type[Any], data: st.DataObject) -> None:
-    """No protobuf container goes on living in the node: it would keep the whole frame."""
+def test_decoded_messages_have_no_protobuf_types(kind: type[Any], data: st.DataObject) -> None:
+    """The node must not keep a protobuf container, which would keep the whole frame."""
     wire = pb.Addressed()
     put_message(wire, data.draw(BY_KIND[kind]))
     msgspec.msgpack.encode(decode_message(wire))
@@ -75,7 +75,7 @@ MISFITS = [
 
 
 @pytest.mark.parametrize("addressed", MISFITS, ids=lambda addressed: addressed.WhichOneof("message"))
-def test_more_keys_than_what_is_said_of_them_is_malformed(addressed: pb.Addressed) -> None:
+def test_more_keys_than_records_is_malformed(addressed: pb.Addressed) -> None:
     with pytest.raises(MalformedFrame, match=r"1 (versions|digests) for 2 keys"):
         decode_message(addressed)
 
@@ -95,12 +95,12 @@ MALFORMED_FORWARDS = [
 
 
 @pytest.mark.parametrize("admin", MALFORMED_FORWARDS)
-def test_a_forwarded_request_that_is_none_is_malformed(admin: bytes) -> None:
+def test_an_invalid_forwarded_request_is_malformed(admin: bytes) -> None:
     with pytest.raises(MalformedFrame):
         decode_message(pb.Addressed(forward=pb.Forward(id=1, admin=admin)))
 
 
-def test_a_forwarded_request_that_only_newer_nodes_know_is_passed_over() -> None:
+def test_a_forwarded_request_that_only_newer_nodes_know_is_skipped() -> None:
     assert decode_message(pb.Addressed(forward=pb.Forward(id=1, call=Call(id=1)))) is None
     admin = msgspec.msgpack.encode(["RequestOfTomorrow", {}])
     assert decode_message(pb.Addressed(forward=pb.Forward(id=1, admin=admin))) is None

@@ -1,4 +1,4 @@
-"""A ring comes back from the wire with every fact but the leaders, which are only its sender's belief."""
+"""A ring round-trips with everything but the leaders, which are only hints of its sender."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -34,7 +34,7 @@ def rings(draw: st.DrawFn) -> Ring:
 
 
 @given(rings())
-def test_a_ring_comes_back(ring: Ring) -> None:
+def test_a_ring_round_trips(ring: Ring) -> None:
     wire = pb.Ring.FromString(encode_ring(ring, lambda group: NodeId("n1")).SerializeToString())
     back = decode_ring(wire)
     assert (back.epoch, back.cluster, back.timeline) == (ring.epoch, ring.cluster, ring.timeline)
@@ -43,7 +43,7 @@ def test_a_ring_comes_back(ring: Ring) -> None:
 
 
 @given(rings(), st.sampled_from([None, NodeId("n2")]))
-def test_the_senders_belief_about_leaders_travels_along(ring: Ring, leader: NodeId | None) -> None:
+def test_the_leader_hints_of_the_sender_are_included(ring: Ring, leader: NodeId | None) -> None:
     for keyspace in ring.keyspaces:
         wire = encode_keyspace(keyspace, lambda group: leader)
         assert {partition.leader for partition in wire.partitions} == {leader or ""}

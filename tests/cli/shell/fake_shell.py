@@ -11,7 +11,7 @@ from tests.cli.fake_client import CommandLine
 
 
 class ShellDriver:
-    """`say` runs a line and returns what it printed; errors come back too."""
+    """`run_line` runs a line and returns its output, including errors."""
 
     def __init__(self, line: CommandLine | None = None, is_terminal: bool = False, color: bool = False) -> None:
         self.line = line or CommandLine()

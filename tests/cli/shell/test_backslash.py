@@ -212,7 +212,7 @@ def test_leaving(shell: ShellDriver, line: str) -> None:
     assert shell.shell.has_quit
 
 
-def test_every_backslash_command_of_the_page_is_there() -> None:
+def test_every_documented_backslash_command_exists() -> None:
     names = {command.name for command in backslash.COMMANDS}
     page = [
         "\\?",

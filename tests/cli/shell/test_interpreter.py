@@ -82,7 +82,7 @@ def test_options_hold_for_one_line(shell: ShellDriver) -> None:
     assert "--cluster cannot be used in the shell" in shell.run_line("get a -c other")
 
 
-def test_a_line_without_words_is_nothing(shell: ShellDriver) -> None:
+def test_an_empty_line_does_nothing(shell: ShellDriver) -> None:
     assert shell.run_line("") == shell.run_line("   ") == shell.run_line("# put a 1") == ""
     assert shell.rows == {}
 
@@ -159,11 +159,11 @@ def test_keys_seen_are_remembered_newest_last(shell: ShellDriver, monkeypatch: p
     [("get a", True), ("put a 'b", False), ("put a {", False), ("put a <<E", False), ("\\! echo 'x", True),
      ('put a "\\q"', True)],
 )  # fmt: skip
-def test_what_can_be_run(shell: ShellDriver, text: str, whole: bool) -> None:
+def test_the_available_commands(shell: ShellDriver, text: str, whole: bool) -> None:
     assert shell.shell.is_complete(text) is whole
 
 
-def test_time_and_acks_stand_dimly_at_the_right() -> None:
+def test_time_and_acks_are_dimmed_and_right_aligned() -> None:
     shell = ShellDriver(is_terminal=True, color=True)
     shell.shell.timing = True
     line = shell.run_line("put a 1").rstrip("\n")
@@ -191,7 +191,7 @@ def test_a_long_result_goes_through_the_pager(monkeypatch: pytest.MonkeyPatch) -
     assert shell.run_line("scan 01").startswith("key  value\n01")
 
 
-def test_the_shell_needs_a_cluster_only_when_it_asks_one() -> None:
+def test_the_shell_connects_only_when_a_command_needs_the_cluster() -> None:
     shell = ShellDriver(CommandLine(unreachable=True))
     shell.run_line("help")
     assert shell.code == 0

@@ -1,4 +1,4 @@
-"""The shell at a terminal, without a terminal: keys go in through a pipe, the screen is a dummy."""
+"""The interactive shell without a terminal: keys come from a pipe, and the screen is a dummy."""
 
 import io
 import stat
@@ -35,7 +35,7 @@ def keyboard() -> Iterator[PipeInput]:
 
 
 def session(shell: ShellDriver, keys: str, keep_history: bool = False) -> str:
-    """Type, to the end; what was printed comes back."""
+    """Type the keys and return the output."""
     with keyboard() as typed:
         typed.send_text(keys)
         assert run_prompt(shell.shell, keep_history, typed, DummyOutput(), watch_health=False) == 0
@@ -48,14 +48,14 @@ def shell() -> ShellDriver:
     return ShellDriver()
 
 
-def test_a_conversation(shell: ShellDriver) -> None:
+def test_an_interactive_session(shell: ShellDriver) -> None:
     shown = session(shell, f"put a 1{ENTER}get a{ENTER}{CTRL_D}")
     assert shown.startswith("connected to kv://127.0.0.1:1\nfake 3/3 up\n\\? lists all commands")
     assert "\n1\n" in shown
     assert shell.line.client.store.closed == 1
 
 
-def test_an_open_line_goes_on_below(shell: ShellDriver) -> None:
+def test_an_incomplete_line_continues_on_the_next(shell: ShellDriver) -> None:
     session(shell, f'put a {{"x":{ENTER}1}}{ENTER}put b <<END{ENTER}one{ENTER}END{ENTER}{CTRL_D}')
     assert shell.line.client.store.keyspaces["default"].keys() == {b"a", b"b"}
     assert shell.rows == {b"a": b'{"x":\n1}', b"b": b"one"}
@@ -87,7 +87,7 @@ def test_a_pasted_line_without_a_newline_is_not_run(shell: ShellDriver) -> None:
     assert set(shell.rows) == {b"b"}
 
 
-def test_a_pasted_quote_or_block_goes_on_below(shell: ShellDriver) -> None:
+def test_a_pasted_quote_or_block_continues_on_the_next_line(shell: ShellDriver) -> None:
     session(shell, pasted("put a 'one\ntwo'\nput b <<END\nthree\n") + f"four{ENTER}END{ENTER}{CTRL_D}")
     assert shell.rows == {b"a": b"one\ntwo", b"b": b"three\nfour"}
 
@@ -123,7 +123,7 @@ def test_vi_keys(shell: ShellDriver) -> None:
     assert set(shell.rows) == {b"a"}
 
 
-def test_a_mistake_of_ours_does_not_end_the_conversation(shell: ShellDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_internal_error_does_not_end_the_shell(shell: ShellDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object) -> None:
         raise ZeroDivisionError
 
@@ -135,7 +135,7 @@ def test_a_mistake_of_ours_does_not_end_the_conversation(shell: ShellDriver, mon
     assert set(shell.rows) == {b"b"}
 
 
-def test_without_a_cluster_the_shell_says_so_and_stays() -> None:
+def test_without_a_cluster_the_shell_reports_it_and_keeps_running() -> None:
     shell = ShellDriver(CommandLine(unreachable=True))
     shown = session(shell, f"help quoting{ENTER}{CTRL_D}")
     assert shown.startswith("not connected: no node could be reached")
@@ -199,7 +199,7 @@ def test_history_is_kept_privately(shell: ShellDriver, state: Path) -> None:
     assert b"secret" in shell.rows
 
 
-def test_a_file_others_could_read_is_closed(state: Path) -> None:
+def test_a_history_file_that_others_can_read_is_made_private(state: Path) -> None:
     state.parent.mkdir(parents=True)
     state.touch(mode=0o644)
     PrivateHistory(state)
@@ -218,7 +218,7 @@ def test_history_that_cannot_be_written_is_kept_in_memory(shell: ShellDriver, st
     assert set(shell.rows) == {b"a"}
 
 
-def test_the_usual_place(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_default_location_of_the_history(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("XDG_STATE_HOME", raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
     assert prompt.history_path() == tmp_path / ".local" / "state" / "kvstore" / "history"
@@ -258,7 +258,7 @@ def test_keys_that_exist_complete(shell: ShellDriver) -> None:
 # ── health ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_health_in_words(shell: ShellDriver) -> None:
+def test_the_text_of_the_health_summary(shell: ShellDriver) -> None:
     assert health_of(shell.shell) == Health("not connected", "bad")
     shell.run_line("\\c")
     store = shell.line.client.store

@@ -50,7 +50,7 @@ def test_a_file_run_by_a_file_does_not_hide_an_error(kvstore: CommandLine, tmp_p
     assert kvstore("shell", "-f", f"{tmp_path}/outer").code == 3
 
 
-def test_what_never_closes_is_an_error(kvstore: CommandLine) -> None:
+def test_an_unclosed_quote_or_block_is_an_error(kvstore: CommandLine) -> None:
     run = kvstore("shell", stdin=b"put a 1\nput b 'open\nget a\n")
     assert run.code == 2
     assert "the line ends before the closing '" in run.err
@@ -62,7 +62,7 @@ def test_leaving_early(kvstore: CommandLine) -> None:
     assert set(kvstore.client.rows) == {b"a"}
 
 
-def test_standard_input_cannot_be_two_things(kvstore: CommandLine) -> None:
+def test_standard_input_cannot_be_both_script_and_value(kvstore: CommandLine) -> None:
     for line in (b"put a -\n", b"import -\n"):
         run = kvstore("shell", stdin=line + b"junk\n")
         assert "from which the shell reads its commands" in run.err

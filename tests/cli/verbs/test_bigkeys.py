@@ -35,5 +35,5 @@ def test_a_prefix_and_a_sample() -> None:
     assert kvstore("bigkeys", "--samples", "0", "-q").err == ""
 
 
-def test_nothing_there() -> None:
+def test_an_empty_keyspace() -> None:
     assert CommandLine()("bigkeys", "-o", "table").text == "0 keys with 0 B, 0 B each on average\n"

@@ -22,7 +22,7 @@ def line() -> Iterator[Line]:
         yield made
 
 
-def test_people_see_what_was_lost_to_what(line: Line) -> None:
+def test_the_table_shows_lost_and_winning_values(line: Line) -> None:
     run = line[0]("conflicts", "list", is_terminal=True)
     head, first, second, *_ = run.text.splitlines()
     assert head.split() == ["id", "key", "lost", "lost", "to", "reason", "dropped"]
@@ -63,7 +63,7 @@ def test_a_restored_value_is_there_again_and_a_restored_delete_deletes(line: Lin
     assert run.text.startswith("OK  cart:1 is deleted") and db.get("cart:1") is None
 
 
-def test_they_are_counted_and_a_silent_node_is_told(line: Line) -> None:
+def test_lost_values_are_counted_and_an_unreachable_node_is_named(line: Line) -> None:
     kvstore, _, cluster = line
     shown = "2 lost values\n  2 lww: a concurrent write was newer\n"
     assert kvstore("conflicts", "count", "-o", "table").text == shown

@@ -1,4 +1,4 @@
-"""get, put, del, scan against a fake client: what they print in every format, and how they end."""
+"""get, put, del and scan against a fake client: their output in every format, and their exit codes."""
 
 import json
 
@@ -71,7 +71,7 @@ def test_get_with_meta(kvstore: CommandLine) -> None:
     assert kvstore("get", "user:1", "x", "--meta").text.endswith("x\t\t\t\n")
 
 
-def test_what_is_left_of_a_value_that_expires(kvstore: CommandLine) -> None:
+def test_get_shows_the_remaining_time_of_a_value_that_expires(kvstore: CommandLine) -> None:
     assert kvstore("put", "user:1", "Ada", "--ttl", "60s").code == 0
     ended = kvstore("get", "user:1", "--meta", is_terminal=True).text.splitlines()
     assert ended[0].split() == ["key", "value", "version", "written", "expires"] and ended[1].endswith("in 1 min")
@@ -83,7 +83,7 @@ def test_what_is_left_of_a_value_that_expires(kvstore: CommandLine) -> None:
     assert "is not a duration" in kvstore("put", "user:1", "Ada", "--ttl", "soon").err
 
 
-def test_get_of_nobody(kvstore: CommandLine) -> None:
+def test_get_of_a_missing_key(kvstore: CommandLine) -> None:
     run = kvstore("get", "nobody")
     assert (run.code, run.out, run.err) == (3, b"", "error: there is no key nobody\n")
 
@@ -94,13 +94,13 @@ def test_keys_in_other_formats(kvstore: CommandLine) -> None:
     assert '"key":"757365723a31"' in kvstore("scan", "--key-format", "hex", "-o", "jsonl").text
 
 
-def test_put_says_the_version(kvstore: CommandLine) -> None:
+def test_put_prints_the_version(kvstore: CommandLine) -> None:
     assert kvstore("put", "a", "1").text == str(version(3)) + "\n"
     assert kvstore.client.rows[b"a"][0] == b"1"
     assert kvstore("put", "a", "2", is_terminal=True).text.startswith(f"OK  version {version(4)}  ")
 
 
-def test_put_for_people_ends_with_time_and_acks(kvstore: CommandLine) -> None:
+def test_put_on_a_terminal_ends_with_time_and_acks(kvstore: CommandLine) -> None:
     line = kvstore("put", "a", "1", is_terminal=True).text.rstrip("\n")
     assert len(line) == 80
     assert line.endswith(" ms (3/3 acks, 2 on disk)")
@@ -113,7 +113,7 @@ def test_put_json_has_the_operation_and_the_receipt(kvstore: CommandLine) -> Non
     assert text.startswith(f'{{"key":"a","version":"{version(3)}","operation":"c-3","receipt":{{"mode":"leader"')
 
 
-def test_verbose_tells_the_receipt(kvstore: CommandLine) -> None:
+def test_verbose_prints_the_receipt(kvstore: CommandLine) -> None:
     assert "receipt: mode=leader group=7" in kvstore("put", "a", "1", "-v").err
 
 
@@ -154,7 +154,7 @@ def test_del(kvstore: CommandLine) -> None:
     assert kvstore.client.rows == {}
 
 
-def test_del_of_a_prefix_asks(kvstore: CommandLine) -> None:
+def test_del_of_a_prefix_asks_for_confirmation(kvstore: CommandLine) -> None:
     assert kvstore("del", "--prefix", "none:").text == "0\n"
     alone = kvstore("del", "--prefix", "user:")
     assert (alone.code, alone.err.splitlines()[-1]) == (2, "  add --yes")
@@ -187,7 +187,7 @@ def test_scan(kvstore: CommandLine) -> None:
     assert kvstore("scan", "--keys", "-o", "jsonl").text == '{"key":"a"}\n{"key":"user:1"}\n{"key":"user:2"}\n'
 
 
-def test_scan_says_when_there_is_more(kvstore: CommandLine) -> None:
+def test_scan_reports_that_there_are_more_keys(kvstore: CommandLine) -> None:
     short = kvstore("scan", "--keys", "--limit", "1")
     assert (short.text, short.err) == ("user:1\n", "there are more than 1 keys; --limit 0 shows all\n")
     assert kvstore("scan", "--keys", "--limit", "1", "--quiet").err == ""

@@ -1,4 +1,4 @@
-"""explain: promises in words for people, a document for programs, and what reads found."""
+"""explain: guarantees as text and as a document, and the staleness that reads measured."""
 
 import json
 
@@ -19,7 +19,7 @@ def with_measured(kvstore: CommandLine, *measured: dict[str, object]) -> None:
         reported["groups"][1]["staleness"] = found
 
 
-def test_leader_mode_in_words(kvstore: CommandLine) -> None:
+def test_leader_mode_as_text(kvstore: CommandLine) -> None:
     shown = kvstore("explain", "-o", "table").text.splitlines()
     assert shown[0] == "default mode=leader n=3 partitions=8 acks=majority"
     assert shown[2].startswith("  ✓ freshness     Reads are linearizable")
@@ -27,14 +27,14 @@ def test_leader_mode_in_words(kvstore: CommandLine) -> None:
     assert "last hour" not in "\n".join(shown)
 
 
-def test_what_is_not_promised_is_marked(kvstore: CommandLine) -> None:
+def test_missing_guarantees_are_marked(kvstore: CommandLine) -> None:
     with_measured(kvstore)
     text = kvstore("explain", "default", "-o", "table").text
     assert "! freshness     Stale reads are possible: r + w = 3 is not more than n = 3" in text
     assert "last hour     Not measured" in text
 
 
-def test_what_all_nodes_found_is_added(kvstore: CommandLine) -> None:
+def test_measurements_of_all_nodes_are_summed(kvstore: CommandLine) -> None:
     one = {"reads": 900, "stale": 3, "ages": {"10": 2, "more": 1}, "oldest_ms": 4_000_000}
     other = {"reads": 100, "stale": 1, "ages": {"10": 1}, "oldest_ms": 4}
     with_measured(kvstore, one, other)
@@ -54,6 +54,6 @@ def test_a_keyspace_that_is_not_there(kvstore: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("which", ["--read-quorum", "--write-quorum"])
-def test_a_quorum_of_nobody_is_refused(kvstore: CommandLine, which: str) -> None:
+def test_a_quorum_of_zero_is_refused(kvstore: CommandLine, which: str) -> None:
     run = kvstore("keyspace", "create", "carts", "--mode", "leaderless", which, "0")
     assert run.code == 2 and "a quorum of 0" not in run.err and "quorum must be at least 1" in run.err

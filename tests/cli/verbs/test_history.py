@@ -1,4 +1,4 @@
-"""The past on the command line: history, and --as-of in every form that people write."""
+"""history, and --as-of in all its forms."""
 
 import json
 import re
@@ -31,7 +31,7 @@ def line() -> Iterator[Line]:
         yield kvstore, db, cluster
 
 
-def test_a_history_in_a_pipe_and_for_people(line: Line) -> None:
+def test_a_history_in_a_pipe_and_on_a_terminal(line: Line) -> None:
     run = line[0]("history", "key")
     rows = [row.split("\t") for row in run.text.splitlines()]
     assert [row[:2] for row in rows] == [["put", "3"], ["deleted", ""], ["put", "2"], ["put", "1"]]
@@ -66,19 +66,19 @@ def test_times_are_local_as_those_that_are_shown(line: Line) -> None:
     assert wrong.code == 2 and "or an age like 5m" in wrong.err
 
 
-def test_a_key_without_a_past(line: Line) -> None:
+def test_a_key_without_old_versions(line: Line) -> None:
     run = line[0]("history", "nobody")
     assert (run.code, run.err) == (3, "error: no versions of key nobody are kept\n")
 
 
-def test_a_past_that_is_gone_says_how_to_keep_more(line: Line) -> None:
+def test_an_expired_history_gives_advice_on_keeping_more(line: Line) -> None:
     for node in line[2].nodes.values():
         node.always = lambda call: HistoryGone("that is too long ago")
     run = line[0]("get", "key", "--as-of", "1h")
     assert run.code == 3 and run.err.startswith("error: that is too long ago\n") and "--history-versions" in run.err
 
 
-def test_keys_with_siblings_have_no_past() -> None:
+def test_keys_with_siblings_have_no_history() -> None:
     with leaderless_line() as (kvstore, db, _):
         db.put("cart:42", b"milk")
         for words in (("get", "cart:42"), ("scan",), ("count",)):

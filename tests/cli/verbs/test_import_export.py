@@ -39,7 +39,7 @@ def test_what_was_exported_is_imported(kvstore: CommandLine, form: str, tmp_path
     assert json.loads(run.out)["imported"] == 4
 
 
-def test_keys_keep_their_time(kvstore: CommandLine) -> None:
+def test_keys_keep_their_expiry(kvstore: CommandLine) -> None:
     kvstore("put", "stays", "1")
     kvstore("put", "brief", "2", "--ttl", "1h")
     exported = kvstore("export").out
@@ -63,7 +63,7 @@ def test_export_of_a_prefix(kvstore: CommandLine) -> None:
     assert kvstore("export", "none").text == ""
 
 
-def test_import_from_standard_input_says_how_fast(kvstore: CommandLine) -> None:
+def test_import_from_standard_input_reports_its_rate(kvstore: CommandLine) -> None:
     run = kvstore("import", "-", stdin=b'{"key":"a","value":"1"}\n{"key":"b","value":"2"}\n')
     assert run.text.startswith("imported 2 keys in ")
     assert run.text.endswith(" keys/s)\n")
@@ -131,7 +131,7 @@ def test_a_file_of_a_wrong_kind(kvstore: CommandLine, tmp_path: Path) -> None:
     assert kvstore("import", str(file)).code == 1
 
 
-def test_a_progress_bar_is_drawn_where_somebody_looks(
+def test_a_progress_bar_is_drawn_only_on_a_terminal(
     kvstore: CommandLine, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FORCE_COLOR", "1")  # rich shall believe that somebody looks

@@ -53,7 +53,7 @@ def test_status_as_json(kvstore: CommandLine) -> None:
     assert document["groups"][1]["down"] == []
 
 
-def test_status_of_a_sick_cluster_ends_with_5(kvstore: CommandLine) -> None:
+def test_status_of_an_unhealthy_cluster_exits_with_5(kvstore: CommandLine) -> None:
     sick = {"node": "n3", "healthy": False, "ready": False, "problems": ["x"]}
     kvstore.client.store.reports = [
         report("n1", healthy=False, problems=["n3 is down"]), report("n2"), sick
@@ -121,7 +121,7 @@ def test_latency_measures_real_reads(kvstore: CommandLine) -> None:
 
 
 @given(st.lists(st.floats(0.01, 2_000), min_size=1).map(sorted), st.floats(0.01, 1))
-def test_quantiles_are_values_that_so_many_do_not_exceed(values: list[float], share: float) -> None:
+def test_a_quantile_is_the_value_that_its_share_does_not_exceed(values: list[float], share: float) -> None:
     found = inspect.quantile(values, share)
     assert sum(value <= found for value in values) >= share * len(values)
     assert sum(value < found for value in values) < share * len(values) or found == values[0]

@@ -50,7 +50,7 @@ def test_a_topology_reaches_the_cluster_and_is_described(kvstore: CommandLine) -
 
 
 @pytest.mark.parametrize("mode", ["multileader", "leaderless"])
-def test_modes_that_are_not_built_are_refused(kvstore: CommandLine, mode: str) -> None:
+def test_unknown_modes_are_refused(kvstore: CommandLine, mode: str) -> None:
     run = kvstore("keyspace", "create", "x", "--mode", mode)
     assert run.code == 2
     assert f"mode {mode} is not yet available" in run.err
@@ -73,7 +73,7 @@ def test_describe(kvstore: CommandLine) -> None:
     assert kvstore("keyspace", "describe", "none").code == 2
 
 
-def test_drop_asks(kvstore: CommandLine) -> None:
+def test_drop_asks_for_confirmation(kvstore: CommandLine) -> None:
     kvstore("keyspace", "create", "a")
     assert kvstore("keyspace", "drop", "a").code == 2
     assert kvstore("keyspace", "drop", "a", stdin=b"\n", is_terminal=True).code == 1

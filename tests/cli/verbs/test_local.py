@@ -1,4 +1,4 @@
-"""kvstore local: the verbs over a cluster that only remembers what was done to it."""
+"""kvstore local, over a fake cluster that records the calls to it."""
 
 import json
 from dataclasses import dataclass, field
@@ -20,7 +20,7 @@ from tests.cli.shell.fake_shell import ShellDriver
 
 @dataclass
 class Cluster:
-    """What kvstore.local would hand out."""
+    """The fake that replaces the clusters of kvstore.local."""
 
     folder: Path
     name: str = "demo"
@@ -118,7 +118,7 @@ def kvstore() -> CommandLine:
     return CommandLine(unreachable=True)
 
 
-def test_up_says_where_it_is_and_what_to_try(kvstore: CommandLine, cluster: Cluster) -> None:
+def test_up_prints_the_address_and_first_commands(kvstore: CommandLine, cluster: Cluster) -> None:
     run = kvstore("local", "up", "-n", "5", "--name", "five", "--keep", "-o", "table")
     assert cluster.done == ["up 5 five True"]
     assert run.err == "starting 5 nodes ...\n"
@@ -135,19 +135,19 @@ def test_up_counts_the_nodes_of_an_existing_cluster(kvstore: CommandLine, cluste
     assert run.err == "starting 1 node of the existing cluster ...\n"
 
 
-def test_no_nodes_are_not_three(kvstore: CommandLine, cluster: Cluster) -> None:
+def test_zero_nodes_is_not_the_default_of_three(kvstore: CommandLine, cluster: Cluster) -> None:
     kvstore("local", "up", "-n", "0")
     assert cluster.done == ["up 0 None False"]  # and clusters.up says how many there may be
 
 
-def test_up_in_a_shell_that_is_nowhere_connects_it(cluster: Cluster) -> None:
+def test_up_connects_a_shell_that_has_no_connection(cluster: Cluster) -> None:
     shell = ShellDriver(is_terminal=True)
     assert "the shell is now connected to fake" in shell.run_line("local up")
     assert [settings.cluster for settings in shell.line.settings] == ["demo"]
     assert "\\c demo connects to it" in shell.run_line("local up")
 
 
-def test_up_in_a_shell_whose_cluster_had_these_addresses_connects_it_anew(cluster: Cluster) -> None:
+def test_up_reconnects_a_shell_whose_cluster_had_these_addresses(cluster: Cluster) -> None:
     shell = ShellDriver(is_terminal=True)
     shell.run_line("get a")
     cluster.url = f"kv://{','.join(shell.shell.context.connection.endpoints)}"
@@ -166,7 +166,7 @@ def test_up_takes_a_number_or_a_file(kvstore: CommandLine, cluster: Cluster) -> 
     [("kill", "killed", "killed"), ("stop", "stopped", "stopped"), ("restart", "restarted", "up"),
      ("pause", "paused", "paused"), ("resume", "resumed", "up"), ("start", "started", "up")],
 )  # fmt: skip
-def test_acts_on_nodes(kvstore: CommandLine, cluster: Cluster, verb: str, did: str, state: str) -> None:
+def test_verbs_for_single_nodes(kvstore: CommandLine, cluster: Cluster, verb: str, did: str, state: str) -> None:
     run = kvstore("local", verb, "2")
     assert run.code == 0
     assert [done for done in cluster.done if not done.startswith("wait")] == [f"{verb} n2"]
@@ -193,7 +193,7 @@ def test_the_network_is_cut_and_healed(
     assert cluster.done == [done, "heal"]
 
 
-def test_losing_the_majority_is_said(kvstore: CommandLine, cluster: Cluster) -> None:
+def test_the_loss_of_the_majority_is_reported(kvstore: CommandLine, cluster: Cluster) -> None:
     run = kvstore("local", "kill", "1", "n3")
     assert "1 of 3 nodes up: no majority, so reads and writes fail" in run.text
     assert cluster.done == ["kill n1", "kill n3"]
@@ -214,7 +214,7 @@ def test_without_a_name_all_that_are_down_start(kvstore: CommandLine, cluster: C
     assert [done for done in cluster.done if done.startswith("start")] == ["start n2"]
 
 
-def test_killing_all_says_how_to_start_them_again(kvstore: CommandLine, cluster: Cluster) -> None:
+def test_killing_all_nodes_prints_how_to_start_them_again(kvstore: CommandLine, cluster: Cluster) -> None:
     run = kvstore("local", "kill", "1", "2", "3")
     assert run.text.endswith("0 of 3 nodes up: `kvstore local start` restarts them with their data\n")
 
@@ -257,7 +257,7 @@ def test_logs(kvstore: CommandLine, cluster: Cluster) -> None:
     assert kvstore("local", "logs", "1", "--lines", "0").text.count("\n") == 100
 
 
-def test_a_followed_log_goes_on_in_the_next_file(
+def test_a_followed_log_continues_in_the_next_file(
     kvstore: CommandLine, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     log = cluster.log_path("n1")

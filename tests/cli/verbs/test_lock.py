@@ -36,7 +36,7 @@ def test_the_exit_code_is_that_of_the_command_and_the_lock_is_free_afterwards(
     assert not db.exists("jobs")
 
 
-def test_who_does_not_get_it_runs_nothing(line: CommandLine, db: kvstore.Client) -> None:
+def test_the_command_is_not_run_without_the_lock(line: CommandLine, db: kvstore.Client) -> None:
     with db.lock("jobs"):
         run = line("lock", "jobs", "--timeout", "50ms", *PYTHON, "print('never')")
     assert run.code == 4 and "error: jobs is held by" in run.err and "--timeout 1m" in run.err
@@ -50,7 +50,7 @@ def test_a_command_that_cannot_be_run(line: CommandLine, db: kvstore.Client) -> 
     assert not db.exists("jobs")
 
 
-def test_it_is_renewed_and_the_command_is_ended_when_that_fails(
+def test_the_lock_is_renewed_and_the_command_is_ended_when_that_fails(
     line: CommandLine, db: kvstore.Client, tmp_path: Path
 ) -> None:
     assert line("lock", "jobs", "--ttl", "3s", *PYTHON, "import time; time.sleep(3.2)").code == 0
@@ -67,6 +67,6 @@ def test_it_is_renewed_and_the_command_is_ended_when_that_fails(
     assert run.code == 4 and "the lock was lost, so the command was ended" in run.err
 
 
-def test_who_ends_it_ends_the_command_and_the_lock_is_free(line: CommandLine, db: kvstore.Client) -> None:
+def test_a_signal_ends_the_command_and_releases_the_lock(line: CommandLine, db: kvstore.Client) -> None:
     run = line("lock", "jobs", *PYTHON, "import os, time; os.kill(os.getppid(), 15); time.sleep(60)")
     assert run.code == 128 + 15 and not db.exists("jobs")

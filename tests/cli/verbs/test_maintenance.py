@@ -1,4 +1,4 @@
-"""cluster repair against a fake client: a table for people, a document for programs, an exit code for scripts."""
+"""cluster repair against a fake client: its table, its document and its exit code."""
 
 import json
 
@@ -34,7 +34,7 @@ def test_equal_replicas(kvstore: CommandLine) -> None:
     assert kvstore.client.store.requested[-1] == ("carts", {"partition": None, "check": False})
 
 
-def test_what_was_mended_is_told(kvstore: CommandLine) -> None:
+def test_repaired_keys_are_reported(kvstore: CommandLine) -> None:
     kvstore.client.store.comparisons = [pair("n2"), pair("n3", differing=5, pulled=1, pushed=4)]
     run = kvstore("cluster", "repair", "-o", "table", "--partition", "3", "--timeout", "9s")
     assert run.code == 0 and "n3    mended" in run.text
@@ -68,7 +68,7 @@ def node(name: str, failed: str = "", damaged: int = 0) -> ScrubResult:
     return ScrubResult(node=name, failed=failed, rows=1200, bytes=4096, damaged=damaged, mending=damaged, ms=3)
 
 
-def test_disks_that_are_sound(kvstore: CommandLine) -> None:
+def test_undamaged_disks(kvstore: CommandLine) -> None:
     kvstore.client.store.scrubbings = [node("n1"), node("n2")]
     run = kvstore("cluster", "scrub", "-o", "table")
     assert run.code == 0 and run.text.endswith("\n2,400 rows read, no damage found\n")
@@ -104,7 +104,7 @@ def test_hints_of_all_nodes(kvstore: CommandLine) -> None:
     assert "1 partition · 2 hints\n" in kvstore("status", "-o", "table").text
 
 
-def test_who_keeps_a_tombstone(kvstore: CommandLine) -> None:
+def test_why_not_gc_names_the_nodes_that_keep_a_tombstone(kvstore: CommandLine) -> None:
     run = kvstore("why-not-gc", "cart:42", "-o", "table")
     assert (run.code, run.text) == (0, "deleted, and its tombstone has now been removed from all replicas\n")
     kvstore.client.store.objections = {"n2": "is down", "n3": "knows something else of it"}

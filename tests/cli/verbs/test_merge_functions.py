@@ -1,4 +1,4 @@
-"""kvstore merge: which merge functions there are, and the smallest values that show what is wrong with one."""
+"""kvstore merge: lists merge functions, and shows the smallest values for which one breaks a law."""
 
 import json
 from pathlib import Path
@@ -15,20 +15,20 @@ def kvstore() -> CommandLine:
 
 @pytest.fixture
 def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    """A module with a merge function that is none, and a configuration that names it."""
+    """A module with a merge function that breaks a law, and a configuration that names it."""
     lines = "import kvstore\nlast = kvstore.merge_function('last', form='json', samples=[1, 2])(lambda a, b: b)\n"
     (tmp_path / "our_merging.py").write_text(lines)
     monkeypatch.syspath_prepend(tmp_path)
     return "our_merging"
 
 
-def test_a_lawful_function_is_said_to_be_one(kvstore: CommandLine) -> None:
+def test_a_lawful_function_passes(kvstore: CommandLine) -> None:
     run = kvstore("merge", "check", "json-union")
     assert run.code == 0 and run.text.startswith("OK  json-union@1 is commutative, associative, idempotent")
     assert run.err == "testing json-union@1 with its samples and similar values ...\n"
 
 
-def test_another_one_is_shown_the_values_that_it_fails_on(kvstore: CommandLine, module: str) -> None:
+def test_an_unlawful_function_is_shown_with_a_counterexample(kvstore: CommandLine, module: str) -> None:
     run = kvstore("merge", "check", f"{module}:last")
     assert run.code == 1 and run.text.splitlines() == [
         "a node would reject last@1: it is not commutative",

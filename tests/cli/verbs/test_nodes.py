@@ -1,4 +1,4 @@
-"""kvstore node: configuration checked and shown, data verified, and run handed over."""
+"""kvstore node: checks and shows a configuration, verifies data, and runs a node."""
 
 import json
 import tomllib
@@ -16,13 +16,13 @@ from tests.cli.fake_client import CommandLine
 
 @pytest.fixture
 def kvstore(monkeypatch: pytest.MonkeyPatch) -> CommandLine:
-    """`node run` chooses gRPC's poller for its process, and here that is everybody's."""
+    """`node run` chooses gRPC's poller for its process, which all tests share here."""
     monkeypatch.setenv("GRPC_EXPERIMENTS", "")
     monkeypatch.delenv("GRPC_EXPERIMENTS")
     return CommandLine(unreachable=True)
 
 
-def test_the_shown_configuration_is_one_to_begin_with(kvstore: CommandLine, tmp_path: Path) -> None:
+def test_the_shown_configuration_is_valid(kvstore: CommandLine, tmp_path: Path) -> None:
     shown = kvstore("node", "show-config").text
     config = parse_config(shown, "shown")
     assert (config.node.id, config.cluster.id) == ("n1", "example")

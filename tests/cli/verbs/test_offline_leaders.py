@@ -22,7 +22,7 @@ def laptop(**changes: Any) -> dict[str, Any]:
     } | changes  # fmt: skip
 
 
-def test_status_says_who_is_away_since_when_and_how_far_behind(kvstore: CommandLine) -> None:
+def test_status_shows_last_contact_and_lag_of_offline_leaders(kvstore: CommandLine) -> None:
     never = laptop(lag=None, heard_ms=0)
     kvstore.client.store.reports = [report("n1", outside=[laptop()]), report("n2", outside=[never]), report("n3")]
     lines = kvstore("status", "-o", "table").text.splitlines()
@@ -32,7 +32,7 @@ def test_status_says_who_is_away_since_when_and_how_far_behind(kvstore: CommandL
     assert document == laptop()
 
 
-def test_one_that_is_connected_to_any_node_is_connected(kvstore: CommandLine) -> None:
+def test_a_leader_that_is_connected_to_any_node_counts_as_connected(kvstore: CommandLine) -> None:
     there = laptop(name="other", connected=True, lag=0, prefix="")
     kvstore.client.store.reports = [report("n1", outside=[laptop(name="other")]), report("n2", outside=[there])]
     assert kvstore("status", "-o", "table").text.splitlines()[-1].split()[:3] == ["other", "connected", "notes"]

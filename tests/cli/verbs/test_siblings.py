@@ -25,7 +25,7 @@ def line() -> Iterator[Line]:
         yield made
 
 
-def test_get_shows_siblings_to_people(line: Line) -> None:
+def test_get_shows_siblings_on_a_terminal(line: Line) -> None:
     run = line[0]("get", "cart:42", is_terminal=True)
     shown = run.text.splitlines()
     assert run.code == 4
@@ -51,7 +51,7 @@ def test_a_pipe_gets_one_value_or_none(line: Line, words: list[str]) -> None:
     assert run.err.startswith("error: cart:42 has 2 siblings\n") and "resolve KEY" in run.err
 
 
-def test_get_of_several_keys_goes_on(line: Line) -> None:
+def test_get_of_several_keys_continues_after_siblings(line: Line) -> None:
     run = line[0]("get", "user:1", "cart:42", "nobody")
     assert run.code == 4 and run.text == "user:1\tAda\ncart:42\t\nnobody\t\n"
     assert run.err == "! cart:42 has 2 siblings\n"
@@ -86,7 +86,7 @@ def test_resolving_with_a_merge_function(line: Line) -> None:
     assert run.code == 2 and "there is no merge function 'cart' here, only json-union@1" in run.err
 
 
-def test_a_put_beside_another_is_told(line: Line) -> None:
+def test_a_put_that_creates_a_sibling_is_reported(line: Line) -> None:
     run = line[0]("put", "user:1", "Eve")
     assert run.code == 0 and run.err == "! user:1 has 2 siblings now; resolve replaces them by one value\n"
     run = line[0]("put", "user:1", "Eve", "--if-absent")
@@ -94,7 +94,7 @@ def test_a_put_beside_another_is_told(line: Line) -> None:
     assert "Nothing was written" in run.err
 
 
-def test_del_takes_what_is_there_or_what_was_seen(line: Line) -> None:
+def test_del_removes_the_current_siblings_or_those_of_a_context(line: Line) -> None:
     kvstore, db, _ = line
     version = kvstore("put", "a", "1").text.strip()
     db.put("a", b"2")
@@ -104,7 +104,7 @@ def test_del_takes_what_is_there_or_what_was_seen(line: Line) -> None:
     assert kvstore("del", "--prefix", "", "--yes").code == 0
 
 
-def test_a_scan_goes_on_and_says_what_it_could_not_show(line: Line) -> None:
+def test_a_scan_continues_after_siblings_and_reports_them(line: Line) -> None:
     run = line[0]("scan")
     assert run.code == 0 and run.text == "cart:42\t\nuser:1\tAda\n" and run.err == "! cart:42 has 2 siblings\n"
     assert line[0]("scan", "--keys").text == "cart:42\nuser:1\n"
@@ -134,7 +134,7 @@ def test_levels_reach_the_nodes_and_wrong_ones_are_refused(line: Line) -> None:
     assert kvstore("put", "b", "1", "--sloppy", "perhaps").code == 2
 
 
-def test_looking(line: Line) -> None:
+def test_inspection_verbs(line: Line) -> None:
     kvstore, _, cluster = line
     row = kvstore("where", "user:1", is_terminal=True).text.splitlines()[1].split()
     assert row[3] == "-" and row[4:7] == cluster.group(b"user:1").replicas, "none of them leads"
@@ -194,7 +194,7 @@ def test_a_put_does_not_replace_siblings_that_were_shown(line: Line) -> None:
     assert len(line[1].read("cart:42").siblings) == 3
 
 
-def test_siblings_that_expire_say_when(line: Line) -> None:
+def test_siblings_show_their_expiry(line: Line) -> None:
     command, db, _ = line
     assert "expires" not in command("siblings", "cart:42", "-o", "table").text
     db.put("cart:42", b"brief", ttl=60)

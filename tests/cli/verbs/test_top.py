@@ -34,7 +34,7 @@ def test_once(kvstore: CommandLine) -> None:
     )
 
 
-def test_what_is_counted_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_output_names_the_unit(monkeypatch: pytest.MonkeyPatch) -> None:
     counted = [{"n1": MetricsSample(at, {"read": 1.0}, {"read": 1.0}, {})} for at in (1.0, 2.0)]
     for looks, output in ((LOOKS, top.IN_CALLS + "\n"), (counted, "")):
         monkeypatch.setattr(top, "_sample_all", partial(lambda left, context: next(left), iter(looks)))
@@ -47,7 +47,7 @@ def test_once_as_json(kvstore: CommandLine) -> None:
     assert rows[1]["read_p50_ms"] is None
 
 
-def test_again_and_again_until_ctrl_c(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_top_repeats_until_ctrl_c(monkeypatch: pytest.MonkeyPatch) -> None:
     looks = iter(LOOKS)
 
     def look(context: object) -> dict[str, MetricsSample]:
@@ -79,7 +79,7 @@ def metrics(reads: list[float], operations: int = 0) -> str:
     return generate_latest(registry).decode()
 
 
-def test_a_look_reads_what_prometheus_writes() -> None:
+def test_a_sample_parses_the_prometheus_format() -> None:
     look = parse_metrics(metrics([0.0005, 0.003], operations=20), at=1.0)
     assert look.operations == {"read": 20.0}
     assert look.calls == {"read": 2.0}
@@ -97,7 +97,7 @@ def test_rates_are_differences() -> None:
     assert found.total == 5.0
 
 
-def test_operations_count_if_they_are_counted() -> None:
+def test_operations_are_used_if_the_node_reports_them() -> None:
     before, now = (
         parse_metrics(metrics([0.001], operations=100), at=1.0),
         parse_metrics(metrics([0.001] * 2, operations=300), at=2.0),
@@ -112,7 +112,7 @@ def test_a_node_that_restarted_counts_from_zero() -> None:
     assert found.p50_ms["read"] == pytest.approx(1.5)
 
 
-def test_nothing_happened() -> None:
+def test_no_requests_between_samples() -> None:
     look = parse_metrics(metrics([0.001]), at=1.0)
     found = rates(look, MetricsSample(2.0, look.operations, look.calls, look.seconds))
     assert found.operations == {"read": 0.0}

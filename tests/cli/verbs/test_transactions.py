@@ -1,4 +1,4 @@
-"""begin, commit, rollback and txn on a real node: what they print, what they write, and how they end."""
+"""begin, commit, rollback and txn on a real node: their output, their writes and their exit codes."""
 
 import re
 from collections.abc import Iterator
@@ -59,7 +59,7 @@ def test_the_transcript_of_the_docs(shell: ShellDriver, db: kvstore.Client) -> N
     assert shown == "" and prompt(shell) == "leader]> " and db.get("acct:b") == b"40"
 
 
-def test_a_conflict_says_which_key_and_ends_with_7(shell: ShellDriver, db: kvstore.Client) -> None:
+def test_a_conflict_names_the_key_and_exits_with_7(shell: ShellDriver, db: kvstore.Client) -> None:
     shell.run_line("begin serializable")
     shell.run_line("get acct:a")
     db.put("acct:a", b"1")
@@ -69,7 +69,7 @@ def test_a_conflict_says_which_key_and_ends_with_7(shell: ShellDriver, db: kvsto
     assert shell.code == 7 and prompt(shell) == "leader]> " and not db.exists("acct:b")
 
 
-def test_verbs_within(shell: ShellDriver, db: kvstore.Client) -> None:
+def test_verbs_within_a_transaction(shell: ShellDriver, db: kvstore.Client) -> None:
     db.put_many({"a": b"1", "b": b"2", "c:1": b"3"})
     shell.run_line("begin snapshot pessimistic")
     assert shell.run_line("get a nobody -o jsonl") == '{"key":"a","value":"1"}\n{"key":"nobody","value":null}\n'
@@ -108,7 +108,7 @@ def test_rollback_and_leaving(shell: ShellDriver, db: kvstore.Client) -> None:
     assert shell.shell.has_quit and not db.exists("a")
 
 
-def test_half_a_transaction_of_a_script_is_none(line: CommandLine, db: kvstore.Client) -> None:
+def test_an_unfinished_transaction_of_a_script_writes_nothing(line: CommandLine, db: kvstore.Client) -> None:
     shell = ShellDriver(line)
     assert (
         run_commands(shell.shell, ["begin", "put a 1", "get nobody", "putt b 1", "put c 1", "commit", "put d 1"]) == 2
@@ -132,7 +132,7 @@ def test_txn(line: CommandLine, db: kvstore.Client, tmp_path: Path) -> None:
     assert line("txn", "-f", "no-such-file").code == 2
 
 
-def test_what_goes_wrong_before_the_commit_has_written_nothing(line: CommandLine, db: kvstore.Client) -> None:
+def test_an_error_before_the_commit_writes_nothing(line: CommandLine, db: kvstore.Client) -> None:
     with db.transaction(strategy="pessimistic") as tx:
         tx.put("a", b"1")
         run = line("txn", "pessimistic", "--timeout", "100ms", stdin=b"put a 2\n")
@@ -141,7 +141,9 @@ def test_what_goes_wrong_before_the_commit_has_written_nothing(line: CommandLine
     assert db.get("a") == b"1"
 
 
-def test_values_of_a_script_keep_what_is_no_newline(line: CommandLine, db: kvstore.Client, tmp_path: Path) -> None:
+def test_values_of_a_script_keep_separators_other_than_newline(
+    line: CommandLine, db: kvstore.Client, tmp_path: Path
+) -> None:
     (tmp_path / "script").write_bytes('\ufeffput a \'Grand\u2028Hotel\'\r\nput b {"x": "one\x85two"}\r\n'.encode())
     assert line("txn", "-f", f"{tmp_path}/script").code == 0
     assert db.get("a") == "Grand\u2028Hotel".encode() and db.get("b") == '{"x": "one\x85two"}'.encode()

@@ -51,13 +51,13 @@ def test_where_a_key_has_one_value_siblings_are_refused_by_name(
     assert "imported 2 keys" in run.text and not db.keyspace(keyspace).exists("cart:1")
 
 
-def test_csv_leaves_siblings_out_and_says_so(line: CommandLine) -> None:
+def test_csv_omits_siblings_and_reports_it(line: CommandLine) -> None:
     run = line("export", "-k", "carts", "--format", "csv")
     assert run.code == 4 and "1 key with siblings omitted" in run.err
     assert sorted(run.out.split()) == [b"cart:0,salt", b"cart:2,bread", b"key,value"]
 
 
-def test_an_export_that_ends_early_says_after_how_many_keys(
+def test_an_export_that_ends_early_reports_the_number_of_keys(
     line: CommandLine, db: kvstore.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     records = list(db.keyspace("carts").scan_records())

@@ -1,4 +1,4 @@
-"""kvstore watch: one line an event, at once; how it ends, and from where to go on."""
+"""kvstore watch: one line for each event, its end, and the cursor for resuming."""
 
 import json
 from collections.abc import Iterator
@@ -31,7 +31,7 @@ EVENTS = [
 
 
 class Watched(FakeClient):
-    """Tells these events; then somebody presses Ctrl-C."""
+    """Yields these events, then raises KeyboardInterrupt."""
 
     requested: dict[str, Any]
 
@@ -62,7 +62,7 @@ def kvstore() -> CommandLine:
     return CommandLine(Watched())
 
 
-def test_for_people(kvstore: CommandLine) -> None:
+def test_output_on_a_terminal(kvstore: CommandLine) -> None:
     run = kvstore("watch", is_terminal=True)
     assert run.code == 0
     assert run.text.splitlines() == [
@@ -74,7 +74,7 @@ def test_for_people(kvstore: CommandLine) -> None:
     assert run.err == f"to resume from here: --since {cursor(4)}\n"
 
 
-def test_for_programs(kvstore: CommandLine) -> None:
+def test_output_in_a_pipe(kvstore: CommandLine) -> None:
     run = kvstore("watch", "--prefix", "c", "--since", "x", "-o", "jsonl", "--count", "3")
     rows = [json.loads(line) for line in run.text.splitlines()]
     assert [(row["event"], row["key"], row["value"]) for row in rows] == [

@@ -1,4 +1,4 @@
-"""Batches: gathered in a block, sent at its end or not at all."""
+"""Batches: collected in a block, and sent at its end or not at all."""
 
 import pytest
 
@@ -78,7 +78,7 @@ def test_a_later_write_to_the_same_key_replaces_the_earlier_one() -> None:
     play(scenario)
 
 
-def test_failures_are_told_by_key_and_raised() -> None:
+def test_failures_are_reported_by_key_and_raised() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("taken", b"x")
         with pytest.raises(PreconditionFailed) as caught:
@@ -93,7 +93,7 @@ def test_failures_are_told_by_key_and_raised() -> None:
     play(scenario)
 
 
-def test_an_atomic_batch_happens_or_does_not() -> None:
+def test_an_atomic_batch_is_applied_completely_or_not_at_all() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         first, second, third = cluster.keys_of_group(2, 3)
         async with db.batch(atomic=True) as b:
@@ -154,7 +154,7 @@ def test_bad_input_changes_nothing() -> None:
     play(scenario)
 
 
-def test_an_atomic_batch_has_a_size() -> None:
+def test_an_atomic_batch_has_a_size_limit() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         keys = cluster.keys_of_group(2, 17)
         with pytest.raises(RequestTooLarge):

@@ -1,4 +1,4 @@
-"""Groups of consumers: they share the partitions, and what one has not handled comes to another one."""
+"""Consumer groups: members share the partitions, and unhandled events go to another member."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -35,7 +35,7 @@ class OtherClient(virtual_client.VirtualClient):
 
 
 class Consumer:
-    """Handles events until it is told to stop, or dies."""
+    """Handles events until it is stopped or killed."""
 
     def __init__(self, db: AsyncClient, slow_s: float = 0.0) -> None:
         self.handled: list[bytes] = []
@@ -54,13 +54,13 @@ class Consumer:
 
 
 def bury(cluster: FeedCluster) -> None:
-    """What a real node does when the lease of a member is over."""
+    """Expire the leases of members, as a real node does."""
     (group,) = [cluster.groups[each.group] for each in cluster.keyspaces[KEYSPACE].partitions]
     for key in [key for key in group.rows if b"/member/" in key]:
         del group.rows[key]
 
 
-def test_each_event_goes_to_one_of_them() -> None:
+def test_each_event_goes_to_one_consumer() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         consumers = [Consumer(db) for _ in range(3)]
         await asyncio.sleep(2 * LEASE_S)
@@ -81,7 +81,7 @@ def test_each_event_goes_to_one_of_them() -> None:
     play(scenario)
 
 
-def test_what_was_written_while_nobody_was_there_comes_first() -> None:
+def test_events_from_a_time_without_consumers_come_first() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         first = Consumer(db)
         await asyncio.sleep(1)
@@ -96,7 +96,7 @@ def test_what_was_written_while_nobody_was_there_comes_first() -> None:
     play(scenario)
 
 
-def test_who_dies_loses_its_partitions_and_they_come_again_from_where_they_were_handled() -> None:
+def test_partitions_of_a_dead_consumer_resume_at_its_last_handled_event() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with OtherClient(cluster.url, link=cluster.link) as other:
             dying = Consumer(other, slow_s=1.0)
@@ -135,7 +135,7 @@ def test_an_event_whose_handling_failed_comes_again() -> None:
     play(scenario)
 
 
-def test_who_cannot_reach_the_claims_stops_before_others_take_over() -> None:
+def test_a_consumer_that_cannot_renew_its_leases_stops_before_others_take_over() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("k", group="mailer") as events:
             cluster.write((b"k", b"1"))
@@ -156,7 +156,7 @@ def test_who_cannot_reach_the_claims_stops_before_others_take_over() -> None:
     play(scenario)
 
 
-def test_what_a_log_has_lost_is_an_event() -> None:
+def test_a_compacted_log_is_reported_as_an_event() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("k", group="mailer"):
             pass

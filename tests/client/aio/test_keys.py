@@ -66,7 +66,7 @@ def test_put_get_delete() -> None:
     play(scenario)
 
 
-def test_records_tell_version_and_time() -> None:
+def test_records_have_version_and_time() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         record = await db.read("a")
@@ -80,7 +80,7 @@ def test_records_tell_version_and_time() -> None:
     play(scenario)
 
 
-def test_full_forms_tell_operation_and_receipt() -> None:
+def test_full_forms_return_operation_and_receipt() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         users = db.space("user:", codec=codecs.text)
         written = await users.write("1", "Ada", acks="all")
@@ -158,7 +158,7 @@ def test_an_update_whose_change_raises_changes_nothing() -> None:
     play(scenario)
 
 
-def test_what_is_there_now_is_told_in_the_view_s_own_terms() -> None:
+def test_a_conflict_has_the_current_record_as_the_view_decodes_it() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         users = db.space("user:", codec=codecs.json)
         await users.put("1", {"name": "Ada"})
@@ -169,7 +169,7 @@ def test_what_is_there_now_is_told_in_the_view_s_own_terms() -> None:
     play(scenario)
 
 
-def test_a_refusal_stands_even_if_what_is_there_cannot_be_read() -> None:
+def test_a_conflict_is_raised_even_if_the_current_value_cannot_be_decoded() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         for node in cluster.nodes.values():
@@ -244,7 +244,7 @@ def test_follower_reads_need_no_leader() -> None:
 
 
 def test_one_deadline_for_a_block() -> None:
-    """In real time, for the block's clock is the real one."""
+    """Runs in real time, because the deadline of a block uses the real clock."""
 
     async def scenario() -> None:
         cluster = FakeCluster()
@@ -259,7 +259,7 @@ def test_one_deadline_for_a_block() -> None:
 
 
 def test_a_block_shortens_the_timeout_of_a_call() -> None:
-    """In real time, for the block's clock is the real one."""
+    """Runs in real time, because the deadline of a block uses the real clock."""
 
     async def scenario() -> float:
         cluster = FakeCluster()
@@ -276,7 +276,7 @@ def test_a_block_shortens_the_timeout_of_a_call() -> None:
     assert asyncio.run(scenario()) < 30
 
 
-def test_modes_of_the_future_are_not_pretended() -> None:
+def test_an_unknown_mode_is_refused() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.keyspaces["default"].mode = "telepathy"
         with pytest.raises(NotYetAvailable, match="telepathy"):

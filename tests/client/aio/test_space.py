@@ -44,7 +44,7 @@ def test_put_many_and_get_many() -> None:
     play(scenario)
 
 
-def test_bulks_larger_than_the_room_pass_through_it() -> None:
+def test_bulks_larger_than_the_in_flight_limit_complete() -> None:
     async def scenario() -> None:
         cluster = FakeCluster()
         async with client_of(cluster, operations_max=1500) as db:
@@ -68,7 +68,7 @@ def test_nothing_is_sent_if_anything_is_bad() -> None:
     play(scenario, FakeCluster(value_bytes_max=1000))
 
 
-def test_some_failures_are_never_silent() -> None:
+def test_partial_failures_are_always_reported() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         items = {f"key:{i}": b"%d" % i for i in range(100)}
@@ -90,7 +90,7 @@ def test_some_failures_are_never_silent() -> None:
     play(scenario)
 
 
-def test_the_error_that_leaves_doubt_comes_first() -> None:
+def test_an_error_with_an_unknown_outcome_takes_precedence() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         answers = {1: StorageFull(), 2: None, 3: StorageFull()}
@@ -105,7 +105,7 @@ def test_the_error_that_leaves_doubt_comes_first() -> None:
     play(scenario)
 
 
-def test_a_read_of_many_that_fails_says_so() -> None:
+def test_a_failed_read_of_many_keys_raises() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put_many({f"key:{i}": b"x" for i in range(50)})
         for node in cluster.nodes.values():
@@ -160,7 +160,7 @@ def test_keyspaces() -> None:
     play(scenario)
 
 
-def test_requests_about_the_cluster_go_to_whoever_can_answer() -> None:
+def test_admin_requests_go_to_any_node_that_can_answer() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         status = await db.status()
         assert status.healthy and len(status.nodes) == 3
@@ -176,7 +176,7 @@ def test_requests_about_the_cluster_go_to_whoever_can_answer() -> None:
     play(scenario)
 
 
-def test_what_may_have_been_done_is_not_asked_for_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_admin_request_that_may_have_been_applied_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         from tests.client.fake_cluster import FakeTransport
 
@@ -233,7 +233,7 @@ def test_outcomes() -> None:
     play(scenario)
 
 
-def test_an_outcome_is_not_claimed_while_a_partition_is_silent() -> None:
+def test_an_outcome_is_not_reported_while_a_partition_does_not_answer() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         silent = written.receipt.group
@@ -245,7 +245,7 @@ def test_an_outcome_is_not_claimed_while_a_partition_is_silent() -> None:
     play(scenario)
 
 
-def test_the_client_names_itself_without_secrets() -> None:
+def test_the_repr_of_a_client_has_no_secrets() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         assert repr(AsyncClient(cluster.url)) == f"<AsyncClient {cluster.url}/>"
         await db.close()

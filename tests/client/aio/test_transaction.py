@@ -1,4 +1,4 @@
-"""Transactions against a fake cluster: what they see, when they conflict, what they send, and their limits."""
+"""Transactions against a fake cluster: their reads, conflicts, requests and limits."""
 
 import asyncio
 from typing import Any
@@ -41,10 +41,11 @@ STEPS = st.lists(
     steps=STEPS,
     other=st.none() | st.sampled_from(KEYS),
 )
-def test_it_behaves_like_a_dict_that_nobody_else_touches_or_fails(
+def test_a_transaction_behaves_like_a_private_dict_or_fails(
     before: dict[bytes, bytes], steps: list[Any], other: bytes | None
 ) -> None:
-    """Somebody else writes `other` after the first read: that is never seen, and a conflict if it was read."""
+    """Another client writes `other` after the first read. That write is never seen, and conflicts if the key was read.
+    """
 
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         for key, value in before.items():
@@ -128,7 +129,7 @@ def test_one_partition_is_one_share_and_nothing_is_sent_if_the_block_raises() ->
     scene_of(scenario, partitions=1)
 
 
-def test_levels_write_skew_passes_at_snapshot_only() -> None:
+def test_write_skew_passes_only_at_snapshot_isolation() -> None:
     """Each of two doctors goes off duty, because the other one is on."""
 
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
@@ -167,7 +168,7 @@ def test_at_snapshot_the_first_committer_wins_and_for_update_holds_what_was_read
     scene_of(scenario)
 
 
-def test_who_only_reads_sends_nothing_at_snapshot_and_is_checked_over_partitions_when_serializable() -> None:
+def test_a_read_only_transaction_sends_no_commit_unless_it_is_serializable_over_partitions() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         cluster.put(b"a", b"1")
         cluster.put(b"b", b"1")
@@ -193,8 +194,8 @@ def test_who_only_reads_sends_nothing_at_snapshot_and_is_checked_over_partitions
     scene_of(scenario)
 
 
-def test_what_came_and_went_while_it_was_confirmed_is_a_conflict() -> None:
-    """Locks are no promise: here they are lost."""
+def test_a_key_created_and_deleted_during_validation_is_a_conflict() -> None:
+    """Locks can be lost, as they are here."""
 
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         old = b"a"
@@ -243,7 +244,7 @@ def test_counters() -> None:
     scene_of(scenario)
 
 
-def test_what_is_not_kept_any_more_is_a_conflict() -> None:
+def test_an_expired_snapshot_is_a_conflict() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         from kvstore.core.errors import HistoryGone
 
@@ -259,7 +260,7 @@ def test_what_is_not_kept_any_more_is_a_conflict() -> None:
     scene_of(scenario)
 
 
-def test_limits_are_told_and_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_limits_are_reported_and_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_write_set, "OPERATIONS_MAX", 3)
 
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
@@ -288,7 +289,7 @@ def test_limits_are_told_and_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     scene_of(scenario)
 
 
-def test_other_modes_are_refused_with_what_to_use() -> None:
+def test_other_modes_are_refused_with_an_alternative() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         cluster.add_keyspace("carts").mode = "leaderless"
         with pytest.raises(WrongMode, match=r"batch\(atomic=True\)"):
@@ -298,7 +299,7 @@ def test_other_modes_are_refused_with_what_to_use() -> None:
     scene_of(scenario)
 
 
-def test_a_commit_whose_answer_is_lost_is_done_once_and_outcome_tells() -> None:
+def test_a_commit_whose_answer_is_lost_is_applied_once_and_has_an_outcome() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         leader = cluster.leader_of(b"a")
 
@@ -321,7 +322,7 @@ def test_a_commit_whose_answer_is_lost_is_done_once_and_outcome_tells() -> None:
     scene_of(scenario)
 
 
-def test_conflicts_are_run_again_and_nothing_else() -> None:
+def test_only_conflicts_are_retried() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         tries = 0
 
@@ -355,7 +356,7 @@ def test_conflicts_are_run_again_and_nothing_else() -> None:
     scene_of(scenario)
 
 
-def test_pessimistic_ones_lock_what_they_touch_and_give_it_back() -> None:
+def test_pessimistic_transactions_lock_their_keys_and_release_them() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         tx = db.transaction(strategy="pessimistic")
         await asyncio.gather(tx.get("a"), tx.get_for_update("b"), tx.put("c", b"1"))
@@ -373,7 +374,7 @@ def test_pessimistic_ones_lock_what_they_touch_and_give_it_back() -> None:
     scene_of(scenario)
 
 
-def test_of_two_that_want_a_key_the_older_one_gets_it() -> None:
+def test_the_older_of_two_transactions_gets_a_contended_key() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         old, young = db.transaction(strategy="pessimistic"), db.transaction(strategy="pessimistic")
         await old.get("x")
@@ -388,7 +389,7 @@ def test_of_two_that_want_a_key_the_older_one_gets_it() -> None:
     scene_of(scenario)
 
 
-def test_a_transaction_that_was_forgotten_gives_its_locks_back() -> None:
+def test_an_abandoned_transaction_releases_its_locks() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         await db.transaction(strategy="pessimistic", timeout=2).get("a")
         assert cluster.locks.held
@@ -400,7 +401,7 @@ def test_a_transaction_that_was_forgotten_gives_its_locks_back() -> None:
     scene_of(scenario)
 
 
-def test_a_client_that_is_closed_gives_the_locks_of_its_transactions_back() -> None:
+def test_a_closed_client_releases_the_locks_of_its_transactions() -> None:
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         rolled_back, forgotten = db.transaction(strategy="pessimistic"), db.transaction(strategy="pessimistic")
         await rolled_back.get("a")

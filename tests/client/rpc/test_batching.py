@@ -1,4 +1,4 @@
-"""What leaves together: batching by turn of the loop, partition and node; splitting; one answer for each."""
+"""Batching by turn of the loop, partition and node; splitting of batches; one result for each operation."""
 
 import asyncio
 
@@ -36,7 +36,7 @@ def test_one_turn_makes_one_request_for_each_node_and_one_call_for_each_group() 
     play(scenario)
 
 
-def test_reads_of_one_turn_travel_together_if_they_ask_alike() -> None:
+def test_reads_of_one_turn_share_a_call_if_their_options_are_equal() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         forget(cluster)
@@ -72,7 +72,7 @@ def test_writes_with_different_acks_do_not_mix() -> None:
     play(scenario)
 
 
-def test_puts_travel_by_columns_and_whatever_else_there_is_one_by_one() -> None:
+def test_puts_are_encoded_by_columns_and_other_commands_one_by_one() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("gone", b"0")
         forget(cluster)
@@ -92,7 +92,7 @@ def test_puts_travel_by_columns_and_whatever_else_there_is_one_by_one() -> None:
     play(scenario, FakeCluster(partitions=1))
 
 
-def test_while_the_link_is_busy_more_gathers() -> None:
+def test_operations_accumulate_while_the_transport_is_busy() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
         forget(cluster)
@@ -141,7 +141,7 @@ def test_a_request_is_not_filled_without_bound() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("pgd"), st.integers(0, 12)), max_size=80), st.integers(1, 3))
-def test_everybody_gets_their_own_answer(steps: list[tuple[str, int]], partitions: int) -> None:
+def test_every_operation_gets_its_own_result(steps: list[tuple[str, int]], partitions: int) -> None:
     """Operations on one key wait for each other here, those on different keys do not: like a dict for each key."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:

@@ -1,4 +1,4 @@
-"""One node's conversation: when requests wait for company, and when they do not."""
+"""The connection to one node: when requests are delayed to form larger messages."""
 
 import asyncio
 
@@ -20,7 +20,7 @@ def sizes(cluster: FakeCluster) -> list[int]:
 
 
 async def request(db: AsyncClient, count: int) -> "asyncio.Future[list[bytes | None]]":
-    """So many reads in one turn."""
+    """Start this number of reads in one turn."""
     together = asyncio.gather(*(db.get(f"key:{number}") for number in range(count)))
     await turns(5)
     return together
@@ -37,7 +37,7 @@ def test_one_at_a_time_never_waits() -> None:
     play(scenario)
 
 
-def test_few_follow_at_once() -> None:
+def test_a_few_requests_are_sent_at_once() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         first = await request(db, GATHER_FROM - 1)
@@ -48,7 +48,7 @@ def test_few_follow_at_once() -> None:
     play(scenario, one_node())
 
 
-def test_few_wait_for_company_while_many_are_unanswered() -> None:
+def test_a_few_requests_are_delayed_while_many_are_unanswered() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         calls = [await request(db, 10)]
@@ -65,7 +65,7 @@ def test_few_wait_for_company_while_many_are_unanswered() -> None:
     play(scenario, one_node())
 
 
-def test_nobody_waits_long() -> None:
+def test_the_delay_is_short() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         first, second = await request(db, 10), await request(db, 1)
@@ -78,7 +78,7 @@ def test_nobody_waits_long() -> None:
     play(scenario, one_node())
 
 
-def test_the_last_answer_ends_the_waiting() -> None:
+def test_the_last_answer_ends_the_delay() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.nodes["n1"].latency_s = GATHER_S_MAX / 10
         await db.connect()
@@ -92,7 +92,7 @@ def test_the_last_answer_ends_the_waiting() -> None:
     play(scenario, one_node())
 
 
-def test_what_is_stuck_is_no_reason_to_wait() -> None:
+def test_stuck_requests_cause_no_delay() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         cluster.nodes["n1"].before = [lambda call: None] * 4
@@ -106,7 +106,7 @@ def test_what_is_stuck_is_no_reason_to_wait() -> None:
     play(scenario, one_node())
 
 
-def test_a_lost_node_takes_no_one_waiting_with_it() -> None:
+def test_delayed_requests_survive_the_loss_of_their_node() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.connect()
         await asyncio.gather(*(db.get(f"key:{number}") for number in range(20)))

@@ -1,4 +1,4 @@
-"""One alarm clock for all deadlines."""
+"""One timer for all deadlines."""
 
 import asyncio
 import itertools
@@ -9,7 +9,7 @@ from tests.client.virtual_time import VirtualLoop, now, run
 
 
 def watch(deadlines: list[float]) -> tuple[DeadlineTimer, list[float]]:
-    """An alarm that keeps an eye on these instants, and when it went off."""
+    """Return a timer for these deadlines, and the times at which it fired."""
     loop, seen = asyncio.get_running_loop(), list[float]()
 
     def sweep(instant: float) -> float | None:
@@ -20,7 +20,7 @@ def watch(deadlines: list[float]) -> tuple[DeadlineTimer, list[float]]:
     return DeadlineTimer(loop, loop.time, sweep), seen
 
 
-def test_it_goes_off_in_time_and_then_rests() -> None:
+def test_the_timer_fires_in_time_and_then_stops() -> None:
     async def scenario() -> None:
         began = now()
         alarm, seen = watch([began + 0.1, began + 0.6])
@@ -32,7 +32,7 @@ def test_it_goes_off_in_time_and_then_rests() -> None:
     run(scenario())
 
 
-def test_a_nearer_deadline_moves_it_and_a_later_one_does_not() -> None:
+def test_an_earlier_deadline_moves_the_timer_and_a_later_one_does_not() -> None:
     async def scenario() -> None:
         began = now()
         alarm, seen = watch([began + 5])
@@ -46,7 +46,7 @@ def test_a_nearer_deadline_moves_it_and_a_later_one_does_not() -> None:
     run(scenario())
 
 
-def test_it_does_not_ring_without_pause_nor_rest_for_long() -> None:
+def test_the_timer_has_a_minimum_and_a_maximum_interval() -> None:
     async def scenario() -> None:
         began = now()
         alarm, seen = watch([began + 100])
@@ -63,7 +63,7 @@ def test_it_does_not_ring_without_pause_nor_rest_for_long() -> None:
     run(scenario())
 
 
-def test_after_a_stop_of_the_process_it_waits_a_little() -> None:
+def test_the_timer_waits_briefly_after_the_process_was_stopped() -> None:
     async def scenario() -> None:
         alarm, seen = watch([now() + 0.2])
         alarm.wake_by(now() + 0.2)

@@ -1,4 +1,4 @@
-"""Failures on the way: retries are exact, deadlines hold, nobody is left waiting, nothing happens twice."""
+"""Failures of requests: retries are exact, deadlines hold, every call completes, and no write is applied twice."""
 
 import asyncio
 from collections.abc import Callable
@@ -41,13 +41,13 @@ from tests.client.virtual_time import VirtualLoop, now, run, turns
 
 
 def settled(db: AsyncClient) -> bool:
-    """Nothing is under way, and all room was given back."""
+    """Return whether nothing is in flight and the in-flight limit is fully released."""
     limit = db._dispatcher.in_flight_limit
     return not db._dispatcher._pending and (limit.operations_free, limit.bytes_free) == (10_000, 64 << 20)
 
 
 def happened_and_lost(cluster: FakeCluster, name: str) -> Callable[[pb.Call], Answer | bool]:
-    """The node does what the call says, then its link breaks: the answer never arrives."""
+    """The node applies the call, then its connection breaks before the answer is sent."""
 
     def serve(call: pb.Call) -> Answer:
         cluster.execute(cluster.nodes[name], cluster.groups[call.group], call)
@@ -61,7 +61,7 @@ def happened_and_lost(cluster: FakeCluster, name: str) -> Callable[[pb.Call], An
 @pytest.mark.parametrize(
     "error", [NoLeader(), NotReady(), StorageFull(), QuorumNotMet(), OutcomeUnknown(), Overloaded(retry_after_ms=20)]
 )
-def test_what_passes_is_waited_for(error: KvError) -> None:
+def test_transient_errors_are_retried(error: KvError) -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.leader_of(b"a").before = [lambda call: error]
@@ -132,8 +132,8 @@ def test_a_client_follows_the_leader() -> None:
     play(scenario)
 
 
-def test_whoever_served_it_is_asked_next_time() -> None:
-    """A node that forwards saves the redirection; the receipt tells where to go straight."""
+def test_the_node_that_served_a_request_gets_the_next_one() -> None:
+    """A node that forwards saves a redirection; the receipt names the node for later requests."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
@@ -149,7 +149,7 @@ def test_whoever_served_it_is_asked_next_time() -> None:
     play(scenario)
 
 
-def test_a_published_leader_is_asked_without_waiting_for_the_old_one() -> None:
+def test_a_published_leader_is_used_without_waiting_for_the_old_one() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))  # connects to all nodes
         group = cluster.group_of(b"a")
@@ -167,8 +167,8 @@ def test_a_published_leader_is_asked_without_waiting_for_the_old_one() -> None:
 
 
 @pytest.mark.parametrize("told_by", ["ring", "receipt"])
-def test_a_request_passed_on_to_a_dead_leader_is_asked_for_again(told_by: str) -> None:
-    """The old leader is dead; a follower took the write and passed it on to it. Then that follower leads."""
+def test_a_request_forwarded_to_a_dead_leader_is_sent_again(told_by: str) -> None:
+    """The old leader is dead, and a follower has forwarded the write to it. Then that follower becomes leader."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
@@ -192,7 +192,7 @@ def test_a_request_passed_on_to_a_dead_leader_is_asked_for_again(told_by: str) -
     play(scenario)
 
 
-def test_what_the_old_leader_says_too_late_does_not_count() -> None:
+def test_a_late_reply_of_the_old_leader_is_ignored() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
         group = cluster.group_of(b"a")
@@ -227,8 +227,8 @@ def test_waiting_ends_when_a_leader_is_published() -> None:
     play(scenario)
 
 
-def test_a_silent_node_is_left_for_another() -> None:
-    """A stopped process keeps its connections: nothing breaks, nothing is answered, and nobody publishes anything."""
+def test_an_unresponsive_node_is_replaced_by_another() -> None:
+    """A stopped process keeps its connections: they do not break, nothing is answered, and no ring is published."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
@@ -246,8 +246,8 @@ def test_a_silent_node_is_left_for_another() -> None:
     play(scenario)
 
 
-def test_a_leader_that_only_we_cannot_reach_costs_time_once() -> None:
-    """The others reach it and pass on what it is asked. Trying it again takes two seconds: nobody waits for them."""
+def test_a_leader_that_only_the_client_cannot_reach_delays_one_request() -> None:
+    """Other nodes reach it and forward requests. A reconnect takes two seconds, and no request waits for it."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
@@ -274,7 +274,7 @@ def test_a_leader_that_only_we_cannot_reach_costs_time_once() -> None:
     play(scenario)
 
 
-def test_a_silent_node_is_trusted_again_when_it_speaks() -> None:
+def test_an_unresponsive_node_is_used_again_when_it_responds() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         old = cluster.leader_of(b"a")
@@ -291,7 +291,7 @@ def test_a_silent_node_is_trusted_again_when_it_speaks() -> None:
     play(scenario)
 
 
-def test_a_silent_node_whose_link_breaks_is_connected_to_again() -> None:
+def test_an_unresponsive_node_whose_connection_breaks_is_reconnected() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         node = cluster.nodes["n1"]
@@ -305,7 +305,7 @@ def test_a_silent_node_whose_link_breaks_is_connected_to_again() -> None:
     play(scenario, FakeCluster(nodes=1))
 
 
-def test_a_single_silent_node_is_waited_for() -> None:
+def test_the_client_waits_for_a_single_unresponsive_node() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         node = cluster.leader_of(b"a")
@@ -349,7 +349,7 @@ def test_a_node_that_comes_back_is_used_again() -> None:
 # Deadlines.
 
 
-def test_a_deadline_on_the_way_leaves_doubt_and_names_the_operation() -> None:
+def test_a_deadline_in_flight_gives_an_unknown_outcome_with_the_operation_id() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         for node in cluster.nodes.values():
@@ -367,7 +367,7 @@ def test_a_deadline_on_the_way_leaves_doubt_and_names_the_operation() -> None:
     play(scenario)
 
 
-def test_each_operation_of_a_parcel_has_its_own_deadline() -> None:
+def test_each_operation_of_a_batch_has_its_own_deadline() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.leader_of(b"a").latency_s = 0.3
@@ -399,7 +399,7 @@ def test_the_call_carries_what_is_left_of_the_deadline() -> None:
     play(scenario)
 
 
-def test_what_was_never_sent_ends_with_the_reason_and_no_doubt() -> None:
+def test_an_unsent_write_fails_definitely_with_the_reason() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         for node in cluster.nodes.values():
@@ -412,8 +412,8 @@ def test_what_was_never_sent_ends_with_the_reason_and_no_doubt() -> None:
     play(scenario)
 
 
-def test_who_still_talks_to_us_is_asked_what_is_wrong_before_the_dead() -> None:
-    """All but one node are dead: the error is that one's, not that others refuse connections."""
+def test_the_error_of_a_live_node_takes_precedence_over_dead_nodes() -> None:
+    """All nodes but one are dead. The error is that of the live node, not a refused connection."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.put(f"warm:{i}", b"") for i in range(20)))
@@ -428,8 +428,8 @@ def test_who_still_talks_to_us_is_asked_what_is_wrong_before_the_dead() -> None:
     play(scenario)
 
 
-def test_an_end_without_doubt_is_not_claimed_after_a_lost_answer() -> None:
-    """The first try happened and its answer was lost; all later tries are definitely refused."""
+def test_a_failure_is_not_definite_after_a_lost_answer() -> None:
+    """The first attempt was applied and its answer was lost; all later attempts are definitely refused."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
@@ -447,7 +447,7 @@ def test_an_end_without_doubt_is_not_claimed_after_a_lost_answer() -> None:
     play(scenario)
 
 
-def test_an_expired_operation_id_leaves_doubt() -> None:
+def test_an_expired_operation_id_gives_an_unknown_outcome() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.leader_of(b"a").before = [lambda call: OperationExpired()]
@@ -458,8 +458,8 @@ def test_an_expired_operation_id_leaves_doubt() -> None:
     play(scenario)
 
 
-def test_a_write_is_not_sent_again_when_nodes_may_have_forgotten_it() -> None:
-    """Whatever the deadline is: a node that forgot the first try would do it a second time."""
+def test_a_write_is_not_sent_again_after_the_outcome_window() -> None:
+    """This holds for any deadline: a node without a record of the first attempt would apply the write again."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
@@ -474,7 +474,7 @@ def test_a_write_is_not_sent_again_when_nodes_may_have_forgotten_it() -> None:
     play(scenario)
 
 
-def test_a_deadline_named_by_the_node_is_final() -> None:
+def test_a_deadline_error_of_the_node_is_final() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.leader_of(b"a").before = [lambda call: DeadlineExceeded("too late")]
@@ -485,7 +485,7 @@ def test_a_deadline_named_by_the_node_is_final() -> None:
     play(scenario)
 
 
-def test_answers_that_came_while_we_were_stopped_count() -> None:
+def test_answers_that_arrived_while_the_process_was_stopped_count() -> None:
     """A stopped process (or a suspended machine) wakes up after all deadlines, with the answers in its sockets."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
@@ -504,7 +504,7 @@ def test_answers_that_came_while_we_were_stopped_count() -> None:
 # Overload.
 
 
-def test_what_is_outstanding_is_bounded() -> None:
+def test_outstanding_operations_are_bounded() -> None:
     async def scenario() -> None:
         cluster = FakeCluster()
         async with client_of(cluster, operations_max=50) as db:
@@ -525,7 +525,7 @@ def test_what_is_outstanding_is_bounded() -> None:
     run(scenario())
 
 
-def test_who_waits_for_room_has_a_deadline_too() -> None:
+def test_the_deadline_applies_while_waiting_for_the_in_flight_limit() -> None:
     async def scenario() -> None:
         cluster = FakeCluster()
         async with client_of(cluster, operations_max=1) as db:
@@ -543,7 +543,7 @@ def test_who_waits_for_room_has_a_deadline_too() -> None:
     run(scenario())
 
 
-def test_an_overloaded_node_is_left_alone_for_as_long_as_it_says() -> None:
+def test_an_overloaded_node_gets_no_requests_for_the_time_that_it_names() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         times: list[float] = []
@@ -563,7 +563,7 @@ def test_an_overloaded_node_is_left_alone_for_as_long_as_it_says() -> None:
 # Cancellation and closing.
 
 
-def test_who_is_cancelled_before_sending_is_not_sent() -> None:
+def test_an_operation_cancelled_before_sending_is_not_sent() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         tasks = [asyncio.create_task(db.put(f"a{i}", b"x")) for i in range(10)]
@@ -606,8 +606,8 @@ def test_a_write_that_is_retried_without_its_neighbours_keeps_its_number() -> No
     play(scenario, cluster)
 
 
-def test_who_expires_unsent_has_a_number_that_nobody_else_gets() -> None:
-    """The error names the operation, and whoever comes later travels under numbers of their own."""
+def test_the_number_of_an_operation_that_expired_unsent_is_not_reused() -> None:
+    """The error names the operation, so later operations get other numbers."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
@@ -629,7 +629,7 @@ def test_who_expires_unsent_has_a_number_that_nobody_else_gets() -> None:
     play(scenario)
 
 
-def test_who_is_cancelled_on_the_way_does_not_disturb_the_others() -> None:
+def test_an_operation_cancelled_in_flight_does_not_affect_the_others() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         tasks = [asyncio.create_task(db.put(f"a{i}", b"%d" % i)) for i in range(10)]
@@ -656,7 +656,7 @@ def test_asyncio_timeout_works_too() -> None:
     play(scenario)
 
 
-def test_closing_tells_everybody_the_truth() -> None:
+def test_closing_fails_each_operation_with_the_right_outcome() -> None:
     async def scenario() -> None:
         cluster = FakeCluster()
         async with client_of(cluster, operations_max=2) as db:
@@ -742,7 +742,7 @@ def test_a_cluster_that_is_just_starting_is_waited_for() -> None:
     play(scenario)
 
 
-def test_nobody_there() -> None:
+def test_no_node_is_reachable() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.up = False
@@ -760,7 +760,7 @@ def test_nobody_there() -> None:
 
 
 @pytest.mark.parametrize("refusal", [WrongCluster("other"), WrongTimeline("restored")])
-def test_a_refusal_of_all_is_told_at_once(refusal: KvError) -> None:
+def test_a_refusal_by_all_nodes_is_raised_at_once(refusal: KvError) -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.refusal = refusal
@@ -772,7 +772,7 @@ def test_a_refusal_of_all_is_told_at_once(refusal: KvError) -> None:
     play(scenario)
 
 
-def test_a_refusal_of_one_is_not_the_end() -> None:
+def test_a_refusal_by_one_node_is_not_final() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         cluster.nodes["n2"].refusal = WrongCluster("other")
         await db.connect()
@@ -813,7 +813,7 @@ def test_a_client_belongs_to_one_event_loop() -> None:
 # Odd answers.
 
 
-def test_a_malformed_answer_leaves_doubt() -> None:
+def test_a_malformed_answer_gives_an_unknown_outcome() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         for wrong in (pb.Reply(results=b"\xc1"), pb.Reply(results=b"\x90"), pb.Reply(versions=b"\x90"), pb.Reply()):
@@ -828,7 +828,7 @@ def test_a_malformed_answer_leaves_doubt() -> None:
     play(scenario)
 
 
-def test_an_error_of_a_newer_node_leaves_doubt() -> None:
+def test_an_error_of_a_newer_node_gives_an_unknown_outcome() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         failure = pb.Failure(code="InventedLater", message="words", definite=True, facts=b"\xc1")
@@ -840,7 +840,7 @@ def test_an_error_of_a_newer_node_leaves_doubt() -> None:
     play(scenario)
 
 
-def test_what_ends_every_session_is_not_repeated_for_ever() -> None:
+def test_a_call_that_breaks_every_session_is_not_retried_for_ever() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         node = cluster.leader_of(b"a")
@@ -863,7 +863,7 @@ def test_what_ends_every_session_is_not_repeated_for_ever() -> None:
     play(scenario)
 
 
-def test_a_single_node_that_ended_a_session_in_anger_is_come_back_to() -> None:
+def test_a_single_node_that_ended_a_session_with_an_error_is_reconnected() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.nodes["n1"].links[0].break_off(RequestTooLarge("too large"))
@@ -872,7 +872,7 @@ def test_a_single_node_that_ended_a_session_in_anger_is_come_back_to() -> None:
     play(scenario, FakeCluster(nodes=1))
 
 
-def test_a_session_that_broke_under_too_large_an_answer_is_begun_again_with_less() -> None:
+def test_a_session_that_broke_on_a_large_answer_restarts_with_smaller_calls() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         keys = cluster.keys_of_group(1, 16)
         for key in keys:
@@ -892,7 +892,7 @@ def test_a_session_that_broke_under_too_large_an_answer_is_begun_again_with_less
     play(scenario)
 
 
-def test_a_node_that_stops_says_so_and_its_calls_go_elsewhere() -> None:
+def test_calls_of_a_stopping_node_go_to_another_node() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         group = cluster.group_of(b"a")
@@ -910,7 +910,7 @@ def test_a_node_that_stops_says_so_and_its_calls_go_elsewhere() -> None:
     play(scenario)
 
 
-def test_an_answer_too_large_is_asked_for_in_halves() -> None:
+def test_a_call_with_too_large_an_answer_is_split_in_halves() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         keys = cluster.keys_of_group(1, 16)
         for key in keys:
@@ -928,7 +928,7 @@ def test_an_answer_too_large_is_asked_for_in_halves() -> None:
     play(scenario)
 
 
-def test_a_client_that_has_read_nothing_yet_begins_with_few_at_once() -> None:
+def test_the_first_reads_of_a_client_use_small_batches() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await asyncio.gather(*(db.get(f"key:{i}") for i in range(400)))
         first = cluster.nodes["n1"].requests[0]
@@ -940,7 +940,7 @@ def test_a_client_that_has_read_nothing_yet_begins_with_few_at_once() -> None:
     play(scenario, FakeCluster(nodes=1))
 
 
-def test_large_values_are_asked_for_a_few_at_a_time() -> None:
+def test_large_values_are_read_in_small_batches() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         keys = cluster.keys_of_group(1, 40)
         large = b"x" * (1 << 20)
@@ -955,7 +955,7 @@ def test_large_values_are_asked_for_a_few_at_a_time() -> None:
     play(scenario)
 
 
-def test_a_ring_that_is_old_is_fetched_anew() -> None:
+def test_an_outdated_ring_is_fetched_again() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         carts = db.keyspace("carts")
         with pytest.raises(UnknownKeyspace, match="known: default"):
@@ -979,8 +979,8 @@ def test_a_ring_that_is_old_is_fetched_anew() -> None:
 
 @settings(max_examples=60)
 @given(st.integers(0, 2**32))
-def test_on_a_bad_day_every_write_happens_at_most_once_and_is_told_truly(seed: int) -> None:
-    """Random faults; afterwards the store, the answers and the clients' beliefs must agree."""
+def test_under_random_faults_every_write_is_applied_at_most_once_and_reported_correctly(seed: int) -> None:
+    """Afterwards the store, the answers of nodes and the results of the client must agree."""
     rng = Random(seed)
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:

@@ -1,4 +1,4 @@
-"""Clients in forked processes: they connect anew, and leave alone what is their parent's."""
+"""Clients in forked processes: they connect anew, and do not touch the parent's connections."""
 
 import os
 import subprocess
@@ -36,7 +36,7 @@ FORKING = """
 
 
 def output(program: str, argument: object, **environment: str) -> list[str]:
-    """What Python text prints; it ends well, in time, and without a word to stderr but Python's own about forks."""
+    """Run a program and return its output. It must succeed in time, with no errors but Python's warning about forks."""
     command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", dedent(FORKING) + dedent(program)]
     ended = subprocess.run(
         [*command, str(argument)], cwd=ROOT, env=os.environ | environment, capture_output=True, text=True, timeout=60
@@ -64,7 +64,7 @@ def test_a_client_and_its_views_connect_anew_in_a_child(setting: str) -> None:
     assert len(writers) == 4 and len({client for client, _ in writers}) == 2, "processes share no operation ids"
 
 
-def test_what_was_begun_before_a_fork_stays_the_parents() -> None:
+def test_work_begun_before_a_fork_belongs_to_the_parent() -> None:
     """Locks, transactions and scans."""
     program = """
         db = kvstore.Client(sys.argv[1], timeout=30)
@@ -89,7 +89,7 @@ def test_what_was_begun_before_a_fork_stays_the_parents() -> None:
     ]  # fmt: skip
 
 
-def test_a_watch_goes_on_in_both_processes() -> None:
+def test_a_watch_continues_in_both_processes() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, FeedCluster)
         async with db.watch() as events:
@@ -102,7 +102,7 @@ def test_a_watch_goes_on_in_both_processes() -> None:
     play(scenario, FeedCluster())
 
 
-def test_an_embedded_database_says_at_once_that_it_is_the_parents(tmp_path: Path) -> None:
+def test_an_embedded_database_refuses_calls_in_a_child_at_once(tmp_path: Path) -> None:
     program = """
         import time
         db = kvstore.open(sys.argv[1])

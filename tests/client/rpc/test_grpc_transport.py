@@ -1,4 +1,4 @@
-"""GrpcLink against a real gRPC server in this process."""
+"""GrpcTransport against a real gRPC server in this process."""
 
 import asyncio
 import socket
@@ -39,7 +39,7 @@ def transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
 
 
 class RecordingListener:
-    """A listener that remembers."""
+    """A listener that records its events."""
 
     def __init__(self) -> None:
         self.replies: asyncio.Queue[pb.SessionReply] = asyncio.Queue()
@@ -65,7 +65,7 @@ def unused_port() -> int:
 
 @asynccontextmanager
 async def swallowing(address: str) -> AsyncIterator[tuple[str, asyncio.Event]]:
-    """Another address of that node, and what makes it swallow everything."""
+    """Yield a proxy address of that node, and a switch that makes the proxy drop everything."""
     vanished = asyncio.Event()
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -107,7 +107,7 @@ async def test_a_whole_client_over_grpc() -> None:
         await db.drop_keyspace("larger")
 
 
-async def test_the_talk_of_a_link() -> None:
+async def test_the_messages_of_a_session() -> None:
     cluster = FakeCluster(nodes=1)
     async with serving(cluster):
         transport, received = GrpcTransport(cluster.addresses[0]), RecordingListener()
@@ -135,8 +135,8 @@ async def test_the_talk_of_a_link() -> None:
         assert repr(transport).endswith("(closed)>")
 
 
-async def test_who_only_listens_notices_that_a_node_vanished(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also after it has listened for long: nothing breaks the connection, and nothing comes any more."""
+async def test_an_idle_session_detects_that_a_node_vanished(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also after a long idle time: the connection does not break, and nothing arrives any more."""
     often = {"grpc.keepalive_time_ms": 100, "grpc.http2.ping_timeout_ms": 1_000}
     monkeypatch.setattr(
         grpc_transport, "OPTIONS", [(name, often.get(name, value)) for name, value in grpc_transport.OPTIONS]
@@ -154,7 +154,7 @@ async def test_who_only_listens_notices_that_a_node_vanished(monkeypatch: pytest
             assert isinstance(await received.lost, NotConnected)
 
 
-async def test_nobody_listens_there() -> None:
+async def test_a_closed_port() -> None:
     transport, received = GrpcTransport(f"127.0.0.1:{unused_port()}"), RecordingListener()
     transport.open(pb.SessionHello(), received)
     assert isinstance(await received.lost, NotConnected)
@@ -189,8 +189,8 @@ async def test_a_refusal_reaches_the_caller() -> None:
             await db.connect()
 
 
-async def test_what_was_asked_of_nobody_was_not_done() -> None:
-    """A node that is gone is noticed by whoever asks it first; gRPC then has no connection to send on."""
+async def test_a_request_without_a_connection_fails_definitely() -> None:
+    """The first request detects that the node is gone; gRPC then has no connection for later ones."""
     transport, received = GrpcTransport(f"127.0.0.1:{unused_port()}"), RecordingListener()
     transport.open(pb.SessionHello(), received)
     with pytest.raises(NotConnected) as caught:
@@ -199,8 +199,8 @@ async def test_what_was_asked_of_nobody_was_not_done() -> None:
     await transport.close()
 
 
-async def test_a_link_that_is_closed_cancels_nobody() -> None:
-    """gRPC cancels the calls of a channel that is closed. Whoever asked was not cancelled: the link was lost."""
+async def test_closing_a_transport_cancels_no_caller() -> None:
+    """gRPC cancels the calls of a closed channel. The caller gets a connection error, not a cancellation."""
     async with serving(FakeCluster()) as servicers:
         servicer = next(iter(servicers.values()))
         transport, received = GrpcTransport(servicer.node.address), RecordingListener()
@@ -261,7 +261,7 @@ def broken(code: grpc.StatusCode, details: str = "words", failure: bytes | None 
     return grpc.aio.AioRpcError(code, grpc.aio.Metadata(), metadata, details)
 
 
-def test_what_grpc_says_is_told_in_our_words() -> None:
+def test_grpc_errors_are_translated() -> None:
     named = pb.Failure(code="NoLeader", message="p01").SerializeToString()
     assert str(session_error(broken(grpc.StatusCode.UNKNOWN, failure=named), "h")) == "p01"
     assert isinstance(session_error(broken(grpc.StatusCode.UNAVAILABLE, failure=b"\xff"), "h"), NotConnected)

@@ -1,4 +1,4 @@
-"""What is outstanding is bounded, and nobody is forgotten in the line."""
+"""The in-flight limit bounds outstanding operations, and serves every waiter."""
 
 import asyncio
 from math import inf
@@ -17,7 +17,7 @@ async def queue(limit: InFlightLimit, operations: int = 1, size: int = 1, deadli
         await limit.acquire(operations, size, deadline, asyncio.get_running_loop())
 
 
-def test_who_does_not_fit_waits_in_line() -> None:
+def test_an_operation_over_the_limit_waits() -> None:
     async def scenario() -> None:
         limit, done = InFlightLimit(2, 100), []
 
@@ -38,7 +38,7 @@ def test_who_does_not_fit_waits_in_line() -> None:
     run(scenario())
 
 
-def test_newcomers_do_not_overtake_the_line() -> None:
+def test_new_operations_do_not_overtake_waiting_ones() -> None:
     async def scenario() -> None:
         limit = InFlightLimit(10, 100)
         assert limit.try_acquire(1, 60)
@@ -51,7 +51,7 @@ def test_newcomers_do_not_overtake_the_line() -> None:
     run(scenario())
 
 
-def test_what_is_larger_than_everything_goes_alone() -> None:
+def test_an_operation_larger_than_the_limit_runs_alone() -> None:
     async def scenario() -> None:
         limit = InFlightLimit(10, 100)
         assert limit.try_acquire(1, 1000)
@@ -62,7 +62,7 @@ def test_what_is_larger_than_everything_goes_alone() -> None:
     run(scenario())
 
 
-def test_somebody_who_leaves_the_line_does_not_block_it() -> None:
+def test_a_cancelled_waiter_does_not_block_the_queue() -> None:
     async def scenario() -> None:
         limit = InFlightLimit(1, 100)
         await queue(limit)
@@ -77,7 +77,7 @@ def test_somebody_who_leaves_the_line_does_not_block_it() -> None:
     run(scenario())
 
 
-def test_room_given_to_somebody_who_is_just_cancelled_is_not_lost() -> None:
+def test_capacity_granted_to_a_cancelled_waiter_is_released() -> None:
     async def scenario() -> None:
         limit = InFlightLimit(1, 100)
         await queue(limit)
@@ -91,7 +91,7 @@ def test_room_given_to_somebody_who_is_just_cancelled_is_not_lost() -> None:
     run(scenario())
 
 
-def test_deadlines_and_the_end() -> None:
+def test_deadlines_and_closing() -> None:
     async def scenario() -> None:
         limit = InFlightLimit(1, 100)
         await queue(limit)
@@ -112,7 +112,7 @@ def test_deadlines_and_the_end() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(1, 4), st.integers(1, 60), st.booleans()), max_size=40))
-def test_whatever_happens_the_books_balance(users: list[tuple[int, int, bool]]) -> None:
+def test_acquired_and_released_capacity_always_match(users: list[tuple[int, int, bool]]) -> None:
     async def scenario() -> None:
         limit = InFlightLimit(5, 100)
 

@@ -1,4 +1,4 @@
-"""Names for writes."""
+"""Operation ids of writes."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,5 @@
-"""Nodes that do not answer: others are asked long before the deadline, nothing happens twice, and nobody is flooded."""
+"""Unresponsive nodes: requests go to others long before the deadline, are applied once, and do not flood the cluster.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -17,11 +18,11 @@ from tests.client.fake_leaderless import LeaderlessCluster
 from tests.client.virtual_time import now
 
 NOTICED_S = TIMEOUT_S_MIN + 0.05
-"""By then a silent replica has been left for another one, which has answered."""
+"""By then the client has replaced an unresponsive replica by another one, which has answered."""
 
 
 def play(scenario: Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]], conflicts: str = "lww") -> None:
-    """Where any replica serves."""
+    """A keyspace in which any replica serves requests."""
 
     async def with_cluster(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, LeaderlessCluster)
@@ -30,7 +31,7 @@ def play(scenario: Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]], c
     virtual_client.play(with_cluster, LeaderlessCluster(conflicts))
 
 
-def test_a_silent_coordinator_is_left_for_another_replica_at_once() -> None:
+def test_an_unresponsive_coordinator_is_replaced_at_once() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.coordinator_of(b"a").paused = True
@@ -46,7 +47,7 @@ def test_a_silent_coordinator_is_left_for_another_replica_at_once() -> None:
     play(scenario)
 
 
-def test_who_speaks_again_is_trusted_again_though_nothing_was_asked() -> None:
+def test_a_node_is_used_again_after_any_message_from_it() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         first = cluster.coordinator_of(b"a")
@@ -61,8 +62,8 @@ def test_who_speaks_again_is_trusted_again_though_nothing_was_asked() -> None:
     play(scenario)
 
 
-def test_the_first_answer_counts_even_from_who_was_given_up() -> None:
-    """And even if somebody who travelled in the same call has left since."""
+def test_the_first_answer_counts_even_from_a_node_that_timed_out() -> None:
+    """This holds even if another operation of the same call was cancelled meanwhile."""
 
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
@@ -79,8 +80,8 @@ def test_the_first_answer_counts_even_from_who_was_given_up() -> None:
     play(scenario)
 
 
-def test_a_write_that_others_were_asked_for_too_is_told_to_be_repeated() -> None:
-    """Also if the first one answers: both may have written it, and where nobody leads these are two siblings."""
+def test_a_write_that_was_sent_to_several_nodes_is_reported_as_repeated() -> None:
+    """Also if the first node answers: both may have applied it, which gives two siblings in leaderless mode."""
 
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         assert not (await db.write("a", b"0")).receipt.repeated
@@ -94,7 +95,7 @@ def test_a_write_that_others_were_asked_for_too_is_told_to_be_repeated() -> None
     play(scenario)
 
 
-def test_a_counter_without_a_leader_is_never_asked_to_count_twice() -> None:
+def test_a_leaderless_counter_update_is_never_sent_twice() -> None:
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.counter("a").add()
         cluster.coordinator_of(b"a").paused = True
@@ -108,8 +109,8 @@ def test_a_counter_without_a_leader_is_never_asked_to_count_twice() -> None:
     play(scenario, "crdt:counter")
 
 
-def test_what_a_node_never_took_goes_elsewhere() -> None:
-    """A stopped process accepts connections, and never says welcome."""
+def test_a_request_that_a_node_never_accepted_goes_to_another_node() -> None:
+    """A stopped process accepts connections, and never sends a welcome."""
 
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         first = cluster.coordinator_of(b"a")
@@ -122,7 +123,7 @@ def test_what_a_node_never_took_goes_elsewhere() -> None:
     play(scenario, "crdt:counter")
 
 
-def test_a_call_that_got_lost_is_asked_again_though_its_node_speaks() -> None:
+def test_a_lost_call_is_sent_again_although_its_node_responds() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         leader = cluster.leader_of(b"a")
@@ -138,8 +139,8 @@ def test_a_call_that_got_lost_is_asked_again_though_its_node_speaks() -> None:
     virtual_client.play(scenario)
 
 
-def test_where_everybody_is_slow_hardly_anything_is_asked_twice() -> None:
-    """Nodes get slower all the time: whatever was learned about them is too little."""
+def test_few_requests_are_repeated_if_all_nodes_are_slow() -> None:
+    """Nodes keep getting slower, so the latency estimate is always too low."""
 
     async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")

@@ -1,4 +1,4 @@
-"""What may be tried again, and when: pure."""
+"""The retry policy: which errors are retried, and when."""
 
 from random import Random
 
@@ -38,7 +38,7 @@ from kvstore.core.errors import (
 
 KINDS = [BY_CODE[code] for code in sorted(BY_CODE)]
 FINAL = (DeadlineExceeded, TransactionConflict)
-"""There is no time left; there is nothing left that is still as it was read."""
+"""Errors that are final because time is up, or because what was read has changed."""
 
 
 def verdict(
@@ -55,12 +55,12 @@ def verdict(
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.retryable and kind not in FINAL])
-def test_whatever_is_retryable_is_tried_again(kind: type[KvError]) -> None:
+def test_retryable_errors_are_retried(kind: type[KvError]) -> None:
     assert isinstance(verdict(kind()), Retry)
 
 
 @pytest.mark.parametrize("kind", [*FINAL, *(kind for kind in KINDS if not kind.retryable)])
-def test_whatever_is_not_is_told_at_once(kind: type[KvError]) -> None:
+def test_other_errors_are_raised_at_once(kind: type[KvError]) -> None:
     error = kind("words")
     assert verdict(error) == Fail(error)
 
@@ -83,18 +83,18 @@ def test_waiting_grows() -> None:
     assert mean == sorted(mean) and mean[-1] == pytest.approx(DELAY_S_MAX / 2, rel=0.2)
 
 
-def test_no_time_left_is_the_end() -> None:
+def test_nothing_is_retried_without_time_left() -> None:
     error = NoLeader()
     assert verdict(error, left_s=DELAY_S_FIRST / 2) == Fail(error)
 
 
-def test_who_knows_that_nothing_was_done_does_not_risk_a_try_without_an_answer() -> None:
+def test_a_definite_failure_is_not_retried_if_no_answer_can_arrive_in_time() -> None:
     error = QuorumUnreachable(needed=2, got=1, replicas="n1")
     assert isinstance(verdict(error, left_s=ATTEMPT_S_MIN), Retry)
     assert verdict(error, left_s=ATTEMPT_S_MIN * 0.99) == Fail(error)
 
 
-def test_who_is_missing_says_more_than_that_it_cannot_be_reached() -> None:
+def test_the_error_that_names_missing_replicas_is_preferred_to_a_connection_error() -> None:
     missing, refused = QuorumUnreachable(needed=2, got=1, replicas="n1"), NotConnected("connection refused")
     assert more_informative(missing, refused) is missing
     assert more_informative(refused, missing) is missing
@@ -103,13 +103,13 @@ def test_who_is_missing_says_more_than_that_it_cannot_be_reached() -> None:
     assert more_informative(missing, changed) is changed and more_informative(changed, refused) is changed
 
 
-def test_overloaded_waits_as_long_as_it_was_told() -> None:
+def test_overloaded_waits_for_the_time_that_the_node_names() -> None:
     for seed in range(50):
         again = verdict(Overloaded(retry_after_ms=200), seed=seed)
         assert isinstance(again, Retry) and 0.2 <= again.wait_s <= 0.25
 
 
-def test_overloaded_beyond_the_deadline_is_told_at_once() -> None:
+def test_overloaded_beyond_the_deadline_is_raised_at_once() -> None:
     error = Overloaded(retry_after_ms=200)
     assert verdict(error, left_s=0.1) == Fail(error)
 
@@ -121,21 +121,21 @@ def test_a_redirection_is_followed_at_once_but_not_for_ever() -> None:
     assert isinstance(looping, Retry) and looping.wait_s > 0
 
 
-def test_a_node_that_names_itself_or_nobody_is_waited_for() -> None:
+def test_a_redirection_to_the_same_node_or_to_none_waits() -> None:
     for leader in ("n1", "", None):
         again = verdict(NotLeader(leader=leader), requested="n1")
         assert isinstance(again, Retry) and again.wait_s > 0
 
 
 @pytest.mark.parametrize("kind", [StorageFull, Corruption])
-def test_what_does_not_pass_by_itself_is_tried_three_times(kind: type[KvError]) -> None:
+def test_persistent_errors_are_tried_three_times(kind: type[KvError]) -> None:
     error = kind()
     assert isinstance(verdict(error, tries=2), Retry)
     assert verdict(error, tries=3) == Fail(error)
 
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind.definite])
-def test_a_definite_end_says_nothing_about_an_earlier_try_that_got_lost(kind: type[KvError]) -> None:
+def test_a_definite_error_does_not_cover_an_earlier_lost_attempt(kind: type[KvError]) -> None:
     error = kind("words", key=b"k", operation="1-1")
     reported = as_unknown_outcome(error, maybe_applied=True)
     assert isinstance(reported, OutcomeUnknown) and reported.__cause__ is error
@@ -143,12 +143,12 @@ def test_a_definite_end_says_nothing_about_an_earlier_try_that_got_lost(kind: ty
     assert as_unknown_outcome(error, maybe_applied=False) is error
 
 
-def test_giving_up_is_honest() -> None:
+def test_giving_up_reports_whether_the_write_may_have_been_applied() -> None:
     ended = verdict(KeyTooLarge(size=1, limit=1), maybe_applied=True)
     assert isinstance(ended, Fail) and ended.error.maybe_applied
 
 
-def test_an_answer_that_will_not_come_leaves_doubt_about_a_write_only() -> None:
+def test_a_lost_answer_gives_an_unknown_outcome_only_for_writes() -> None:
     assert interrupted_error(True, "words", "n1").maybe_applied and interrupted_error(True, "words", "n1").retryable
     assert (
         not interrupted_error(False, "words", "n1").maybe_applied and interrupted_error(False, "words", "n1").retryable

@@ -1,4 +1,4 @@
-"""Which node to ask: pure, from rings and hints."""
+"""The choice of the node for a request, from rings and hints."""
 
 from collections import Counter
 from random import Random
@@ -35,7 +35,7 @@ def test_keys_go_where_the_cluster_puts_them(key: bytes, partitions: int) -> Non
     assert directory.route("k").group_of(key) == partition_of(key, partitions) + 10
 
 
-def test_the_leader_first_then_replicas_then_anybody() -> None:
+def test_the_order_is_leader_then_replicas_then_other_nodes() -> None:
     cluster = FakeCluster(nodes=5)
     directory = known(cluster)
     group = cluster.groups[1]
@@ -46,7 +46,7 @@ def test_the_leader_first_then_replicas_then_anybody() -> None:
     assert order(directory, 1, "n3", "n1") == ["n2", "n4", "n5", "n3", "n1"]
 
 
-def test_an_unknown_group_is_anybodys() -> None:
+def test_an_unknown_group_goes_to_any_node() -> None:
     assert sorted(order(known(FakeCluster()), 999)) == ["n1", "n2", "n3"]
 
 
@@ -57,7 +57,7 @@ def test_follower_reads_are_spread_over_the_replicas() -> None:
     assert all(set(nodes[:3]) == {"n1", "n2", "n3"} and set(nodes[3:]) == {"n4", "n5"} for nodes in requested)
 
 
-def test_clients_of_leaderless_keyspaces_ask_few_nodes_and_all_of_them_all() -> None:
+def test_each_leaderless_client_prefers_few_nodes_and_all_clients_use_all() -> None:
     ring = ring_pb2.Ring(epoch=1, cluster="c", timeline=1)
     names = [f"n{number}" for number in range(6)]
     for name in names:
@@ -86,7 +86,7 @@ def test_hints_are_kept_and_replaced() -> None:
     assert not directory.set_leader(999, "n1")
 
 
-def test_a_ring_tells_what_moved() -> None:
+def test_a_ring_update_reports_what_moved() -> None:
     cluster = FakeCluster()
     directory = known(cluster)
     cluster.groups[2].leader = "n3"
@@ -104,7 +104,7 @@ def test_a_new_ring_keeps_hints_it_does_not_contradict() -> None:
     assert directory.leader_of(1) == "n3"
 
 
-def test_an_older_ring_teaches_nothing() -> None:
+def test_an_older_ring_is_ignored() -> None:
     cluster = FakeCluster()
     old = cluster.ring()
     cluster.add_keyspace("carts")
@@ -154,7 +154,7 @@ def test_other_clusters_and_timelines_are_refused() -> None:
         directory.update(cluster.ring())
 
 
-def test_where_and_partitions_are_for_people() -> None:
+def test_where_and_partitions_return_readable_records() -> None:
     directory = known(FakeCluster())
     where = directory.where("default", b"a")
     assert where.group == directory.route("default").group_of(b"a") and where.leader == "n3"
@@ -164,7 +164,7 @@ def test_where_and_partitions_are_for_people() -> None:
     assert str(partitions[1]) == "default p01 group=2 n2* n3 n1"
 
 
-def test_replicas_of_our_zone_are_asked_first_where_any_will_do() -> None:
+def test_replicas_in_the_zone_of_the_client_come_first() -> None:
     cluster = FakeCluster()
     notes = cluster.add_keyspace("notes")
     notes.mode = "multileader"

@@ -53,7 +53,7 @@ def test_a_range_scan_is_the_sorted_rest(keys: list[bytes], start: bytes, end: b
 
 
 @given(KEYS, st.integers(1, 5))
-def test_however_small_the_pages(keys: list[bytes], rows: int) -> None:
+def test_any_page_size_gives_the_same_result(keys: list[bytes], rows: int) -> None:
     """The node may cut a page wherever it likes."""
 
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
@@ -89,7 +89,7 @@ def test_pages_are_bounded_by_bytes_and_one_ahead() -> None:
     play(scenario)
 
 
-def test_keys_only_leaves_the_values_where_they_are() -> None:
+def test_keys_only_does_not_transfer_values() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         put(cluster, b"a", b"x" * 1000)
         assert [key async for key in db.scan(keys_only=True)] == [b"a"]
@@ -112,7 +112,7 @@ def test_a_scan_of_a_space_sees_only_its_keys_and_without_the_prefix() -> None:
     play(scenario)
 
 
-def test_scans_that_make_no_sense() -> None:
+def test_invalid_scans() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         with pytest.raises(InvalidRequest, match="either"):
             db.scan("a", start="b")
@@ -126,7 +126,7 @@ def test_scans_that_make_no_sense() -> None:
     play(scenario)
 
 
-def test_a_scan_goes_on_when_leaders_change() -> None:
+def test_a_scan_continues_when_leaders_change() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         for i in range(300):
             put(cluster, b"%03d" % i, b"x" * 50_000)

@@ -1,4 +1,4 @@
-"""Sessions in the client: what their requests demand, which answers they take, and the calls that make them."""
+"""Sessions in the client: the requirements of their requests, the answers that they accept, and their API."""
 
 import asyncio
 from concurrent.futures import Future
@@ -25,7 +25,7 @@ NEW = Versions({1: 2}, (Sibling(1, 2, 2, b"new"),))
 
 
 class Carts:
-    """A leaderless keyspace of three replicas; the test is the replicas."""
+    """A leaderless keyspace of three replicas, whose answers the test provides."""
 
     def __init__(self) -> None:
         partitions = [ring_pb2.RingPartition(group=4)]
@@ -34,7 +34,7 @@ class Carts:
         self.session = Session()
 
     def requested(self, tries: int = 0) -> tuple[Reads, int]:
-        """A read of one key, and how many replicas it asks."""
+        """Return a read of one key, and the number of replicas that it queries."""
         batch = Reads(self.route, self.route.groups[0], inf, ReadMode(session=self.session), full=False)
         batch.keys, batch.futures, batch.failed_attempts = [b"a"], [Future()], tries  # type: ignore[list-item]
         call = pb.Call()
@@ -48,7 +48,7 @@ class Carts:
         return batch.futures[0].result()
 
 
-def test_a_leaderless_read_asks_more_replicas_until_one_has_what_was_seen() -> None:
+def test_a_leaderless_read_queries_more_replicas_until_one_has_what_was_seen() -> None:
     carts = Carts()
     assert [carts.requested(tries)[1] for tries in range(4)] == [1, 2, 3, 1]
     assert carts.receive(NEW, 1) == NEW
@@ -58,8 +58,8 @@ def test_a_leaderless_read_asks_more_replicas_until_one_has_what_was_seen() -> N
     assert carts.receive(NEW, 2) == NEW
 
 
-def test_what_no_replica_has_any_more_is_let_go() -> None:
-    """A deleted key may be forgotten by all; then nobody waits for it for ever."""
+def test_a_requirement_that_no_replica_meets_any_more_is_dropped() -> None:
+    """All replicas may have collected the tombstone of a key; reads must not wait for it for ever."""
     carts = Carts()
     carts.receive(NEW, 2)
     with pytest.raises(NotReady):
@@ -68,13 +68,13 @@ def test_what_no_replica_has_any_more_is_let_go() -> None:
     assert carts.receive(OLD, 1) == OLD
 
 
-def test_who_has_forgotten_keys_asks_a_majority() -> None:
+def test_a_session_that_evicted_keys_reads_from_a_majority() -> None:
     carts = Carts()
     carts.session.state.keys_evicted = True
     assert [carts.requested(tries)[1] for tries in range(3)] == [2, 3, 2]
 
 
-def test_writes_in_a_session_are_never_weaker_than_its_promise() -> None:
+def test_writes_in_a_session_are_never_weaker_than_its_guarantee() -> None:
     partitions = [ring_pb2.RingPartition(group=4)]
     info = KeyspaceInfo.of(ring_pb2.RingKeyspace(name="weak", replicas=3, acks="leader", partitions=partitions))
     assert Options().write_mode(info).acks == pb.ACKS_UNSPECIFIED
@@ -100,7 +100,7 @@ def test_a_session_has_the_calls_of_a_space(mode: str, tmp_path: Path) -> None:
         assert later.get_many(["a", "b", "c"]) == {"a": b"2", "b": b"3!"}
 
 
-def test_tokens_that_are_of_no_use_are_refused(tmp_path: Path) -> None:
+def test_invalid_tokens_are_refused(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "one") as db, kvstore.open(tmp_path / "other") as other:
         with pytest.raises(InvalidRequest, match="is not a session token"):
             db.session("x")

@@ -1,4 +1,4 @@
-"""The synchronous face: same operations, same errors, a thread of its own."""
+"""The synchronous client: the same operations and errors, on a thread of its own."""
 
 import asyncio
 import gc
@@ -36,7 +36,7 @@ def client_threads() -> list[threading.Thread]:
 
 @pytest.fixture
 def cluster() -> Iterator[FakeCluster]:
-    """Reached through fake links, which live on the client's own loop, in real time."""
+    """A cluster behind fake transports, which run on the client's own loop, in real time."""
     yield FakeCluster()
     gc.collect()
     assert client_threads() == [], "every client was closed"
@@ -48,7 +48,7 @@ def db(cluster: FakeCluster) -> Iterator[Client]:
         yield db
 
 
-def test_everything_of_a_leaderless_keyspace_once() -> None:
+def test_every_operation_of_a_leaderless_keyspace() -> None:
     cluster = LeaderlessCluster()
     with Client(cluster.url, timeout=60, link=cluster.link, read="one", write=3) as db:
         db.put("cart", b"milk")
@@ -68,7 +68,7 @@ def test_everything_of_a_leaderless_keyspace_once() -> None:
         assert not db.erase("cart").found and db.info().is_leaderless
 
 
-def test_everything_once(cluster: FakeCluster, db: Client) -> None:
+def test_every_operation(cluster: FakeCluster, db: Client) -> None:
     version = db.put("user:1", b"Ada")
     assert db.get("user:1") == b"Ada" and db.get("nobody", b"?") == b"?" and db.exists("user:1")
     assert db.read("user:1").version == version
@@ -183,7 +183,7 @@ def test_the_deadline_of_a_block_reaches_the_other_thread(cluster: FakeCluster, 
         db.put("a", b"1")
 
 
-def test_an_update_ends_within_its_time_however_often_others_are_faster(cluster: FakeCluster, db: Client) -> None:
+def test_an_update_ends_at_its_deadline_under_constant_conflicts(cluster: FakeCluster, db: Client) -> None:
     def faster(value: bytes | None) -> bytes:
         db.put("a", (value or b"") + b".")
         return b"mine"
@@ -215,10 +215,8 @@ def test_a_scan_may_be_left_early_and_interleaved(cluster: FakeCluster, db: Clie
     assert len(list(second)) == 199
 
 
-def test_a_client_closed_in_the_middle_of_a_scan_leaves_no_complaint(
-    cluster: FakeCluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    """`kvstore export | head`: the pages that were asked for ahead fail, and nobody waits for them."""
+def test_a_client_closed_during_a_scan_logs_no_errors(cluster: FakeCluster, caplog: pytest.LogCaptureFixture) -> None:
+    """As in `kvstore export | head`: prefetched pages fail, and no task waits for them."""
     db = Client(cluster.url, timeout=60, link=cluster.link)
     db.put_many({f"{i:03}": b"x" * 50_000 for i in range(200)})
     for node in cluster.nodes.values():
@@ -272,8 +270,8 @@ def test_connect_over_grpc(monkeypatch: pytest.MonkeyPatch) -> None:
     assert caught.value.exit_code == 8 and client_threads() == []
 
 
-def test_a_closed_client_leaves_others_of_the_process_no_complaint(caplog: pytest.LogCaptureFixture) -> None:
-    """gRPC hands over what it has for one event loop on whichever is awake."""
+def test_closing_a_client_causes_no_errors_in_other_clients(caplog: pytest.LogCaptureFixture) -> None:
+    """gRPC delivers the completions for one event loop on any loop that is awake."""
     with served(FakeCluster()) as cluster, Client(cluster.url, timeout=60) as other:
         for _ in range(20):
             with Client(cluster.url, timeout=60) as db:
@@ -297,7 +295,7 @@ def public(kind: type) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("asynchronous", "synchronous"), PAIRS)
-def test_both_faces_have_the_same_methods(asynchronous: type, synchronous: type) -> None:
+def test_sync_and_async_clients_have_the_same_methods(asynchronous: type, synchronous: type) -> None:
     # What the synchronous face is made from.
     inner = sync_client.INTERNAL
     attributes = {"failed", "versions"}  # of an AsyncBatch: they are there when it is made
@@ -305,7 +303,7 @@ def test_both_faces_have_the_same_methods(asynchronous: type, synchronous: type)
 
 
 @pytest.mark.parametrize(("asynchronous", "synchronous"), PAIRS)
-def test_both_faces_take_the_same_arguments_and_say_the_same(asynchronous: type, synchronous: type) -> None:
+def test_sync_and_async_clients_have_the_same_arguments_and_docstrings(asynchronous: type, synchronous: type) -> None:
     for name, method in public(synchronous).items():
         twin = getattr(asynchronous, name, None)
         if twin is None or not inspect.isfunction(method):
@@ -322,7 +320,7 @@ def test_help_is_readable() -> None:
     assert "await" not in (Batch.__doc__ or "await")
 
 
-def test_it_works_inside_a_running_loop_of_somebody_else(cluster: FakeCluster) -> None:
+def test_the_client_works_inside_another_running_loop(cluster: FakeCluster) -> None:
     async def scenario() -> None:
         with Client(cluster.url, timeout=60, link=cluster.link) as db:
             db.put("a", b"1")

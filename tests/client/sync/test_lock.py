@@ -1,4 +1,4 @@
-"""Locks: one holder at a time, a growing fence, and what they protect refuses who came too late."""
+"""Locks: one holder at a time, a growing fence, and a resource that refuses stale holders."""
 
 import asyncio
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ from tests.client.virtual_client import play
 
 
 class Storage:
-    """What a lock protects: it remembers the largest fence it has seen, and refuses smaller ones."""
+    """A resource that records the largest fence it has seen, and refuses smaller ones."""
 
     def __init__(self) -> None:
         self.fence, self.content = 0, ""
@@ -50,7 +50,7 @@ def test_a_stale_holder_is_refused_by_what_the_lock_protects(db: kvstore.Client)
         slow.release()
 
 
-def test_an_interrupt_that_comes_when_it_is_taken_already_gives_it_back(
+def test_an_interrupt_after_the_acquisition_releases_the_lock(
     db: kvstore.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     complete = LoopThread.complete
@@ -84,7 +84,7 @@ def test_one_at_a_time_and_the_fence_grows(db: kvstore.Client) -> None:
     assert fences == sorted(set(fences))
 
 
-def test_whoever_loses_it_in_a_block_is_told_unless_the_block_raises(db: kvstore.Client) -> None:
+def test_a_lock_lost_in_a_block_raises_unless_the_block_raises(db: kvstore.Client) -> None:
     with pytest.raises(LockLost), db.lock("lost") as lock:
         db.delete("lost")
     with pytest.raises(KeyError), db.lock("lost") as lock:
@@ -99,7 +99,7 @@ def test_whoever_loses_it_in_a_block_is_told_unless_the_block_raises(db: kvstore
         assert lock.lost
 
 
-def test_those_who_wait_get_it_one_after_the_other(tmp_path: Path) -> None:
+def test_waiters_get_the_lock_one_after_the_other(tmp_path: Path) -> None:
     async def scenario() -> None:
         inside = 0
 
@@ -128,7 +128,7 @@ def test_without_one_leader_there_are_no_locks(db: kvstore.Client) -> None:
 def test_a_renewal_whose_answer_was_lost_does_not_cost_the_lock() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         def swallow(call: pb.Call) -> bool | None:
-            """The leader does what it is asked for, and says nothing."""
+            """The leader applies the call, and does not answer."""
             if call.WhichOneof("body") != "write" or decode_batch(call.write.commands).commands[0].kind != Kind.PUT:
                 return False
             cluster.execute(leader, cluster.group_of(b"jobs"), call)

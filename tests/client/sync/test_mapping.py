@@ -79,7 +79,7 @@ def test_clearing_many(db: Client) -> None:
 
 
 class LikeADict(RuleBasedStateMachine):
-    """Whatever is done to both, they stay equal."""
+    """The mapping and a dict stay equal under the same operations."""
 
     def __init__(self) -> None:
         super().__init__()

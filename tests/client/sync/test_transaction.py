@@ -22,7 +22,7 @@ def db(cluster: TransactionalCluster) -> Iterator[Client]:
         yield db
 
 
-def test_everything_once(cluster: TransactionalCluster, db: Client) -> None:
+def test_every_operation(cluster: TransactionalCluster, db: Client) -> None:
     cluster.add_keyspace("orders")
     db.put_many({"user:1": b'"Ada"', "user:2": b'"Eve"'})
     with db.transaction(level="snapshot") as tx:
@@ -46,7 +46,7 @@ def test_everything_once(cluster: TransactionalCluster, db: Client) -> None:
     assert not db.exists("a")
 
 
-def test_conflicts_are_run_again(cluster: TransactionalCluster, db: Client) -> None:
+def test_conflicts_are_retried(cluster: TransactionalCluster, db: Client) -> None:
     tries: list[int] = []
 
     @db.transactional(retries=2, strategy="pessimistic")

@@ -1,4 +1,4 @@
-"""Watching through the client: everything, in order, from any cursor, whatever happens to nodes and logs."""
+"""Watches: all events in order, from any cursor, whatever happens to nodes and logs."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -32,7 +32,7 @@ def pairs(events: list[Event[Any]]) -> list[tuple[bytes, Any]]:
     return [(event.key, event.value) for event in events]
 
 
-def test_what_is_written_after_the_beginning_is_told() -> None:
+def test_writes_after_the_start_are_delivered() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         cluster.write((b"a", b"before"))
         async with db.watch() as events:
@@ -61,7 +61,7 @@ def test_a_view_is_watched_through_its_prefix_and_codec() -> None:
 
 
 @pytest.mark.parametrize("at_once", [1, 2, 1_000])
-def test_from_every_cursor_on_nothing_is_missing(at_once: int) -> None:
+def test_no_event_is_missing_after_any_cursor(at_once: int) -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         cluster.changes_per_reply = at_once
         async with db.watch() as events:
@@ -77,7 +77,7 @@ def test_from_every_cursor_on_nothing_is_missing(at_once: int) -> None:
     play(scenario)
 
 
-def test_what_was_written_together_comes_together_and_again_from_its_middle() -> None:
+def test_a_batch_is_delivered_together_and_can_be_resumed_in_its_middle() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         keys = cluster.keys_of_group(1, 3)
         async with db.watch() as events:
@@ -90,7 +90,7 @@ def test_what_was_written_together_comes_together_and_again_from_its_middle() ->
     play(scenario)
 
 
-def test_a_new_leader_goes_on() -> None:
+def test_a_watch_continues_at_a_new_leader() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         group = cluster.group_of(b"key")
         async with db.watch("key") as events:
@@ -111,7 +111,7 @@ def test_a_new_leader_goes_on() -> None:
     play(scenario)
 
 
-def test_who_only_waits_takes_no_node_for_silent_and_delays_nobody() -> None:
+def test_an_idle_watch_causes_no_timeouts_and_delays_no_requests() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch() as events:
             waiting = asyncio.ensure_future(anext(events))
@@ -145,7 +145,7 @@ def test_a_snapshot_first_and_then_the_rest_without_a_gap() -> None:
     play(scenario)
 
 
-def test_an_interrupted_snapshot_goes_on_where_it_was() -> None:
+def test_an_interrupted_snapshot_resumes() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         for number in range(6):
             cluster.write((b"k%d" % number, b"old"))
@@ -160,7 +160,7 @@ def test_an_interrupted_snapshot_goes_on_where_it_was() -> None:
     play(scenario)
 
 
-def test_what_is_gone_from_the_log_is_said_and_a_snapshot_heals_it() -> None:
+def test_a_compacted_log_is_reported_and_a_snapshot_recovers() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("key") as events:
             saved = events.cursor
@@ -179,7 +179,7 @@ def test_what_is_gone_from_the_log_is_said_and_a_snapshot_heals_it() -> None:
     play(scenario)
 
 
-def test_who_is_late_is_told_once() -> None:
+def test_lag_is_reported_once() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         cluster.changes_per_reply, cluster.behind_ms = 1, 9_000
         async with db.watch("key") as events:
@@ -192,7 +192,7 @@ def test_who_is_late_is_told_once() -> None:
     play(scenario)
 
 
-def test_who_does_not_look_gets_one_answer_of_each_partition() -> None:
+def test_an_unread_watch_fetches_one_page_of_each_partition() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         cluster.changes_per_reply = 1
         async with db.watch("key") as events:
@@ -207,7 +207,7 @@ def test_who_does_not_look_gets_one_answer_of_each_partition() -> None:
     play(scenario)
 
 
-def test_who_does_not_look_takes_back_questions_when_there_is_much_to_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unread_watch_cancels_polls_when_its_buffer_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_polls, "UNREAD_BYTES_MAX", 50_000)
 
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
@@ -224,7 +224,7 @@ def test_who_does_not_look_takes_back_questions_when_there_is_much_to_read(monke
     play(scenario, partitions=64)
 
 
-def test_progress_is_told_when_nothing_happens() -> None:
+def test_progress_is_reported_without_writes() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         async with db.watch("key", progress="2s") as events:
             begun = now()
@@ -287,7 +287,7 @@ def play_replicas(scenario: Callable[[ReplicaCluster, AsyncClient], Awaitable[An
     virtual_client.play(scenario, ReplicaCluster())  # type: ignore[arg-type]
 
 
-def test_a_write_is_not_told_by_every_replica_and_conflicts_are_shown() -> None:
+def test_a_write_is_delivered_once_for_all_replicas_and_conflicts_are_shown() -> None:
     async def scenario(cluster: ReplicaCluster, db: AsyncClient) -> None:
         steps = [("n1", MILK), ("n2", TEA), ("n2", BOTH), ("n1", BOTH), ("n3", MILK), ("n3", BOTH)]
         reported = []

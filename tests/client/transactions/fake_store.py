@@ -1,6 +1,6 @@
-"""A fake cluster that knows transactions: the past of each partition, shares judged one after the other, and locks.
+"""A fake cluster with transactions: old versions of each partition, shares validated in turn, and locks.
 
-Nobody waits for a lock here: the older transaction takes it over, the younger one is refused at once.
+No request waits for a lock: an older transaction takes it over, and a younger one is refused at once.
 """
 
 from dataclasses import dataclass, field
@@ -17,7 +17,7 @@ from tests.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode, 
 
 @dataclass
 class LockTable:
-    """Who holds a key, and since when that transaction is there."""
+    """The holder of each key, and the start of that transaction."""
 
     holders: dict[bytes, dict[tuple[int, int], int]] = field(default_factory=dict)
     exclusive: set[bytes] = field(default_factory=set)
@@ -55,18 +55,18 @@ class TransactionalCluster(FakeCluster):
         self.now = 1_000
         self.locks = LockTable()
         self.ended: list[PrepareRequest | Commit | Release] = []
-        """What transactions sent to end, in order."""
+        """The commits and releases that transactions sent, in order."""
         super().__init__(partitions=partitions)
 
     def put(self, key: bytes, value: bytes, keyspace: str = "default") -> None:
-        """Somebody else writes."""
+        """Write as another client."""
         group = self.group_of(key, keyspace)
         self.now += 1
         group.rows[key] = (self.now, value)
         group.log.append((self.now, key, value))
 
     def delete(self, key: bytes) -> None:
-        """The same: it is gone."""
+        """Delete as another client."""
         group = self.group_of(key)
         self.now += 1
         del group.rows[key]
@@ -143,7 +143,7 @@ class TransactionalCluster(FakeCluster):
 
 
 def judged(group: FakeGroup, share: PrepareRequest) -> int | None:
-    """The place of what is not as it was; None: all of it is."""
+    """Return the position of the first check that fails; None if all hold."""
     stamps = {key: stamp for key, (stamp, _) in group.rows.items()}
     for place, check in enumerate(share.checks):
         if stamps.get(check.key, 0) != check.stamp:

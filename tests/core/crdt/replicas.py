@@ -1,6 +1,6 @@
-"""Three replicas of one value that update, delete and merge as they please; and what the value should be, said slowly.
+"""Three replicas of one CRDT that update, delete and merge at random, and a reference model of the value.
 
-The slow way keeps every event and which events its author had seen. It knows nothing of dots.
+The model keeps every event and the events that its author had seen. It does not use dots.
 """
 
 from dataclasses import dataclass, field
@@ -89,7 +89,8 @@ def replicas(draw: st.DrawFn, types: dict[tuple[str, ...], Type] = TYPES) -> Rep
 
 
 def removes(later: Event, earlier: Event, element: Any) -> bool:
-    """Whether `later`, which has seen `earlier`, took away what that put under its path (there: this element)."""
+    """Return whether `later`, which has seen `earlier`, removed what that put under its path (in a set: this element).
+    """
     if later.update is None:
         return True
     removal, added = later.update, earlier.update
@@ -105,7 +106,7 @@ def removes(later: Event, earlier: Event, element: Any) -> bool:
 
 
 def replay_events(events: frozenset[Event]) -> dict[tuple[str, ...], Any]:
-    """By path, what should be there: everything that nobody took away who had seen it."""
+    """Return the expected value by path: everything that no later event that had seen it removed."""
     found: dict[tuple[str, ...], Any] = {}
     for event in sorted(events, key=lambda each: each.number):
         update = event.update

@@ -1,4 +1,4 @@
-"""Values that merge: the laws of merging, and that what is there is what a slow model says."""
+"""CRDTs: the laws of merging, and the comparison of values with a reference model."""
 
 from hypothesis import given, settings
 
@@ -21,7 +21,7 @@ def test_merging_is_commutative_associative_and_idempotent(made: Replicas) -> No
 
 @settings(max_examples=EXAMPLES)
 @given(replicas(WITHOUT_DELETES))
-def test_so_it_is_for_counters_and_extremes(made: Replicas) -> None:
+def test_the_laws_hold_for_counters_and_extremes(made: Replicas) -> None:
     one, two, other = made.states
     assert merged(one, two) == merged(two, one)
     assert merged(merged(one, two), other) == merged(one, merged(two, other))
@@ -49,14 +49,14 @@ def test_equal_states_have_equal_bytes(made: Replicas) -> None:
 
 @settings(max_examples=2 * EXAMPLES)
 @given(replicas())
-def test_what_is_there_is_what_nobody_took_away_who_had_seen_it(made: Replicas) -> None:
+def test_the_value_has_everything_that_no_causally_later_event_removed(made: Replicas) -> None:
     for state, events in zip(made.states, made.events, strict=True):
         assert flat(value_of(state)) == replay_events(events)
 
 
 @settings(max_examples=EXAMPLES)
 @given(replicas(WITHOUT_DELETES))
-def test_counters_are_the_sum_and_extremes_the_extreme_of_all_that_was_heard(made: Replicas) -> None:
+def test_counters_and_extremes_cover_all_merged_updates(made: Replicas) -> None:
     for state, events in zip(made.states, made.events, strict=True):
         assigned = {name: [e.update.arguments[0] for e in events if e.update and e.update.path == (name,)]
                     for (name,) in WITHOUT_DELETES}  # fmt: skip

@@ -1,4 +1,4 @@
-"""Values that merge: what each type does, what is refused, and bytes that are none of ours."""
+"""CRDTs: the behaviour of each type, refused updates, and invalid encodings."""
 
 import pytest
 from hypothesis import given, settings
@@ -51,7 +51,7 @@ def test_a_counter_stays_within_64_bits() -> None:
         applied(full, Update(Type.COUNTER, Verb.ADD, (1,)), (1, 2), 2)
 
 
-def test_a_counter_that_is_deleted_while_it_counts_keeps_what_its_counting_actor_had() -> None:
+def test_a_concurrent_addition_restores_the_sum_of_its_actor_after_a_delete() -> None:
     """See `data_types.py`: this is the only state that a delete does not remove."""
     ann, bob = Writer(1), Writer(2)
     both = merged(ann(EMPTY_STATE, Type.COUNTER, Verb.ADD, 5), bob(EMPTY_STATE, Type.COUNTER, Verb.ADD, 10))
@@ -60,7 +60,7 @@ def test_a_counter_that_is_deleted_while_it_counts_keeps_what_its_counting_actor
     assert value_of(merged(deleted, counted)) == 6
 
 
-def test_a_register_has_the_newest_value_and_values_have_all() -> None:
+def test_a_register_has_the_newest_value_and_a_multi_register_all() -> None:
     ann, bob = Writer(1), Writer(2)
     for kind, expected in ((Type.REGISTER, "b"), (Type.MULTI_REGISTER, ["a", "b"])):
         one = ann(EMPTY_STATE, kind, Verb.ASSIGN, "a")
@@ -70,7 +70,7 @@ def test_a_register_has_the_newest_value_and_values_have_all() -> None:
         assert value_of(ann(merged(one, other), kind, Verb.ASSIGN, "c")) in ("c", ["c"])
 
 
-def test_what_is_emptied_does_not_exist_and_still_removes() -> None:
+def test_an_emptied_value_does_not_exist_and_still_removes_in_a_merge() -> None:
     ann, bob = Writer(1), Writer(2)
     cart = ann(EMPTY_STATE, Type.SET, Verb.ADD, "milk", "tea")
     emptied_cart = ann(ann(cart, Type.SET, Verb.REMOVE, "milk"), Type.SET, Verb.REMOVE, "tea")
@@ -97,7 +97,7 @@ def test_maps_hold_all_types_at_any_depth() -> None:
     assert ann(ann(EMPTY_STATE, Type.FLAG, Verb.ASSIGN, path=("on",)), Type.FLAG, Verb.REMOVE, path=("on",)).is_empty
 
 
-def test_another_type_than_is_there_is_refused() -> None:
+def test_an_update_of_another_type_is_refused() -> None:
     ann = Writer(1)
     with pytest.raises(TypeDiffers) as caught:
         ann(ann(EMPTY_STATE, Type.COUNTER, Verb.ADD, 1), Type.SET, Verb.ADD, "x")
@@ -106,7 +106,7 @@ def test_another_type_than_is_there_is_refused() -> None:
         ann(ann(EMPTY_STATE, Type.FLAG, Verb.ASSIGN, path=("a",)), Type.SET, Verb.ADD, "x", path=("a",))
 
 
-def test_two_types_made_at_the_same_time_lie_beside_each_other() -> None:
+def test_two_concurrently_created_types_are_both_kept() -> None:
     one, other = Writer(1)(EMPTY_STATE, Type.COUNTER, Verb.ADD, 1), Writer(2)(EMPTY_STATE, Type.SET, Verb.ADD, "x")
     both = merged(one, other)
     assert value_of(both) == {"counter": 1, "set": {"x"}}
@@ -122,7 +122,7 @@ def test_extremes() -> None:
         assert value_of(merged(one, other)) == expected
 
 
-def test_nothing_is_the_merge_of_nothing() -> None:
+def test_the_merge_of_no_states_is_empty() -> None:
     assert merged_all([]) == EMPTY_STATE
     assert value_of(EMPTY_STATE) is None
 
@@ -146,8 +146,8 @@ FOREIGN = (
 )
 
 
-def test_the_bytes_are_what_they_were() -> None:
-    """Whoever changes the form changes the version in MAGIC."""
+def test_the_encoding_is_stable() -> None:
+    """A change of the encoding needs a new version in MAGIC."""
     assert decode(bytes.fromhex("c1637264740192 91920102 91 92 02 94 92 01a161 920000 920201 90")).fields == {
         Type.SET: {1: {(1, 2): True}, "a": {(1, 1): True}}
     }
@@ -162,7 +162,7 @@ def test_foreign_bytes_are_refused(data: bytes) -> None:
 
 @st.composite
 def nearly_ours(draw: st.DrawFn) -> bytes:
-    """A state in which somebody changed, took out or put in some bytes."""
+    """An encoded state with changed, removed or inserted bytes."""
     made = draw(replicas(draw(st.sampled_from((TYPES, WITHOUT_DELETES)))))
     data = bytearray(encode(draw(st.sampled_from(made.states))))
     for _ in range(draw(st.integers(1, 3))):
@@ -173,8 +173,8 @@ def nearly_ours(draw: st.DrawFn) -> bytes:
 
 @settings(max_examples=600)
 @given(nearly_ours(), st.data())
-def test_whatever_can_be_read_can_be_used(data: bytes, drawn: st.DataObject) -> None:
-    """Anybody may put such bytes where a leader applies updates to them: no node may break."""
+def test_every_state_that_decodes_can_be_updated(data: bytes, drawn: st.DataObject) -> None:
+    """Any client may put such bytes where a leader applies updates to them, and no node may crash."""
     try:
         state = decode(data)
     except Corruption:

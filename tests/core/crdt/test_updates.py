@@ -1,4 +1,4 @@
-"""Updates: their bytes, and which make no sense."""
+"""CRDT updates: their encoding and validation."""
 
 from typing import Any
 
@@ -42,18 +42,18 @@ BAD = (
 
 
 @pytest.mark.parametrize("update", GOOD, ids=str)
-def test_updates_come_back_from_their_bytes(update: Update) -> None:
+def test_updates_round_trip(update: Update) -> None:
     assert decode(encode(update)) == update
 
 
 @pytest.mark.parametrize("update", BAD, ids=lambda update: str(update)[:60])
-def test_what_makes_no_sense_is_refused(update: Update) -> None:
+def test_invalid_updates_are_refused(update: Update) -> None:
     with pytest.raises(InvalidRequest):
         decode(encode(update))
 
 
 @pytest.mark.parametrize("data", (b"", b"plain", encode(1), encode((1, 1, ("\ud800".encode(errors="surrogatepass"),)))))
-def test_bytes_that_are_no_update(data: bytes) -> None:
+def test_invalid_encodings_are_refused(data: bytes) -> None:
     with pytest.raises(InvalidRequest):
         decode(data[:-1] if data.startswith(b"\x93") else data)
 

@@ -1,4 +1,4 @@
-"""What a merge function is, and what cannot be one."""
+"""Valid and invalid merge functions."""
 
 import doctest
 from typing import Any
@@ -18,14 +18,14 @@ def test_examples_in_docstrings_are_true(module: Any) -> None:
 
 @pytest.mark.parametrize("function", functions.BUILT_IN, ids=str)
 def test_examples_of_the_built_in_ones_are_true(function: functions.MergeFunction) -> None:
-    """They are objects: doctest passes over them."""
+    """They are objects, which doctest skips."""
     runner = doctest.DocTestRunner()
     for examples in doctest.DocTestFinder().find(function.merge, str(function), globs=vars(functions)):
         runner.run(examples)
     assert runner.tries and not runner.failures
 
 
-def test_it_has_a_name_and_a_version_and_is_called_as_before() -> None:
+def test_a_merge_function_has_a_name_and_a_version_and_stays_callable() -> None:
     made = merge_function("cart", version=2, form="json", samples=[{"milk": 1}])(lambda one, other: one | other)
     assert (str(made), made({"a": 1}, {"b": 2})) == ("cart@2", {"a": 1, "b": 2})
 
@@ -42,12 +42,12 @@ WRONG: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("change", "words"), WRONG)
-def test_what_cannot_be_one_is_refused_at_once(change: dict[str, Any], words: str) -> None:
+def test_an_invalid_function_is_refused_at_once(change: dict[str, Any], words: str) -> None:
     with pytest.raises(ConfigError, match=words):
         merge_function(**({"name": "cart"} | change))(max)
 
 
-def test_forms_give_functions_what_they_want_and_take_nothing_else() -> None:
+def test_forms_convert_arguments_and_check_results() -> None:
     assert Form.JSON.decode(b'{"b": [1.50]}') == {"b": [1.5]} and Form.JSON.encode({"b": 1, "a": 2}) == b'{"a":2,"b":1}'
     assert Form.TEXT.decode("é".encode()) == "é" and Form.TEXT.encode("é") == "é".encode()
     for form, data in ((Form.JSON, b"milk"), (Form.TEXT, b"\xff")):

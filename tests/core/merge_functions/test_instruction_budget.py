@@ -1,4 +1,4 @@
-"""Functions that do not end are ended, whatever they are doing, and always at the same step."""
+"""Functions that do not terminate are stopped, always at the same step."""
 
 import itertools
 import json
@@ -44,7 +44,7 @@ ENDLESS = (in_a_loop, in_a_list, in_calls_from_c, catching_exceptions, hiding_th
 
 
 @pytest.mark.parametrize("function", ENDLESS)
-def test_what_does_not_end_is_ended(function: Callable[[Any, Any], Any]) -> None:
+def test_an_endless_function_is_stopped(function: Callable[[Any, Any], Any]) -> None:
     tracing = sys.gettrace()
     steps = Steps(5_000)
     with pytest.raises(OutOfSteps):
@@ -98,7 +98,7 @@ COUNTED = {with_loops: 270, with_comprehensions: 203, with_calls: 403, with_the_
 
 
 @pytest.mark.parametrize("function", COUNTED)
-def test_steps_are_the_same_whatever_python_a_node_has(function: Callable[[Any, Any], Any]) -> None:
+def test_steps_are_the_same_in_every_python_version(function: Callable[[Any, Any], Any]) -> None:
     steps = Steps(10_000)
     steps.call(function, 100, 7)
     assert 10_000 - steps.remaining == COUNTED[function]
@@ -111,7 +111,7 @@ def test_several_calls_share_one_budget() -> None:
             steps.call(lambda one, other: one + other, 1, 2)
 
 
-def test_what_a_function_raises_comes_through() -> None:
+def test_an_exception_of_the_function_is_passed_on() -> None:
     tracing = sys.gettrace()
     with pytest.raises(ZeroDivisionError):
         Steps(1_000).call(lambda one, other: one / other, 1, 0)

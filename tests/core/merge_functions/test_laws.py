@@ -1,4 +1,4 @@
-"""Trying merge functions: lawful ones pass, and the others are shown by the smallest values that do it."""
+"""Trials of merge functions: lawful ones pass, and the others get a minimal counterexample."""
 
 import itertools
 from collections.abc import Callable
@@ -34,7 +34,7 @@ def largest_of_each(one: dict[str, int], other: dict[str, int]) -> dict[str, int
     return {key: max(one.get(key, 0), other.get(key, 0)) for key in one | other}
 
 
-def test_one_of_ours_users_is_lawful() -> None:
+def test_a_lawful_user_function_passes() -> None:
     assert check_laws(merge_function("cart", form="json", samples=CARTS)(largest_of_each)).broken is None
 
 
@@ -45,7 +45,7 @@ def hangs_on_tea(one: Any, other: Any) -> Any:
 
 
 def picks_between(one: int, other: int) -> int:
-    """Commutative and idempotent, but it matters who is merged first."""
+    """Commutative and idempotent, but not associative."""
     return max(one, other) if one == other or (one + other) % 2 else min(one, other)
 
 
@@ -84,7 +84,7 @@ BREAKERS: list[tuple[Merge, dict[str, Any], str, dict[str, str]]] = [
 
 
 @pytest.mark.parametrize(("merge", "more", "law", "shown"), BREAKERS)
-def test_who_breaks_a_law_is_shown_by_the_smallest_values(
+def test_a_broken_law_has_a_minimal_counterexample(
     merge: Merge, more: dict[str, Any], law: str, shown: dict[str, str]
 ) -> None:
     broken = check_laws(merge_function("x", **more)(merge)).broken
@@ -93,7 +93,7 @@ def test_who_breaks_a_law_is_shown_by_the_smallest_values(
     assert str(broken).startswith(f"{law}: ")
 
 
-def test_values_may_be_refused_if_it_does_not_matter_who_comes_first() -> None:
+def test_values_may_be_refused_if_that_is_independent_of_their_order() -> None:
     def only_even(one: int, other: int) -> int:
         if one % 2 or other % 2:
             raise ValueError("odd")
@@ -123,7 +123,7 @@ VALUES = ((json_union, JSON), (lines, TEXTS), (longest, st.binary(max_size=3)))
 
 @pytest.mark.parametrize(("function", "values"), VALUES)
 @given(data=st.data())
-def test_our_generator_misses_nothing_that_hypothesis_finds(
+def test_the_generator_finds_everything_that_hypothesis_finds(
     function: MergeFunction, values: st.SearchStrategy[Any], data: st.DataObject
 ) -> None:
     def merge(one: bytes, other: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""A function at work: readers get one value, piles become small, and a function that fails changes nothing."""
+"""The merger: readers get one value, siblings are reduced, and a failing function changes nothing."""
 
 from random import Random
 
@@ -49,18 +49,18 @@ def test_readers_get_one_value_with_the_context_of_all() -> None:
 
 
 @pytest.mark.parametrize("values", [(), (b"tea",), (None,), (b"tea", None)])
-def test_what_is_one_value_already_is_told_as_it_is(values: tuple[bytes | None, ...]) -> None:
+def test_a_single_value_is_returned_unchanged(values: tuple[bytes | None, ...]) -> None:
     merger, record = Merger(lines), encode(siblings(*values))
     assert merger.merge_for_reader(record, NOW) is record and merger.merges == 0
 
 
-def test_what_a_function_does_not_take_stays_and_is_counted() -> None:
+def test_values_that_a_function_refuses_stay_and_are_counted() -> None:
     merger, record = Merger(lines), encode(siblings(b"tea", b"\xff"))
     assert merger.merge_for_reader(record, NOW) is record
     assert merger.failures == 1 and merger.last_failure.startswith("it raises UnicodeDecodeError")
 
 
-def test_one_that_exits_does_not_end_the_node() -> None:
+def test_a_function_that_exits_does_not_end_the_node() -> None:
     def leave(one: bytes, other: bytes) -> bytes:
         raise SystemExit(1)
 
@@ -88,7 +88,7 @@ class Replica:
         self.known, self.merger = EMPTY_VERSIONS, Merger(lines)
 
     def put(self, value: bytes, context: Context) -> Context:
-        """What its client has seen then."""
+        """Write, and return the context that the client has afterwards."""
         self.stamp += 1
         one = Sibling(self.actor, self.counter + 1, self.stamp, value, self.actor, self.stamp)
         after = after_write(self.known, one, context)
@@ -109,7 +109,7 @@ def test_blind_writes_do_not_pile_up_and_none_is_lost() -> None:
     assert replica.told() == [b"".join(b"%03d\n" % number for number in range(200))]
 
 
-def test_who_wrote_beside_a_pile_replaces_its_own_value_and_nothing_else() -> None:
+def test_a_write_beside_merged_siblings_replaces_only_its_own_value() -> None:
     replica = Replica(1)
     for number in range(SURPLUS_SIBLINGS):
         replica.put(b"%d" % number, {})
@@ -122,7 +122,7 @@ def test_who_wrote_beside_a_pile_replaces_its_own_value_and_nothing_else() -> No
     assert replica.told() == [b"".join(b"%d\n" % number for number in range(SURPLUS_SIBLINGS)) + b"better\n"]
 
 
-def test_what_expires_is_in_no_pile() -> None:
+def test_values_that_expire_are_not_merged() -> None:
     known = siblings(*(b"%d" % number for number in range(SURPLUS_SIBLINGS)))
     brief = Versions({**known.context, 50: 1}, (*known.siblings, Sibling(50, 1, 9, b"brief", 7, 1, 2_000)))
     after = after_write(brief, Sibling(60, 1, 99, b"new", 7, 99), {})
@@ -130,20 +130,20 @@ def test_what_expires_is_in_no_pile() -> None:
     assert [(each.dot, each.expires) for each in left.siblings] == [((50, 1), 2_000), ((60, 1), 0), ((60, 2), 0)]
 
 
-def test_a_pile_that_cannot_be_merged_stays() -> None:
+def test_siblings_that_cannot_be_merged_stay() -> None:
     known = siblings(*(b"\xff%d" % number for number in range(SURPLUS_SIBLINGS + 1)))
     assert Merger(lines).merge_surplus(known, known.siblings[0].dot, NOW) is known
 
 
-def test_a_pile_of_deletes_is_one() -> None:
+def test_concurrent_deletes_merge_into_one() -> None:
     after = siblings(*([None] * (SURPLUS_SIBLINGS + 1)))
     left = Merger(lines).merge_surplus(after, after.siblings[-1].dot, NOW)
     assert [each.value for each in left.siblings] == [None, None]
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_replicas_that_merge_piles_apart_come_to_the_same(seed: int) -> None:
-    """Blind writes, writes that have seen their own, and replicas that hear of each other now and then."""
+def test_replicas_that_merge_siblings_independently_converge(seed: int) -> None:
+    """Blind writes, writes that have seen their own, and replicas that merge at random times."""
     rng = Random(seed)
     replicas, written = [Replica(actor) for actor in (1, 2, 3)], set()
     for number in range(150):
@@ -168,7 +168,7 @@ def test_replicas_that_merge_piles_apart_come_to_the_same(seed: int) -> None:
 # ── functions that go on for ever ────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_one_that_hangs_again_and_again_gets_little_to_do_so() -> None:
+def test_a_function_that_keeps_timing_out_gets_a_small_budget() -> None:
     def hang(one: bytes, other: bytes) -> bytes:
         while other == b"poison":
             pass
@@ -189,7 +189,7 @@ def test_one_that_hangs_again_and_again_gets_little_to_do_so() -> None:
 # ── which a node has ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_who_lacks_a_function_says_which_there_are_and_how_to_get_it() -> None:
+def test_a_missing_function_lists_the_available_ones_and_gives_advice() -> None:
     functions = MergeFunctionRegistry(refused={"cart@2": "it is not commutative"})
     functions.check("lines@1", "n1")
     with pytest.raises(UnknownMergeFunction) as unknown:

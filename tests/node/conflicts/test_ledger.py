@@ -1,4 +1,4 @@
-"""The conflict ledger keeps each lost value once, until its time or the room is over, also across restarts."""
+"""The conflict ledger keeps each lost value once, within its limits of time and size, also across restarts."""
 
 from collections import deque
 
@@ -31,7 +31,7 @@ def refused(number: int, value: bytes = b"old") -> DroppedValue:
 
 
 class LedgerHarness:
-    """A ledger over a disk that shows what was written only after so many further batches, as the journal does."""
+    """A ledger on a disk whose writes become readable only after some further batches, as with the journal."""
 
     def __init__(self, delay: int = 0, **config: int) -> None:
         self.engine, self.config, self.delay = MemoryEngine(), ConflictsConfig(**config), delay
@@ -79,7 +79,7 @@ def sizes(harness: LedgerHarness) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])
-def test_what_was_lost_is_there_newest_first_also_after_a_restart(delay: int) -> None:
+def test_lost_values_are_listed_newest_first_also_after_a_restart(delay: int) -> None:
     harness = LedgerHarness(delay)
     harness.step(lost(1), lost(2))
     harness.step(lost(3), refused(4))
@@ -104,7 +104,7 @@ def test_a_value_is_kept_once_however_often_it_is_dropped(delay: int) -> None:
     assert harness.numbers() == [2, 1] and len(harness.rows(CONFLICT)) == 2
 
 
-def test_a_refused_value_that_another_node_took_and_lost_is_there_for_both_reasons() -> None:
+def test_a_refused_value_that_another_node_accepted_and_lost_is_listed_for_both_reasons() -> None:
     harness = LedgerHarness()
     harness.step(lost(1, reason=Reason.CLOCK_AHEAD))
     harness.step(lost(1))
@@ -114,7 +114,7 @@ def test_a_refused_value_that_another_node_took_and_lost_is_there_for_both_reaso
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])
-def test_it_goes_when_its_time_is_over(delay: int) -> None:
+def test_an_entry_is_removed_after_its_time(delay: int) -> None:
     harness = LedgerHarness(delay, kept_s=10)
     harness.step(lost(1), refused(2))
     harness.now += 5_000
@@ -131,7 +131,7 @@ def test_it_goes_when_its_time_is_over(delay: int) -> None:
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])
-def test_the_oldest_make_room_and_are_counted(delay: int) -> None:
+def test_the_oldest_entries_are_evicted_and_counted(delay: int) -> None:
     harness = LedgerHarness(delay, bytes_max=12_000)
     for number in range(1, 101):
         harness.step(lost(number, b"x" * 900))
@@ -144,7 +144,7 @@ def test_the_oldest_make_room_and_are_counted(delay: int) -> None:
     assert harness.numbers() == kept and harness.ledger.evicted == 101 - len(kept)
 
 
-def test_many_at_once_find_room_at_once() -> None:
+def test_many_entries_at_once_evict_enough_at_once() -> None:
     harness = LedgerHarness(bytes_max=1 << 20)
     for first in range(0, 30_000, 10_000):
         harness.step(*(lost(number) for number in range(first, first + 10_000)))
@@ -152,7 +152,7 @@ def test_many_at_once_find_room_at_once() -> None:
     assert harness.ledger.evicted == 30_000 - harness.ledger.entries
 
 
-def test_refusals_do_not_push_out_what_was_lost_without_a_word() -> None:
+def test_refusals_do_not_evict_silently_lost_values() -> None:
     harness = LedgerHarness(bytes_max=12_000)
     harness.step(lost(1))
     for number in range(2, 102):
@@ -160,7 +160,7 @@ def test_refusals_do_not_push_out_what_was_lost_without_a_word() -> None:
     assert harness.numbers()[-1] == 1 and harness.ledger.refused.size_bytes <= 3_000
 
 
-def test_without_time_or_room_nothing_is_kept_but_counted() -> None:
+def test_with_limits_of_zero_values_are_only_counted() -> None:
     for config in ({"kept_s": 0}, {"bytes_max": 0}):
         harness = LedgerHarness(**config)
         harness.step(lost(1))
@@ -168,13 +168,13 @@ def test_without_time_or_room_nothing_is_kept_but_counted() -> None:
         assert (harness.ledger.counts[Reason.LAST_WRITER_WINS], harness.ledger.evicted) == (1, 1)
 
 
-def test_what_had_expired_is_not_lost() -> None:
+def test_an_expired_value_is_not_lost() -> None:
     harness = LedgerHarness()
     harness.step(lost(1, expires=WALL), lost(2, expires=WALL + 10_000))
     assert harness.numbers() == [2]
 
 
-def test_pages_go_on_where_the_last_one_ended() -> None:
+def test_pages_continue_where_the_last_one_ended() -> None:
     harness = LedgerHarness()
     for number in range(1, 11):
         harness.step(lost(number), lost(100 + number))
@@ -190,7 +190,7 @@ def test_pages_go_on_where_the_last_one_ended() -> None:
     assert found == [110, 10, *range(109, 100, -1), 1]
 
 
-def test_a_page_looks_at_so_many_rows_at_most() -> None:
+def test_a_page_examines_a_limited_number_of_rows() -> None:
     harness = LedgerHarness()
     harness.step(lost(1))
     harness.step(*(lost(number) for number in range(1_000, 1_000 + PAGE_ROWS_MAX)))
@@ -199,14 +199,14 @@ def test_a_page_looks_at_so_many_rows_at_most() -> None:
     assert harness.numbers(before=page.upto) == [1]
 
 
-def test_who_counts_gets_no_values() -> None:
+def test_a_count_returns_no_values() -> None:
     harness = LedgerHarness()
     harness.step(lost(1))
     (noted,) = harness.page(brief=True).noted
     assert noted.lost.loser.value is None and noted.lost.winner is None and noted.lost.id == lost(1).id
 
 
-def test_a_damaged_row_is_left_out_and_told() -> None:
+def test_a_damaged_row_is_skipped_and_reported() -> None:
     harness = LedgerHarness()
     harness.step(lost(1), lost(2))
     for table in (CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS):

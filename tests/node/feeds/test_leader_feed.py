@@ -1,4 +1,4 @@
-"""What a log tells of its batches, transactions included, and what it does where outcomes are forgotten."""
+"""The changes that a log yields for its batches, including transactions and expired outcomes."""
 
 from types import SimpleNamespace
 from typing import Any, cast
@@ -23,7 +23,7 @@ AdminResult = list[list[tuple[bytes, int]]]
 
 
 class State:
-    """What a state remembers: answers by operation, and the newest stamp of keys."""
+    """The part of a state that a feed reads: results by operation, and the newest stamp of keys."""
 
     def __init__(self, answers: dict[int, tuple[int, ...]], newest: dict[bytes, int], stamp: int) -> None:
         self._answers, self._newest, self.stamp = answers, newest, stamp
@@ -43,7 +43,7 @@ def reported(
     newest: dict[bytes, int] | None = None,
     now: int = FIRST + 100,
 ) -> AdminResult:
-    """Keys and stamps, together as they must arrive, of an entry with these batches."""
+    """Return the keys and stamps of an entry with these batches, grouped as they must be delivered."""
     payload = encode(EntryPayload(FIRST, [encode(batch) for batch in batches]))
     log = Log(LOG_START, [Entry(Term(1), Index(1), payload)])
     host = SimpleNamespace(
@@ -69,13 +69,13 @@ WHOLE: AdminResult = [[(b"a", FIRST), (b"b", FIRST + 1)]]
 
 
 @pytest.mark.parametrize("participants", [(), (4, 5)])
-def test_a_committed_share_is_told_whole(participants: tuple[int, ...]) -> None:
+def test_a_committed_share_is_delivered_whole(participants: tuple[int, ...]) -> None:
     assert reported(share(participants=participants), answers={5: (0, FIRST)}) == WHOLE
     assert reported(share(participants=participants), answers={5: (8, 0, FIRST)}) == [], "it was refused"
     assert reported(share(participants=participants), answers={5: (0, FIRST - 9)}) == [], "a retry"
 
 
-def test_a_prepared_share_has_written_nothing_until_its_verdict() -> None:
+def test_a_prepared_share_has_no_changes_until_its_decision() -> None:
     assert reported(share(anchor=3), answers={5: (0, FIRST)}) == []
     assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST, b"b": FIRST + 1}) == WHOLE
     assert reported(Decision(CLIENT, 5, 0, PAIR)) == [], "it was aborted"
@@ -84,20 +84,20 @@ def test_a_prepared_share_has_written_nothing_until_its_verdict() -> None:
     )
 
 
-def test_what_follows_a_transaction_keeps_its_stamps() -> None:
+def test_writes_after_a_transaction_keep_their_stamps() -> None:
     last = batch_of(CLIENT, 0, [Command(6, PUT, b"c", b"1")])
     batches = (share(), DecisionQuery(CLIENT, 4), Decision(CLIENT, 3, 0), last)
     assert reported(*batches, answers={5: (8, 0, FIRST), 6: (0, FIRST + 4)}) == [[(b"c", FIRST + 4)]]
 
 
-def test_what_a_prepared_transaction_held_up_is_told_when_it_happened() -> None:
+def test_a_write_that_a_prepared_transaction_delayed_is_delivered_when_it_is_applied() -> None:
     put = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")])
     assert reported(put, newest={b"a": FIRST + 9}) == [], "it has no answer yet"
     assert reported(put, answers={1: (0, FIRST + 9)}, newest={b"a": FIRST + 9}) == []
     assert reported(share(), answers={5: (0, FIRST + 9)}) == []
 
 
-def test_where_outcomes_are_forgotten_the_rows_tell_of_plain_writes() -> None:
+def test_rows_identify_plain_writes_whose_outcomes_have_expired() -> None:
     put, later = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")]), FIRST + 2 * WINDOW_STAMPS
     for newest in (FIRST, FIRST + 5):
         assert reported(put, newest={b"a": newest}, now=later) == [[(b"a", FIRST)]]
@@ -117,6 +117,6 @@ def test_where_outcomes_are_forgotten_the_rows_tell_of_plain_writes() -> None:
         (share(), {b"a": FIRST + 5}),
     ],
 )
-def test_what_nobody_can_tell_any_more_is_said(batch: LogBatch, newest: dict[bytes, int]) -> None:
+def test_changes_that_cannot_be_reconstructed_are_reported(batch: LogBatch, newest: dict[bytes, int]) -> None:
     with pytest.raises(FeedCompacted):
         reported(batch, newest=newest, now=FIRST + 2 * WINDOW_STAMPS)

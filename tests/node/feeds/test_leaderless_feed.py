@@ -1,4 +1,4 @@
-"""Watching the replicas of a leaderless partition: each tells what it comes to know, by whichever way."""
+"""Watches on the replicas of a leaderless partition: each delivers the records that it receives, by any path."""
 
 from random import Random
 
@@ -56,7 +56,7 @@ class Carts:
         return answer
 
 
-def test_every_replica_tells_what_it_hears_of() -> None:
+def test_every_replica_delivers_the_records_that_it_receives() -> None:
     carts = Carts()
     carts.put(N1, (b"a", b"1"))
     carts.cluster.cut = {N3}
@@ -67,7 +67,7 @@ def test_every_replica_tells_what_it_hears_of() -> None:
         assert sorted(values(carts.request(node, position))) == [(b"a", [b"1"]), (b"b", [b"2"])]
 
 
-def test_siblings_are_told_together_and_every_position_can_be_gone_on_from() -> None:
+def test_siblings_are_delivered_together_and_every_position_can_be_resumed() -> None:
     carts = Carts()
     carts.put(N1, (b"a", b"milk"), (b"b", b"1"), (b"c", b"1"))
     carts.put(N1, (b"a", b"tea"))
@@ -78,7 +78,7 @@ def test_siblings_are_told_together_and_every_position_can_be_gone_on_from() -> 
         assert decode_records(carts.request(N1, position).feed) == reported[nth:]
 
 
-def test_a_replica_that_was_restarted_says_that_it_has_forgotten() -> None:
+def test_a_restarted_replica_reports_its_log_as_compacted() -> None:
     carts = Carts()
     carts.cluster.crash(N1)
     carts.cluster.start(N1)
@@ -96,8 +96,8 @@ def test_the_end_of_a_log_is_bounded() -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_who_asks_all_replicas_hears_in_the_end_what_each_key_holds(seed: int) -> None:
-    """By the rule of clients: told is what knows more than what was told last."""
+def test_a_watch_of_all_replicas_ends_with_the_value_of_each_key(seed: int) -> None:
+    """By the rule of clients: a record is delivered if it covers more than the last one."""
     carts, rng = Carts(), Random(seed)
     cluster, positions = carts.cluster, dict(carts.begun)
     reported: dict[bytes, Versions] = {}

@@ -1,4 +1,4 @@
-"""Watching a multileader partition: any leader goes on where another one stopped, and conflicts are shown."""
+"""Watches on a multileader partition: any leader continues where another one stopped, and conflicts are shown."""
 
 from random import Random
 
@@ -54,7 +54,7 @@ class Notes:
         return decode(record) if record else EMPTY_VERSIONS
 
     def context(self, node: NodeId, key: bytes) -> bytes:
-        """What a client there has seen of the key."""
+        """Return the context that a client of this node has of the key."""
         return encode_context(self.known(node, key).context)
 
     def holds(self, node: NodeId, key: bytes) -> list[bytes]:
@@ -78,7 +78,7 @@ def values(found: FeedFound) -> list[tuple[bytes, list[bytes]]]:
     return [(key, sorted(versions.values)) for key, versions in events(found)]
 
 
-def test_every_leader_tells_what_all_have_written_and_in_their_order() -> None:
+def test_every_leader_delivers_the_writes_of_all_leaders_in_their_order() -> None:
     notes = Notes()
     begun = {node: notes.request(node).position for node in notes.cluster.names}
     for number, node in enumerate((N1, N2, N1, N3)):
@@ -88,7 +88,7 @@ def test_every_leader_tells_what_all_have_written_and_in_their_order() -> None:
         assert values(notes.request(node, position)) == [(b"k%d" % number, [b"v"]) for number in range(4)]
 
 
-def test_another_leader_goes_on_from_any_position() -> None:
+def test_another_leader_resumes_from_any_position() -> None:
     notes = Notes()
     position = notes.request(N1).position
     for number in range(4):
@@ -101,7 +101,7 @@ def test_another_leader_goes_on_from_any_position() -> None:
             assert [key for key, _ in events(notes.request(node, middle))] == keys[nth:]
 
 
-def test_who_comes_from_a_leader_that_knew_more_hears_of_both_siblings_in_the_end() -> None:
+def test_a_watch_that_moves_to_a_lagging_leader_still_gets_both_siblings() -> None:
     notes = Notes()
     position = notes.request(N2).position
     notes.cluster.cut = {N1}
@@ -118,7 +118,7 @@ def test_who_comes_from_a_leader_that_knew_more_hears_of_both_siblings_in_the_en
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("seed", range(4))
-def test_whoever_is_asked_the_last_that_is_told_of_a_key_is_what_it_holds(seed: int, conflicts: str) -> None:
+def test_at_every_leader_the_last_event_of_a_key_has_its_final_value(seed: int, conflicts: str) -> None:
     notes, rng = Notes(conflicts), Random(seed)
     cluster, reported = notes.cluster, dict[bytes, list[bytes]]()
     position = notes.request(N1).position
@@ -152,7 +152,7 @@ def test_conflicts_are_events_with_all_siblings() -> None:
     assert values(notes.request(N1, position))[-1] == (b"cart", [b"milk", b"tea"])
 
 
-def test_a_deleted_key_is_told_as_gone_and_old_values_do_not_come_last() -> None:
+def test_a_deleted_key_is_delivered_as_deleted_and_old_values_do_not_come_last() -> None:
     for conflicts in ("siblings", "lww"):
         notes = Notes(conflicts)
         position = notes.request(N1).position
@@ -176,7 +176,7 @@ def test_a_restart_changes_nothing() -> None:
     assert values(notes.request(N1, position))[-1] == (b"a", [b"1", b"2"])
 
 
-def test_what_the_logs_have_lost_is_said() -> None:
+def test_compacted_logs_are_reported() -> None:
     notes = Notes(log_bytes_max=KIB)
     position = notes.request(N1).position
     for number in range(40):

@@ -1,4 +1,4 @@
-"""Watching a partition in leader mode: all that was written, in its order, from any position, whoever leads."""
+"""Watches on a partition in leader mode: all writes in order, from any position, at any leader."""
 
 import pytest
 
@@ -26,7 +26,7 @@ PUT, DELETE, UPDATE = Kind.PUT.value, Kind.DELETE.value, Kind.UPDATE.value
 
 
 class Watched:
-    """A keyspace of one partition, who writes there, and who watches."""
+    """A keyspace of one partition, with a writer and a watcher."""
 
     def __init__(self, cluster: SteppedCluster) -> None:
         self.cluster = cluster
@@ -77,14 +77,14 @@ def watched(cluster: SteppedCluster) -> Watched:
     return Watched(cluster)
 
 
-def test_what_is_written_comes_in_its_order(watched: Watched) -> None:
+def test_writes_are_delivered_in_order(watched: Watched) -> None:
     for number in range(5):
         watched.put(b"k%d" % (number % 2), b"%d" % number)
     assert watched.news() == [(b"k%d" % (number % 2), b"%d" % number) for number in range(5)]
     assert watched.news() == [], "nothing comes twice"
 
 
-def test_who_waits_is_told_at_once_and_only_of_its_keys(watched: Watched) -> None:
+def test_a_waiting_poll_is_answered_at_once_and_only_for_its_keys(watched: Watched) -> None:
     cluster, after = watched.cluster, watched.position
     wishes = {"all": (b"", False), "users": (b"user:", False), "one": (b"user:1", True), "other": (b"u", True)}
     waiting = {
@@ -103,7 +103,7 @@ def test_who_waits_is_told_at_once_and_only_of_its_keys(watched: Watched) -> Non
     assert isinstance(reported, FeedFound) and [change.value for change in changes(reported)] == [b"Ada"]
 
 
-def test_who_waits_long_enough_hears_how_far_we_are(watched: Watched) -> None:
+def test_a_long_poll_ends_with_the_current_position(watched: Watched) -> None:
     watched.put(b"cart:1", b"milk")
     found = watched.request(watched.position, b"user:")
     assert (changes(found), found.behind_ms) == ([], 0)
@@ -112,7 +112,7 @@ def test_who_waits_long_enough_hears_how_far_we_are(watched: Watched) -> None:
     assert watched.news() == [], "the cart was looked at, though it did not matter"
 
 
-def test_only_what_happened_is_told_and_once(watched: Watched) -> None:
+def test_only_applied_writes_are_delivered_and_only_once(watched: Watched) -> None:
     first = Command(500, PUT, b"a", b"1")
     watched.write(first)
     watched.write(Command(501, PUT, b"a", b"refused", Condition.ABSENT.value))
@@ -130,7 +130,7 @@ def test_an_atomic_batch_arrives_whole_or_not_at_all(watched: Watched) -> None:
     assert [[change.key for change in together] for _, together in decode_changes(found.feed)] == [[b"a", b"b"]]
 
 
-def test_every_position_of_an_answer_can_be_gone_on_from(watched: Watched) -> None:
+def test_every_position_of_an_answer_can_be_resumed(watched: Watched) -> None:
     watched.write(*(Command(500 + i, PUT, b"%d" % i, b"x") for i in range(5)))
     watched.put(b"last", b"x")
     reported = decode_changes(watched.request(watched.position).feed)
@@ -139,7 +139,7 @@ def test_every_position_of_an_answer_can_be_gone_on_from(watched: Watched) -> No
         assert [change.key for change in changes(watched.request(position))] == keys[nth:]
 
 
-def test_values_that_merge_are_told_as_they_became(watched: Watched) -> None:
+def test_crdts_are_delivered_with_their_new_state(watched: Watched) -> None:
     add = updates.encode(updates.Update(updates.Type.COUNTER, updates.Verb.ADD, (2,)))
     for sequence in (500, 501):
         watched.write(Command(sequence, UPDATE, b"visits", add))
@@ -148,7 +148,7 @@ def test_values_that_merge_are_told_as_they_became(watched: Watched) -> None:
     assert first != second and state.read(b"visits")[1] == second  # type: ignore[union-attr, index]
 
 
-def test_a_new_leader_goes_on_where_the_old_one_stopped(watched: Watched) -> None:
+def test_a_new_leader_continues_where_the_old_one_stopped(watched: Watched) -> None:
     watched.put(b"a", b"1")
     old, cluster = watched.leader, watched.cluster
     assert watched.news() == [(b"a", b"1")]
@@ -162,8 +162,8 @@ def test_a_new_leader_goes_on_where_the_old_one_stopped(watched: Watched) -> Non
     assert watched.news() == [(b"a", b"2")]
 
 
-def test_a_leader_whose_state_is_damaged_tells_nothing(watched: Watched) -> None:
-    """It may be noticed when who waits is to hear how far it is."""
+def test_a_leader_with_a_damaged_state_delivers_nothing(watched: Watched) -> None:
+    """The damage may be detected when a waiting poll gets its position."""
     cluster = watched.cluster
     waiting = [
         cluster.request(
@@ -178,7 +178,7 @@ def test_a_leader_whose_state_is_damaged_tells_nothing(watched: Watched) -> None
     assert all(isinstance(cluster.answers[handle], Failure) for handle in waiting)
 
 
-def test_any_node_passes_the_question_on(watched: Watched) -> None:
+def test_any_node_forwards_a_poll(watched: Watched) -> None:
     watched.put(b"a", b"1")
     for node in watched.cluster.names:
         assert [change.value for change in changes(watched.request(watched.position, node=node))] == [b"1"]
@@ -197,7 +197,7 @@ def test_a_restart_changes_nothing(watched: Watched) -> None:
     assert watched.news() == [(b"a", b"1"), (b"a", b"2")]
 
 
-def test_what_the_log_has_lost_is_said() -> None:
+def test_a_compacted_log_is_reported() -> None:
     cluster = SteppedCluster(raft=RaftConfig(log_entries_max=16))
     cluster.run(FOUNDED_MS)
     watched = Watched(cluster)

@@ -1,4 +1,4 @@
-"""Transactions in a log mean the same on every replica, however it flushes and crashes."""
+"""Transactions in a log have the same effect on every replica, however it flushes and crashes."""
 
 from random import Random
 
@@ -40,7 +40,7 @@ UPDATES = [
 
 
 class RandomLog:
-    """A log, and a replica that never flushed, by which all others are judged."""
+    """A log, and a reference replica that never flushed."""
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
@@ -52,7 +52,7 @@ class RandomLog:
         self.sequences = dict.fromkeys(CLIENTS, 0)
         self.batches: list[LogBatch] = []
         self.asked: set[tuple[int, int]] = set()
-        """Which transactions their anchor, this partition, was asked for."""
+        """The transactions whose decision was requested from this partition, their anchor."""
 
     def append(self, batches: list[LogBatch]) -> None:
         payload = encode(EntryPayload(self.stamp, [encode(batch) for batch in batches]))
@@ -104,7 +104,7 @@ class RandomLog:
         return PrepareRequest(client, 0, self._number(client), snapshot, checks, ranges, commands, anchor, participants)
 
     def go_on(self, replica: Replica) -> None:
-        """It applies, flushes or crashes; what it says is what the first one said."""
+        """Apply, flush or crash; the results must equal those of the reference replica."""
         what = self.rng.random()
         if what < 0.15:
             replica.crash(survives=self.rng.random() < 0.5)
@@ -128,14 +128,14 @@ def plain(answers: list[state_machine.Answers | None]) -> list[object]:
 
 
 def seen(replica: Replica) -> list[object]:
-    """All that matters for what comes."""
+    """Return all state that affects later entries."""
     state, holds = replica.state, replica.state.open.locks
     free = [holds.blocks_write(key) for key in KEYS]
     return [[state.read(key) for key in KEYS], holds.prepared, free, state.open.decided, state.stamp]
 
 
 @pytest.mark.parametrize("seeds", [range(start, start + 25) for start in range(0, 150, 25)], ids=str)
-def test_all_replicas_say_and_hold_the_same(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_replicas_have_the_same_results_and_state(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "PARTS_PER_ROW", 1)  # many slices, to crash in between
     for seed in seeds:
         drawn = RandomLog(seed)
@@ -186,8 +186,8 @@ def test_small_updates_that_make_too_much_for_one_entry_are_refused(monkeypatch:
     assert not replica.state.open
 
 
-def test_a_replica_whose_disk_was_full_has_not_forgotten_that_a_key_was_deleted() -> None:
-    """Its neighbours have not, either, and all must judge a transaction of that time alike."""
+def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
+    """The other replicas keep it too, and all must validate a transaction of that time alike."""
     replica, key = Replica((16, 60)), b"a"
     replica.state.apply(entry(1, batch_of(1, 0, [Command(1, Kind.PUT, key, b"x" * 100)]), wall=1_000))
     replica.state.apply(entry(2, batch_of(1, 0, [Command(2, Kind.DELETE, key)]), wall=2_000))

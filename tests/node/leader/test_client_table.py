@@ -1,4 +1,4 @@
-"""At most once: answers are found while they count, whoever flushed what, and forgotten by stamps alone."""
+"""The client table: results are found within their window, wherever they are stored, and expire by stamps alone."""
 
 import pytest
 
@@ -112,7 +112,7 @@ def test_runs_are_the_same_in_memory_in_a_flush_and_in_rows(
     check(ClientTable(engine, DATA))
 
 
-def test_an_operation_decided_again_after_it_was_forgotten_has_its_new_answer(
+def test_an_operation_decided_again_after_it_expired_has_its_new_answer(
     kept: ClientTable, engine: MemoryEngine
 ) -> None:
     kept.window(CLIENT).written(1, 10, NOW)
@@ -127,13 +127,13 @@ def test_an_operation_decided_again_after_it_was_forgotten_has_its_new_answer(
 
 @pytest.fixture
 def forgetful(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients are forgotten together with their answers."""
+    """Clients expire together with their answers."""
     monkeypatch.setattr(client_table, "CLIENT_WINDOW_STAMPS", WINDOW_STAMPS)
 
 
 @pytest.mark.usefixtures("forgetful")
-def test_a_row_is_as_young_as_its_youngest_answer_however_they_came(kept: ClientTable, engine: MemoryEngine) -> None:
-    """A single answer before a run, and one after it; each but the youngest is forgotten when the sweep comes."""
+def test_a_row_is_as_new_as_its_newest_answer_in_any_order(kept: ClientTable, engine: MemoryEngine) -> None:
+    """A single answer before a run, and one after it; all but the newest have expired at the sweep."""
     window = kept.window(CLIENT)
     window.record_answer(1, (1, 0, NOW))
     window.written(2, 50, NOW + 10)
@@ -157,7 +157,7 @@ def test_other_clients_and_other_states_have_answers_of_their_own(kept: ClientTa
     assert ClientTable(engine, DATA).window(CLIENT - 1).sequence_max == 0
 
 
-def test_an_answer_is_forgotten_at_the_same_stamp_wherever_it_lies(kept: ClientTable, engine: MemoryEngine) -> None:
+def test_an_answer_expires_at_the_same_stamp_wherever_it_is_stored(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {1: (0, NOW)})
     for _ in range(2):
         assert kept.find(CLIENT, 1, NOW + WINDOW_STAMPS) == (0, NOW)
@@ -173,14 +173,14 @@ def test_the_age_of_a_refusal_is_its_own_not_that_of_what_it_found(kept: ClientT
         flush(kept, engine)
 
 
-def test_an_answer_that_is_yet_to_be_given_is_none(kept: ClientTable) -> None:
+def test_an_answer_beyond_the_applied_index_is_ignored(kept: ClientTable) -> None:
     """A crash in a flush leaves answers on disk that the log is about to decide again."""
     give(kept, {1: (0, NOW)})
     assert kept.find(CLIENT, 1, NOW) is None and kept.recorded(CLIENT, 1) == (0, NOW)
 
 
 def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: ClientTable, engine: MemoryEngine) -> None:
-    """Its row is rewritten and swept in the same batch: what the row says now counts, not what it said."""
+    """Its row is rewritten and swept in the same batch: the new content counts, not the old one."""
     give(kept, {1: (0, NOW)})
     flush(kept, engine)
     late = NOW + 2 * WINDOW_STAMPS
@@ -195,7 +195,7 @@ def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: ClientTable
 
 
 @pytest.mark.usefixtures("forgetful")
-def test_forgotten_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: ClientTable, engine: MemoryEngine) -> None:
+def test_expired_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: ClientTable, engine: MemoryEngine) -> None:
     give(kept, {ROW_SEQUENCES * row: (0, NOW + row) for row in range(1, 21)})
     flush(kept, engine)
     late = NOW + 10 + WINDOW_STAMPS
@@ -210,10 +210,10 @@ def test_forgotten_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: Clien
 
 
 @pytest.mark.parametrize("rows_max", [2, 3, 100])
-def test_the_last_forgotten_row_tells_how_old_an_operation_is(
+def test_the_last_expired_row_bounds_the_age_of_an_operation(
     kept: ClientTable, engine: MemoryEngine, rows_max: int
 ) -> None:
-    """It stays for a week; those before it go, and so do not those of others."""
+    """It stays for a week. Earlier rows of the client are removed, and those of other clients are not."""
     give(kept, {ROW_SEQUENCES * row: (0, NOW + row) for row in range(1, 8)})
     give(kept, {5: (0, NOW)}, client=CLIENT + 1)
     flush(kept, engine)
@@ -237,8 +237,8 @@ def test_the_last_forgotten_row_tells_how_old_an_operation_is(
 
 
 @pytest.mark.usefixtures("forgetful")
-def test_rounds_of_the_sweep_keep_their_distance(kept: ClientTable, engine: MemoryEngine) -> None:
-    """Nothing is forgotten so soon after a round that looking again would pay."""
+def test_rounds_of_the_sweep_have_a_minimum_interval(kept: ClientTable, engine: MemoryEngine) -> None:
+    """So soon after a round, too little has expired for another one."""
     kept.sweep(Batch(), NOW, rows_max=3)
     give(kept, {1: (0, NOW - WINDOW_STAMPS)})
     flush(kept, engine)
@@ -248,7 +248,7 @@ def test_rounds_of_the_sweep_keep_their_distance(kept: ClientTable, engine: Memo
         assert len(batch.operations) == expected
 
 
-def test_many_clients_are_not_all_remembered_and_none_is_mistaken_for_new(
+def test_the_cache_of_clients_is_bounded_and_no_client_is_mistaken_for_new(
     kept: ClientTable, engine: MemoryEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_table, "WINDOWS_MAX", 5)

@@ -1,4 +1,4 @@
-"""When a leader may tell what there was: the log has to allow it first."""
+"""When a leader may serve a snapshot read: the log must close its timestamp first."""
 
 from kvstore.core.hybrid_clock import HybridClock, stamp_at
 from kvstore.core.ids import Millis, Term
@@ -7,7 +7,7 @@ from kvstore.node.leader.closed_timestamps import AHEAD_MS, IN_USE_MS, WAIT_MS_M
 NOW = Millis(50_000)
 
 
-def test_one_entry_allows_what_was_asked_for_and_a_little_beyond() -> None:
+def test_one_entry_closes_the_requested_stamp_and_a_little_more() -> None:
     snapshots = ClosedTimestamps(HybridClock())
     as_of = snapshots.now(NOW, 0)
     assert not snapshots.can_serve(as_of, 0, NOW) and snapshots.needs_entry
@@ -18,7 +18,7 @@ def test_one_entry_allows_what_was_asked_for_and_a_little_beyond() -> None:
     assert snapshots.next_to_close(Millis(NOW + IN_USE_MS)) == 0, "no client has read a snapshot for a while"
 
 
-def test_what_a_full_log_did_not_take_is_asked_for_again() -> None:
+def test_an_entry_that_a_full_log_refused_is_proposed_again() -> None:
     snapshots = ClosedTimestamps(HybridClock())
     as_of = snapshots.now(NOW, 0)
     snapshots.can_serve(as_of, 0, NOW)
@@ -27,7 +27,7 @@ def test_what_a_full_log_did_not_take_is_asked_for_again() -> None:
     assert not snapshots.can_serve(as_of, 0, NOW) and snapshots.needs_entry
 
 
-def test_a_new_leader_goes_on_after_what_was_told_and_what_was_written() -> None:
+def test_a_new_leader_continues_after_closed_and_written_stamps() -> None:
     clock = HybridClock()
     snapshots = ClosedTimestamps(clock)
     written, reported = stamp_at(Millis(NOW + 100)), stamp_at(Millis(NOW + 200))

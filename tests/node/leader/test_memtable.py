@@ -12,7 +12,9 @@ ROWS = st.lists(st.tuples(KEYS, st.none() | st.binary(max_size=3), st.sampled_fr
 
 
 @given(st.lists(ROWS))
-def test_every_version_is_found_however_it_came(batches: list[list[tuple[bytes, bytes | None, int]]]) -> None:
+def test_every_version_is_found_whichever_way_it_was_added(
+    batches: list[list[tuple[bytes, bytes | None, int]]],
+) -> None:
     table, model, writes, stamp = MemoryTable(), dict[bytes, list[Version]](), 0, 100
     for rows in batches:
         values = [value for _, value, expires in rows if value is not None and not expires]
@@ -32,7 +34,7 @@ def test_every_version_is_found_however_it_came(batches: list[list[tuple[bytes, 
     assert table.size_bytes == sum(sizes) + ROW_OVERHEAD_BYTES * writes
 
 
-def test_given_away_it_is_taken_apart_a_little_at_a_time() -> None:
+def test_a_released_table_is_freed_a_little_at_a_time() -> None:
     table, waste = MemoryTable(), DeferredFree()
     table.put_all([b"%d" % i for i in range(1_000)], [b""] * 1_000, 1)
     table.free_memory(waste)

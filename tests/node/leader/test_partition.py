@@ -84,8 +84,8 @@ def test_a_retry_beside_new_operations_waits_for_its_answer_and_the_others_do_no
         )
 
 
-def test_a_leader_that_is_still_catching_up_takes_nothing_for_new(cluster: SteppedCluster) -> None:
-    """The first try may be in its log, not applied yet: what its state has not seen it may have done."""
+def test_a_leader_that_is_catching_up_treats_no_operation_as_new(cluster: SteppedCluster) -> None:
+    """The first attempt may be in its log and not applied yet."""
     old = cluster.leader_of(KEY)
     others = [name for name in cluster.names if name != old]
     first = cluster.request(old, put(cluster, [500], Acks.LEADER), deadline_ms=20_000)
@@ -104,7 +104,7 @@ def test_a_leader_that_is_still_catching_up_takes_nothing_for_new(cluster: Stepp
 
 
 @pytest.mark.parametrize("acks", [Acks.DEFAULT, Acks.LEADER])
-def test_a_condition_is_judged_whatever_the_keyspace_waits_for(cluster: SteppedCluster, acks: Acks) -> None:
+def test_a_condition_waits_for_the_commit_whatever_the_keyspace_sets(cluster: SteppedCluster, acks: Acks) -> None:
     assert (
         cluster.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("quick", partitions=1, acks="leader")))
         == AdminResult()
@@ -120,7 +120,7 @@ def test_a_condition_is_judged_whatever_the_keyspace_waits_for(cluster: SteppedC
         assert results(cluster.answer(leader, request))[0][0] == Status.FAILED_CONDITION
 
 
-def test_the_keyspaces_own_level_is_used_where_none_is_asked_for(cluster: SteppedCluster) -> None:
+def test_the_level_of_the_keyspace_is_the_default(cluster: SteppedCluster) -> None:
     assert (
         cluster.answer(NodeId("n1"), CreateKeyspaceRequest(Settings("quick", partitions=1, acks="leader")))
         == AdminResult()
@@ -135,7 +135,7 @@ def test_the_keyspaces_own_level_is_used_where_none_is_asked_for(cluster: Steppe
     assert isinstance(cluster.answers[handle], Failure)
 
 
-def test_no_early_answer_for_what_a_transaction_of_an_earlier_leader_may_hold_up(cluster: SteppedCluster) -> None:
+def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_write(cluster: SteppedCluster) -> None:
     """The new leader has not applied yet that it is prepared when the write comes."""
     old, group = cluster.leader_of(KEY), GroupId(cluster.group_of(KEY))
     others = [name for name in cluster.names if name != old]

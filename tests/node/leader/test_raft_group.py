@@ -1,4 +1,4 @@
-"""Damage and images between whole nodes: a replica that meets a damaged row hands nothing on and is mended itself."""
+"""Damage and snapshots between whole nodes: a replica with a damaged row does not send it, and is repaired."""
 
 import msgspec
 import pytest
@@ -17,7 +17,7 @@ FOUNDED_MS = 3_000
 
 @pytest.fixture
 def cluster() -> SteppedCluster:
-    """Three nodes that keep short logs, so that whoever was away for a while needs an image."""
+    """Three nodes with short logs, so that a node that was down for a while needs a snapshot."""
     nodes = SteppedCluster(
         single_groups=True,
         raft=RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
@@ -58,7 +58,7 @@ def served(cluster: SteppedCluster, name: NodeId, key: bytes) -> list[bytes | No
     ("table", "ending"), [(VALUE, b"quiet"), (HISTORY, b""), (OUTCOME, b""), (META, b"")],
     ids=["a value", "an old version", "outcomes", "the applied index"],
 )  # fmt: skip
-def test_a_damaged_row_does_not_travel_in_an_image(cluster: SteppedCluster, table: bytes, ending: bytes) -> None:
+def test_a_damaged_row_is_not_sent_in_a_snapshot(cluster: SteppedCluster, table: bytes, ending: bytes) -> None:
     group = cluster.group_of(b"quiet")
     leader = cluster.leader_of(b"quiet")
     follower = next(name for name in cluster.names if name != leader)

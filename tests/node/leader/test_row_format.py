@@ -1,4 +1,4 @@
-"""The rows of a value and its past: what goes in comes out, and damage is noticed by whoever reads it."""
+"""The rows of a value and its history: they round-trip, and readers detect damage."""
 
 from typing import Any
 
@@ -25,7 +25,7 @@ EXPIRIES = st.sampled_from([0, 0, 1, (1 << 48) - 1])
 
 
 @given(STAMPS, VALUES, EXPIRIES, st.sampled_from([0, 0, 7]))
-def test_a_version_comes_back_and_a_tombstone_is_not_an_empty_value(
+def test_a_version_round_trips_and_a_tombstone_is_not_an_empty_value(
     stamp: int, value: bytes | None, expires: int, committed: int
 ) -> None:
     record = pack_current(stamp, value, expires=expires, committed=committed)
@@ -51,7 +51,7 @@ def test_many_are_packed_as_one_by_one(rows: list[tuple[int, bytes | None, int, 
 
 
 @given(STAMPS, VALUES, st.integers(0, BEHIND_MAX))
-def test_what_lies_behind_a_version_is_told_without_disturbing_it(stamp: int, value: bytes | None, behind: int) -> None:
+def test_the_link_to_older_versions_does_not_change_a_version(stamp: int, value: bytes | None, behind: int) -> None:
     record = pack_current(stamp, value, behind)
     assert behind_of(record) == behind and read_current(record) == (stamp, value, 0)
     assert behind_of(b"") == 0 == behind_of(record[:14])

@@ -1,4 +1,4 @@
-"""The state of a group with many partitions: each is what a model of it says, wherever flushes are interrupted."""
+"""The state of a group with many partitions: each matches its model, wherever flushes are interrupted."""
 
 from random import Random
 
@@ -191,7 +191,7 @@ class Log:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_partitions_are_what_their_models_say_after_crashes_anywhere(seed: int) -> None:
+def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None:
     rng = Random(seed)
     log, replica = Log(rng), Replica()
     for _ in range(100):

@@ -48,7 +48,7 @@ def has_updates(commands: list[Command]) -> bool:
 
 
 class PartitionMachine(RuleBasedStateMachine):
-    """Both replicas apply the same entries; each flushes and crashes when it likes."""
+    """Both replicas apply the same entries; each flushes and crashes at random."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -140,7 +140,7 @@ class PartitionMachine(RuleBasedStateMachine):
 
     @rule(jump=st.sampled_from([SECOND, 10 * SECOND, WINDOW_STAMPS // 3, 2 * WINDOW_STAMPS]))
     def let_time_pass(self, jump: int) -> None:
-        """Stamps follow the wall clock, and no flush is as late as the time after which answers are forgotten."""
+        """Stamps follow the wall clock, and no flush is later than the outcome window."""
         self.next_stamp += jump
         self.unflushed_for += jump
         if self.unflushed_for > WINDOW_STAMPS // 2:
@@ -267,7 +267,7 @@ class PartitionMachine(RuleBasedStateMachine):
                     assert reported[: len(must)] == must
 
     def teardown(self) -> None:
-        """However they flushed and crashed: in the end nothing is left of what was deleted and is past its time."""
+        """After any flushes and crashes, nothing is left of keys that were deleted and whose history has expired."""
         try:
             if hasattr(self, "model"):
                 self._end()
@@ -320,7 +320,7 @@ def test_a_hot_key_leaves_no_more_on_disk_than_its_versions(versions: int) -> No
 
 @pytest.mark.parametrize("versions", [2, 5, 16])
 @pytest.mark.parametrize("at_once", [1, 3])
-def test_a_key_written_again_and_again_keeps_a_bounded_past_on_disk(versions: int, at_once: int) -> None:
+def test_a_key_that_is_written_repeatedly_keeps_a_bounded_history_on_disk(versions: int, at_once: int) -> None:
     replica, sequence, most = Replica((versions, 10**6)), 1, 0
     for _ in range(200):
         sequence = written(replica, sequence, [b"slow"] * at_once)
@@ -332,7 +332,7 @@ def test_a_key_written_again_and_again_keeps_a_bounded_past_on_disk(versions: in
     assert most <= flush.SLACK * versions + at_once
 
 
-def test_who_asks_for_very_many_versions_has_the_bound_of_time_alone() -> None:
+def test_a_very_high_version_limit_leaves_only_the_time_limit() -> None:
     replica, sequence = Replica((flush.COUNTED_VERSIONS_MAX + 1, 10**6)), 1
     for _ in range(100):
         sequence = written(replica, sequence, [b"key"])
@@ -340,8 +340,8 @@ def test_who_asks_for_very_many_versions_has_the_bound_of_time_alone() -> None:
 
 
 @pytest.mark.parametrize("row", [b"", b"damaged", bytes(40)])
-def test_damage_in_the_past_stops_nobody_from_forgetting(row: bytes) -> None:
-    """It is met while looking for what is too many, and left for who reads it."""
+def test_a_damaged_old_version_does_not_stop_the_removal_of_others(row: bytes) -> None:
+    """It is found during the search for excess versions, and left for its reader."""
     replica, sequence = Replica((2, 10**6)), 1
     for _ in range(5):
         sequence = written(replica, sequence, [b"key"])
@@ -353,7 +353,7 @@ def test_damage_in_the_past_stops_nobody_from_forgetting(row: bytes) -> None:
         assert replica.state.read(b"key") == ((1 << 40) + sequence - 1, b"%d" % (sequence - 1))
 
 
-def test_a_leap_of_the_clock_in_the_middle_of_a_flush_takes_no_answers_that_are_needed_to_redo_it() -> None:
+def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_it() -> None:
     """Old answers are swept while others are flushed. A machine that slept makes those of the flush look old, too."""
     replica, log = Replica((1, 0)), []
     for index, first in ((1, 20 * WINDOW_STAMPS), (2, 22 * WINDOW_STAMPS)):

@@ -1,4 +1,4 @@
-"""Sloppy quorums on whole nodes: five of them, three hold a replica, the others keep hints on their disks."""
+"""Sloppy quorums on five whole nodes: three hold a replica, and the others keep hints on their disks."""
 
 import pytest
 
@@ -53,7 +53,7 @@ def test_with_two_replicas_of_three_down_a_sloppy_write_has_its_quorum(sloppy: d
     assert five.kept(five.b) == five.kept(five.c) == 1
 
 
-def test_a_strict_write_is_refused_then_and_says_who_is_there() -> None:
+def test_a_strict_write_is_refused_then_and_names_the_reachable_replicas() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c)
     failure = five.try_to_write(five.a, b"k", b"v", sloppy=Sloppy.NO.value)
@@ -62,8 +62,8 @@ def test_a_strict_write_is_refused_then_and_says_who_is_there() -> None:
     assert five.kept(five.b) == five.kept(five.c) == 0
 
 
-def test_without_any_replica_nobody_waits_for_a_leader_that_there_is_not() -> None:
-    """Stand-ins keep records, but do not take writes: the one who does must know what it adds to."""
+def test_without_any_replica_a_write_fails_at_once() -> None:
+    """Fallback nodes store records, but do not coordinate writes: a coordinator needs the current record."""
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.a, five.b, five.c)
     names = " ".join((five.a, five.b, five.c))
@@ -78,7 +78,7 @@ def test_with_all_replicas_up_nothing_is_sloppy() -> None:
     assert all(five.hint_store(name) is None for name in five.nodes)
 
 
-def test_too_many_down_is_too_many_for_hints_too() -> None:
+def test_hints_cannot_make_up_for_too_many_nodes_that_are_down() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c, five.others[0])
     failure = five.try_to_write(five.a, b"k", b"v", write_quorum=3)
@@ -86,8 +86,8 @@ def test_too_many_down_is_too_many_for_hints_too() -> None:
     assert f"2 ({five.a} {five.others[1]}) are up" in failure.message
 
 
-def test_hints_are_returned_and_nothing_of_the_guest_stays() -> None:
-    """Even if the coordinator, with all that it had in mind, is gone."""
+def test_hints_are_returned_and_the_hint_store_is_removed() -> None:
+    """Even if the coordinator is gone, with the hints in its memory."""
     five = CartsOnFiveNodes(sloppy=True, partitions=1)
     five.lose(five.b, five.c)
     for number in range(40):
@@ -124,7 +124,7 @@ def test_a_new_store_does_not_read_rows_whose_deletion_is_not_on_disk_yet() -> N
     assert five.kept(five.b) == 1
 
 
-def test_a_guest_that_restarts_has_its_hints() -> None:
+def test_a_fallback_node_keeps_its_hints_across_a_restart() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c)
     for number in range(20):
@@ -141,8 +141,8 @@ def test_a_guest_that_restarts_has_its_hints() -> None:
     assert five.kept(five.c) == 0 and five.kept(five.b) == 20
 
 
-def test_a_coordinator_that_starts_while_replicas_are_down_asks_stand_ins() -> None:
-    """It has never heard the others, so that nobody told it that they went."""
+def test_a_coordinator_that_starts_while_replicas_are_down_uses_fallback_nodes() -> None:
+    """It has never received a heartbeat from them, so it got no event that they went down."""
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.a, five.b, five.c)
     five.start(five.a)
@@ -150,7 +150,7 @@ def test_a_coordinator_that_starts_while_replicas_are_down_asks_stand_ins() -> N
     assert five.write(five.a, b"k", b"v").receipt.sloppy
 
 
-def test_a_full_guest_refuses_and_the_write_that_has_its_quorum_succeeds() -> None:
+def test_a_full_fallback_node_refuses_and_a_write_that_has_its_quorum_succeeds() -> None:
     five = CartsOnFiveNodes(sloppy=True, guest_hints_max=3)
     five.lose(five.c)
     for number in range(10):
@@ -174,7 +174,7 @@ def test_hints_beyond_all_limits_are_found_by_anti_entropy() -> None:
     assert five.records(five.c) == five.records(five.a) != b""
 
 
-def test_a_full_disk_takes_no_hints_and_the_write_goes_on() -> None:
+def test_a_full_disk_takes_no_hints_and_the_write_continues() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.c)
     for name in five.others:
@@ -184,7 +184,7 @@ def test_a_full_disk_takes_no_hints_and_the_write_goes_on() -> None:
     assert five.kept(five.c) == 0 and hints_status(five.nodes[five.others[0]]).dropped == 1
 
 
-def test_a_dropped_keyspace_drops_its_guests() -> None:
+def test_a_dropped_keyspace_drops_its_hint_stores() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c)
     five.write(five.a, b"k", b"v")
@@ -200,7 +200,7 @@ def test_a_dropped_keyspace_drops_its_guests() -> None:
         assert hints_status(five.nodes[name]).kept == {}
 
 
-def test_a_keyspace_dropped_while_the_guest_was_down_drops_it_too() -> None:
+def test_a_keyspace_dropped_while_the_fallback_node_was_down_drops_its_hints_too() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.c)
     five.write(five.a, b"k", b"v")
@@ -237,7 +237,7 @@ def test_hints_for_unknown_nodes_and_for_those_without_a_replica_are_refused(
     assert five.read(five.a, b"k") == EMPTY_VERSIONS
 
 
-def test_hints_for_a_partition_that_nobody_knows_are_refused() -> None:
+def test_hints_for_an_unknown_partition_are_refused() -> None:
     five = CartsOnFiveNodes()
     refusal = refusal_of(five, five.others[0], GroupId(4_000), Store(5, [(b"k", RECORD)], five.c))
     assert "has no leaderless partition with group 4000" in refusal.why
@@ -249,7 +249,7 @@ def test_hints_for_a_partition_that_nobody_knows_are_refused() -> None:
 
 
 def refusal_of(five: CartsOnFiveNodes, to: NodeId, group: GroupId, store: Store) -> NotStored:
-    """What a node says to a hint that it should not take."""
+    """Return the response of a node to a hint that it must refuse."""
     sender = five.a if to != five.a else five.b
     five.settle()
     frame = FrameArrived(sender, five.incarnations[sender], [(group, store)])

@@ -1,4 +1,4 @@
-"""The tree of a leaderless replica counts what is known, whenever it is told, and what cannot be read as nothing."""
+"""The Merkle tree of a leaderless replica counts its records, whenever they change, and skips unreadable ones."""
 
 from random import Random
 
@@ -134,7 +134,7 @@ def test_a_damaged_row_counts_as_nothing_until_it_is_replaced(replica: Replica) 
     assert replica.is_right()
 
 
-def test_a_row_that_was_counted_and_rotted_since_is_a_reason_to_count_anew(replica: Replica) -> None:
+def test_a_counted_row_that_is_damaged_later_causes_a_recount(replica: Replica) -> None:
     replica.count_all()
     replica.damage(key(3))
     replica.put(key(3), b"mended")
@@ -143,7 +143,7 @@ def test_a_row_that_was_counted_and_rotted_since_is_a_reason_to_count_anew(repli
     assert replica.is_right()
 
 
-def test_a_mended_row_may_rot_again(replica: Replica) -> None:
+def test_a_repaired_row_may_be_damaged_again(replica: Replica) -> None:
     replica.damage(key(3))
     replica.count_all()
     replica.put(key(3), b"mended")
@@ -155,7 +155,7 @@ def test_a_mended_row_may_rot_again(replica: Replica) -> None:
     assert replica.is_right()
 
 
-def test_damage_that_the_counting_has_not_reached_is_no_reason(replica: Replica) -> None:
+def test_damage_that_the_count_has_not_reached_causes_no_recount(replica: Replica) -> None:
     replica.tree.count(2)
     replica.damage(key(10))
     replica.put(key(10), b"mended")
@@ -196,7 +196,7 @@ def test_a_damaged_row_of_which_memory_has_a_copy_counts_as_nothing_too(replica:
     assert replica.is_right()
 
 
-def test_so_it_does_when_many_change_at_once(replica: Replica) -> None:
+def test_a_damaged_row_counts_as_nothing_when_many_change_at_once(replica: Replica) -> None:
     sound = replica.state.record(key(3))
     replica.damage(key(3))
     replica.count_all()

@@ -1,4 +1,4 @@
-"""Leaderless partitions on whole nodes: written anywhere, read anywhere, kept over crashes, mended when damaged."""
+"""Leaderless partitions on whole nodes: written and read at any node, durable across crashes, repaired when damaged."""
 
 from dataclasses import replace
 
@@ -133,7 +133,7 @@ def test_a_minority_may_be_down_and_gets_what_it_missed() -> None:
     assert all(carts.records(N3, b"k%d" % n) == carts.records(N1, b"k%d" % n) != b"" for n in range(30))
 
 
-def test_replicas_that_were_told_nothing_find_out_and_mend_it() -> None:
+def test_replicas_that_missed_writes_detect_and_repair_that() -> None:
     carts = Carts()
     for number in range(300):
         carts.write(N1, b"k%d" % number, b"v")
@@ -152,7 +152,7 @@ def test_replicas_that_were_told_nothing_find_out_and_mend_it() -> None:
     assert reported.pushed == 60 and reported.false_repairs == 0
 
 
-def test_what_quorum_reads_find_stale_is_measured() -> None:
+def test_the_staleness_of_quorum_reads_is_measured() -> None:
     carts = Carts()
     carts.write(N1, b"old", b"v")
     carts.run(200)
@@ -176,7 +176,7 @@ def test_what_quorum_reads_find_stale_is_measured() -> None:
 
 
 def compared(carts: Carts, at: NodeId, *peers: NodeId, check: bool = False) -> list[ComparedPeer]:
-    """By name: how a comparison went, asked of another node than `at`."""
+    """Return the result of a comparison by node, requested through another node than `at`."""
     other = next(name for name in carts.nodes if name != at)
     answer = carts.answer(other, RepairRequest(carts.group(), at, list(peers), check), 6_000)
     assert isinstance(answer, AdminResult), answer
@@ -184,7 +184,7 @@ def compared(carts: Carts, at: NodeId, *peers: NodeId, check: bool = False) -> l
 
 
 def forgetful(carts: Carts) -> None:
-    """N3 missed five writes, and nobody has hints for it any more."""
+    """N3 missed five writes, and no node has hints for it any more."""
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
     carts.cut = {N3}
@@ -198,7 +198,7 @@ def forgetful(carts: Carts) -> None:
     carts.run(700)
 
 
-def test_replicas_are_compared_on_demand_and_mended() -> None:
+def test_replicas_are_compared_on_demand_and_repaired() -> None:
     carts = Carts(exchange_ms=3_600_000)
     forgetful(carts)
     (checked,) = compared(carts, N1, N3, check=True)
@@ -223,7 +223,7 @@ def test_a_replica_that_is_down_is_named_and_the_others_are_compared() -> None:
     assert isinstance(failure, Failure) and failure.code == "NoLeader" and "down" in failure.message
 
 
-def test_a_comparison_that_takes_too_long_says_so_in_time() -> None:
+def test_a_comparison_that_takes_too_long_is_reported_in_time() -> None:
     carts = Carts()
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
@@ -245,7 +245,7 @@ def test_what_cannot_be_compared_is_refused() -> None:
     assert isinstance(failure, Failure) and failure.code == "WrongMode"
 
 
-def test_a_cut_off_node_says_who_was_there() -> None:
+def test_an_isolated_node_names_the_reachable_replicas() -> None:
     carts = Carts()
     carts.cut = {N2, N3}
     carts.run(3_000)
@@ -274,8 +274,8 @@ def test_everything_is_there_after_all_nodes_crashed() -> None:
     assert after == before
 
 
-def test_the_log_on_disk_begins_where_the_place_says() -> None:
-    """Else whoever verifies a node that crashed misses entries that were compacted."""
+def test_the_log_on_disk_begins_where_the_metadata_says() -> None:
+    """Otherwise `verify` would report compacted entries of a crashed node as missing."""
     carts = Carts()
     for number in range(30):
         carts.write(N1, b"k%d" % number, b"v")
@@ -311,7 +311,7 @@ def test_a_retry_at_another_node_makes_no_sibling() -> None:
     assert isinstance(outcome, OutcomeFound) and msgspec.msgpack.decode(outcome.outcome)[0] == 0
 
 
-def test_a_page_is_in_order_and_says_whether_there_is_more() -> None:
+def test_a_page_is_in_order_and_reports_whether_there_is_more() -> None:
     carts = Carts()
     for number in range(25):
         carts.write(N1, b"k%02d" % number, b"v")
@@ -340,13 +340,13 @@ REFUSED: list[tuple[dict[str, int], str]] = [
 
 
 @pytest.mark.parametrize(("more", "code"), REFUSED)
-def test_what_a_leaderless_keyspace_refuses_of_a_write(more: dict[str, int], code: str) -> None:
+def test_writes_that_a_leaderless_keyspace_refuses(more: dict[str, int], code: str) -> None:
     failure = Carts().try_to_write(N1, b"k", b"v", **more)
     assert isinstance(failure, Failure) and failure.code == code and failure.definite
 
 
 def on_both_sides(carts: Carts, left: bytes, right: bytes) -> None:
-    """A key is written on both sides of a cut network, which is healed then."""
+    """Write a key on both sides of a network partition, then heal it."""
     carts.cut = {N3}
     carts.run(2_000)
     carts.write(N1, b"k", left, write_quorum=1)
@@ -355,7 +355,7 @@ def on_both_sides(carts: Carts, left: bytes, right: bytes) -> None:
     carts.run(4_000)
 
 
-def test_siblings_that_became_more_than_a_request_are_told_and_replaced() -> None:
+def test_siblings_that_exceed_a_request_are_reported_and_replaced() -> None:
     """Neither side could know that they would be too much together."""
     carts = Carts(value_bytes_max=15 << 20)
     on_both_sides(carts, b"l" * (9 << 20), b"r" * (9 << 20))
@@ -367,7 +367,7 @@ def test_siblings_that_became_more_than_a_request_are_told_and_replaced() -> Non
     assert carts.read(N1, b"k").values == [b"one"]
 
 
-def test_siblings_that_are_more_than_any_message_can_be_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_siblings_that_exceed_any_message_can_be_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvstore.node.leaderless.partition.RECORD_BYTES_MAX", 1 << 20)
     carts = Carts()
     on_both_sides(carts, b"l" * (1 << 20), b"r")
@@ -393,7 +393,7 @@ def test_conditional_puts_and_leaders_are_refused() -> None:
     assert isinstance(beyond, Failure) and beyond.code == "InvalidRequest"
 
 
-def test_writes_of_one_tick_travel_together_and_are_answered_each_by_itself() -> None:
+def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> None:
     carts = Carts()
     host = carts.nodes[N1].groups.leaderless_partition(carts.group())
     assert host is not None
@@ -424,7 +424,7 @@ def put_of(carts: Carts, client: int, key: bytes) -> WriteRequest:
     return WriteRequest(carts.group(), encode(CommandBatch(client, 0, False, [command])))
 
 
-def test_what_travels_together_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     carts = Carts()
     host = carts.nodes[N1].groups.leaderless_partition(carts.group())
     assert host is not None
@@ -440,7 +440,7 @@ def test_what_travels_together_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     assert host.replica.last.index == before + 3, "each by itself, for each is too large already"
 
 
-def test_writes_that_gather_when_their_keyspace_is_dropped_were_not_made() -> None:
+def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     carts = Carts()
     host = carts.nodes[N1].groups.leaderless_partition(carts.group())
     assert host is not None

@@ -1,4 +1,4 @@
-"""What a leaderless replica knows against a naive model: any merges, flushes in slices, crashes between them."""
+"""The state of a leaderless replica against a naive model: any merges, flushes in slices, crashes between them."""
 
 from zlib import crc32
 
@@ -123,7 +123,7 @@ class Replica:
         self.state.advance(LogPosition(Term(1), index))
 
     def go_on_flushing(self, rows_max: int, pieces: int = 1) -> None:
-        """A piece of a slice is made, or the slice is handed out, or on disk, or the state hears of it."""
+        """Do one step: build a piece of a slice, submit the slice, write it, or report that to the state."""
         if self.engine.unsynced:
             self.engine.sync()
         elif self.slice_is_out:
@@ -164,7 +164,7 @@ class Replica:
 
 
 class QuorumMachine(RuleBasedStateMachine):
-    """A replica takes writes of its own and hears of those of another one, flushes, and crashes when it likes."""
+    """A replica accepts writes, receives those of another one, flushes, and crashes at random."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -236,7 +236,7 @@ class QuorumMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.known)
     @rule(data=st.data())
     def collect(self, data: st.DataObject) -> None:
-        """What nobody needs any more goes, there as here: whoever heard of it later would not know that."""
+        """Remove a collectable record on both replicas; otherwise it could come back."""
         key = data.draw(st.sampled_from(sorted(self.known)))
         self.rounds = (self.rounds[0] + 2, self.rounds[0] + 1)
         self.replica.collect(key, self.rounds)
@@ -349,7 +349,7 @@ def test_a_crash_between_any_two_slices_costs_nothing_and_the_old_index_stays() 
     assert flushed == 11, "forty steps did not reach the end of the flush"
 
 
-def test_nothing_is_remembered_that_is_not_known_if_the_log_is_lost() -> None:
+def test_no_operation_is_remembered_without_its_record_if_the_log_is_lost() -> None:
     records = many(10)
     remembered = set()
     for steps in range(60):
@@ -393,7 +393,7 @@ def test_the_last_writer_wins_in_a_replay_too() -> None:
     assert replica.state.known(b"a").context == {HERE: 2, THERE: 9}
 
 
-def test_pages_end_where_they_were_told_to_and_are_never_empty() -> None:
+def test_pages_end_at_their_bound_and_are_never_empty() -> None:
     replica = Replica()
     records = many(50)
     replica.take(records[:30], [])
@@ -418,7 +418,7 @@ def test_a_page_has_a_limit_of_its_own(replica: Replica, monkeypatch: pytest.Mon
     assert replica.state.page(b"key:00006", b"", 100, 1 << 20)[1] == b""
 
 
-def test_a_page_is_less_than_a_message(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_page_is_smaller_than_a_message(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quorum_state, "REQUEST_BYTES_MAX", 300)
     replica.take([(key, one(b"v" * 100)) for key in KEYS], [])
     for _ in range(2):
@@ -463,7 +463,7 @@ def test_a_row_that_holds_no_versions_is_refused(replica: Replica) -> None:
     assert error.value.key == b"a"
 
 
-def test_the_tree_is_told_that_nobody_can_tell_what_a_damaged_row_was(replica: Replica) -> None:
+def test_the_tree_is_notified_that_the_content_of_a_damaged_row_is_unknown(replica: Replica) -> None:
     reported: list[tuple[bytes, bytes | None]] = []
 
     class Watch:
@@ -494,7 +494,7 @@ def test_the_tree_sees_the_record_on_its_way_to_the_disk_and_not_the_row(replica
     assert replica.tree.in_memory == SumTree.sums({b"a": encode(one(b"3", 3))})
 
 
-def test_a_log_that_has_what_a_damaged_row_had_mends_it_at_a_start(replica: Replica) -> None:
+def test_a_log_that_has_the_record_of_a_damaged_row_repairs_it_at_a_start(replica: Replica) -> None:
     replica.take([(b"a", one(b"1")), (b"b", one(b"1"))], [])
     for _ in range(4):
         replica.go_on_flushing(rows_max=1)
@@ -516,7 +516,7 @@ def test_operations_are_found_after_flush_and_start_and_also_those_no_record_sho
         assert {operation: replica.state.outcome(*operation) for operation in wanted} == wanted
 
 
-def test_an_operation_heard_of_late_does_not_make_younger_ones_forgotten(
+def test_an_operation_that_arrives_late_does_not_expire_newer_ones(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_table, "CLIENT_WINDOW_STAMPS", WINDOW_STAMPS)
@@ -536,7 +536,7 @@ def test_an_operation_heard_of_late_does_not_make_younger_ones_forgotten(
     assert [int.from_bytes(key[5:13], "big") for key, _ in replica.engine.scan(*table_range(OUTCOME, DATA))] == [8]
 
 
-def test_damaged_answers_are_refused_to_who_asks_for_them_and_stop_no_flush(replica: Replica) -> None:
+def test_damaged_answers_fail_their_readers_and_stop_no_flush(replica: Replica) -> None:
     replica.take([(b"a", one(b"1"))], [(7, 5, NOW + 1)])
     replica.flush()
     damage(replica.engine, outcome_key(DATA, 7, 0))
@@ -550,7 +550,7 @@ def test_damaged_answers_are_refused_to_who_asks_for_them_and_stop_no_flush(repl
     assert (replica.state.outcome(7, 5), replica.state.outcome(7, 6)) == (None, (0, NOW + 2))
 
 
-def test_it_is_a_table_to_its_replica_and_a_state_to_the_flusher(replica: Replica) -> None:
+def test_the_state_is_a_table_to_its_replica_and_a_state_to_the_flush_scheduler(replica: Replica) -> None:
     table: Table = replica.state
     state: State = replica.state
     table.put(b"a", encode(one(b"1")))
@@ -558,7 +558,7 @@ def test_it_is_a_table_to_its_replica_and_a_state_to_the_flusher(replica: Replic
     assert read_payload(table.log_payload([(b"a", table.record(b"a"))], [])) == ([(b"a", encode(one(b"1")))], [])
 
 
-def test_what_waits_is_counted(replica: Replica) -> None:
+def test_unflushed_records_are_counted(replica: Replica) -> None:
     replica.take([(b"a", one(b"1")), (b"a", one(b"2", 2)), (b"b", one(b"3", 3))], [])
     assert replica.state.dirty_rows == 3
     assert replica.state.dirty_bytes > 3 * 120

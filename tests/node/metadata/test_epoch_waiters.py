@@ -1,4 +1,4 @@
-"""Whoever asks a node to say when it knows a ring is told then, and not before."""
+"""A request that waits for a ring is answered when the node has that ring, and not before."""
 
 from kvstore.core.ids import NodeId
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, Failure, RingRequest
@@ -13,7 +13,7 @@ def epoch(cluster: SteppedCluster, name: NodeId) -> int:
     return ring.epoch if ring is not None else 0
 
 
-def test_what_a_node_knows_already_is_told_at_once() -> None:
+def test_a_known_epoch_is_answered_at_once() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
     handles = [cluster.request(requested, RingRequest(N2, epoch(cluster, N2))) for requested in (N1, N2)]
@@ -21,7 +21,7 @@ def test_what_a_node_knows_already_is_told_at_once() -> None:
     assert [cluster.answers[handle] for handle in handles] == [AdminResult(), AdminResult()]
 
 
-def test_a_node_tells_when_it_has_heard_of_a_new_keyspace() -> None:
+def test_a_node_answers_when_it_has_applied_a_new_keyspace() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(Settings("carts"))), AdminResult)
@@ -45,7 +45,7 @@ def test_a_ring_that_never_comes_is_waited_for_until_the_deadline() -> None:
     assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(Settings("carts"))), AdminResult), "and nobody minds"
 
 
-def test_of_a_node_that_is_down_nothing_is_awaited() -> None:
+def test_a_node_that_is_down_is_not_waited_for() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
     cluster.crash(N3)

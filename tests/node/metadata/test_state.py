@@ -1,4 +1,4 @@
-"""Group 0's state: changes, their refusals, epochs, and numbers that are never given twice."""
+"""The state of group 0: changes, their refusals, epochs, and numbers that are never reused."""
 
 import msgspec
 import pytest
@@ -100,7 +100,7 @@ def test_what_does_not_apply_changes_nothing(change: Change, kind: type[KvError]
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from("abc"), st.integers(1, 4))))
-def test_numbers_are_never_given_twice_and_every_change_raises_the_epoch(steps: list[tuple[bool, str, int]]) -> None:
+def test_numbers_are_never_reused_and_every_change_raises_the_epoch(steps: list[tuple[bool, str, int]]) -> None:
     """A dropped keyspace must never be mistaken for a new one of the same name."""
     state, groups, ids = FORMED, set[int](), set[int]()
     for creates, name, partitions in steps:
@@ -124,7 +124,7 @@ PLACES = [NodeInfo(NodeId(f"n{number}"), "z") for number in range(1, 10)]
 
 
 @pytest.mark.parametrize(("wish", "nodes", "replicas"), [(0, 1, 1), (0, 2, 2), (0, 3, 3), (0, 9, 3), (2, 3, 2)])
-def test_a_wish_for_replicas_made_definite(wish: int, nodes: int, replicas: int) -> None:
+def test_the_default_number_of_replicas_is_resolved(wish: int, nodes: int, replicas: int) -> None:
     assert with_defaults(Settings("k", replicas=wish), PLACES[:nodes]).replicas == replicas
 
 
@@ -144,7 +144,7 @@ def test_a_wish_for_replicas_made_definite(wish: int, nodes: int, replicas: int)
         ),
     ],
 )
-def test_wishes_that_cannot_be_granted(wish: Settings, kind: type[KvError], words: str) -> None:
+def test_numbers_of_replicas_that_cannot_be_placed(wish: Settings, kind: type[KvError], words: str) -> None:
     with pytest.raises(kind, match=words):
         with_defaults(wish, PLACES[:3])
 
@@ -202,7 +202,7 @@ def test_wherever_it_was_flushed_a_restart_ends_in_the_same_state(flushed_after:
     assert (reopened.now, reopened.applied) == (state.now, LogPosition(Term(3), Index(7)))
 
 
-def test_a_flush_may_take_its_time() -> None:
+def test_a_flush_may_span_several_steps() -> None:
     engine = MemoryEngine()
     state = MetadataState(engine, 5)
     first, second, *_ = entries()
@@ -215,7 +215,7 @@ def test_a_flush_may_take_its_time() -> None:
     assert state.end_slice() and state.flushed.index == 1 and state.needs_flush
 
 
-def test_an_entry_out_of_turn_is_our_own_mistake() -> None:
+def test_an_entry_out_of_order_is_an_internal_error() -> None:
     with pytest.raises(AssertionError, match="entry 2 after"):
         MetadataState(MemoryEngine(), 5).apply(entries()[1])
 
@@ -237,7 +237,7 @@ def test_damage_is_noticed() -> None:
 # ── leaders outside ──
 
 
-def test_a_leader_outside_is_known_by_one_name_in_one_keyspace_until_it_is_forgotten() -> None:
+def test_an_offline_leader_has_one_name_in_one_keyspace_until_it_is_forgotten() -> None:
     state = apply_change(FORMED, create("carts"))
     for name in ("notes", "plans"):
         state = apply_change(state, CreateKeyspace(Settings(name, "multileader", 1, 1), ((NodeId("n1"),),)))
@@ -258,7 +258,7 @@ def test_a_leader_outside_is_known_by_one_name_in_one_keyspace_until_it_is_forgo
     assert (state.epoch, state.ring().keyspace("notes").offline_leaders) == (6, ())
 
 
-def test_a_state_from_before_there_were_leaders_outside_is_read() -> None:
+def test_a_state_from_before_offline_leaders_is_read() -> None:
     state, engine, batch = apply_change(FORMED, create("carts")), MemoryEngine(), Batch()
     plain = msgspec.to_builtins(state, enc_hook=list)
     plain["keyspaces"] = [keyspace[:3] for keyspace in plain["keyspaces"]]

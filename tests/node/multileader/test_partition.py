@@ -90,7 +90,7 @@ def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[SteppedClust
     assert isinstance(outcome, OutcomeFound) and msgspec.msgpack.decode(outcome.outcome)[0] == 0
 
 
-def test_a_node_that_is_alone_goes_on(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_an_isolated_node_keeps_accepting_writes(notes: tuple[SteppedCluster, GroupId]) -> None:
     cluster, group = notes
     cluster.cut = {N1}
     cluster.run(2_000)
@@ -132,7 +132,7 @@ def test_levels(notes: tuple[SteppedCluster, GroupId]) -> None:
     assert isinstance(refused, Failure) and refused.code == "WrongMode"
 
 
-def test_a_restart_finds_what_was_acknowledged_and_writes_as_who_it_was(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_a_restart_finds_acknowledged_writes_and_keeps_its_actor(notes: tuple[SteppedCluster, GroupId]) -> None:
     cluster, group = notes
     for number in range(20):
         cluster.answer(N1, put(cluster, group, b"%d" % number, b"%d" % number))
@@ -146,8 +146,8 @@ def test_a_restart_finds_what_was_acknowledged_and_writes_as_who_it_was(notes: t
     assert known(cluster, N1, group).values == [b"last"] and known(cluster, N1, group, b"7").values == [b"7"]
 
 
-def test_who_finds_its_disk_to_be_an_older_copy_uses_no_number_twice(notes: tuple[SteppedCluster, GroupId]) -> None:
-    """Nobody has told it yet what it wrote after the copy was made."""
+def test_a_leader_on_an_older_copy_of_its_disk_uses_no_number_twice(notes: tuple[SteppedCluster, GroupId]) -> None:
+    """It has not yet received what it wrote after the copy was made."""
     cluster, group = notes
     cluster.answer(N1, put(cluster, group, b"before", b"1"))
     cluster.run(200)
@@ -169,7 +169,7 @@ def test_who_finds_its_disk_to_be_an_older_copy_uses_no_number_twice(notes: tupl
         assert found == [[b"before"], [b"forgotten"], [b"alone"], [b"alone"]], node
 
 
-def test_a_copy_that_has_written_nothing_is_one_at_the_next_start_too(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_a_copy_without_writes_is_still_a_copy_at_the_next_start(notes: tuple[SteppedCluster, GroupId]) -> None:
     cluster, group = notes
     cluster.answer(N1, put(cluster, group, b"v"))
     before = host(cluster, N1, group).replica.actor
@@ -191,7 +191,7 @@ def test_logs_are_shortened_when_all_have_what_is_in_them() -> None:
     assert len(log.after(log.start_index, 100)) == log.last - log.start_index
 
 
-def test_who_was_away_too_long_gets_the_state_and_others_serve_meanwhile() -> None:
+def test_a_leader_that_was_down_too_long_gets_the_state_and_others_serve_meanwhile() -> None:
     cluster, group = made(log_bytes_max=KIB)
     cluster.cut = {N3}
     cluster.run(2_000)
@@ -218,7 +218,7 @@ def test_a_lost_disk_is_filled_again_and_requests_go_elsewhere_until_then(
     assert known(cluster, N1, group).values == [b"v"] and not host(cluster, N1, group).replica.is_recovering
 
 
-def test_status_tells_who_lags(notes: tuple[SteppedCluster, GroupId]) -> None:
+def test_status_shows_lagging_leaders(notes: tuple[SteppedCluster, GroupId]) -> None:
     cluster, group = notes
     cluster.cut = {N3}
     cluster.run(2_000)
@@ -230,7 +230,7 @@ def test_status_tells_who_lags(notes: tuple[SteppedCluster, GroupId]) -> None:
     assert (status["mode"], status["lag"], status["replicas"]) == ("multileader", {"n3": 1}, ["n1", "n2", "n3"])
 
 
-def test_status_tells_who_the_hub_is() -> None:
+def test_status_shows_the_hub() -> None:
     cluster, group = made(topology=STAR, hub=N2)
 
     def hub(node: NodeId) -> str:
@@ -247,7 +247,7 @@ def test_status_tells_who_the_hub_is() -> None:
     assert {hub(N1), hub(N3)} == {f"star {first}"}
 
 
-def test_who_has_no_replica_asks_one_in_its_own_zone() -> None:
+def test_a_node_without_a_replica_forwards_to_its_own_zone() -> None:
     cluster, group = made(4)  # n1 and n4 are in one zone
     replicas = cluster.nodes[N1].groups.place_of(group).partition.replicas
     (alone,) = set(cluster.names) - set(replicas)

@@ -1,4 +1,4 @@
-"""What a node whose disk is exhausted takes from its peers."""
+"""The messages that a node with an exhausted disk accepts from its peers."""
 
 import pytest
 

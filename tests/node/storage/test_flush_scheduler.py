@@ -22,12 +22,12 @@ STORAGE = StorageConfig(flush_interval_ms=200, flush_rows_max=50, flush_slice_ro
 
 
 class SlowDisks(SteppedCluster):
-    """Nodes whose disks say nothing for a while: `held` is what they will say."""
+    """Nodes whose disks delay their completions: `held` has the delayed ones."""
 
     def __init__(self, count: int, **parts: object) -> None:
         self.slow: set[NodeId] = set()
         self.slow_logs: set[NodeId] = set()
-        """The same for what is said of batches, not of rows."""
+        """The same for completions of batches, not of rows."""
         self.rows_of: dict[NodeId, int] = {}
         self.held: deque[tuple[NodeId, Event]] = deque()
         self.rows_per_batch: list[int] = []
@@ -146,7 +146,7 @@ def test_large_values_are_flushed_before_writers_have_to_wait() -> None:
         alone.run(200)
 
 
-def test_there_is_one_slice_on_its_way_at_a_time(alone: SlowDisks) -> None:
+def test_one_slice_is_in_flight_at_a_time(alone: SlowDisks) -> None:
     """The next one reads what this one writes."""
     alone.answer(N1, alone.batch(many(alone, 60)))
     alone.slow.add(N1)
@@ -159,7 +159,7 @@ def test_there_is_one_slice_on_its_way_at_a_time(alone: SlowDisks) -> None:
     assert unflushed(host_of(alone, N1, b"k0")) == 0
 
 
-def test_a_disk_that_falls_behind_makes_writers_wait_and_then_goes_on() -> None:
+def test_a_disk_that_falls_behind_makes_writers_wait_and_then_catches_up() -> None:
     nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=64 << 10))
     nodes.run(FOUNDED_MS)
     leader = nodes.leader_of(b"key")
@@ -174,7 +174,7 @@ def test_a_disk_that_falls_behind_makes_writers_wait_and_then_goes_on() -> None:
     assert isinstance(nodes.answer(leader, nodes.put(b"key", b"v")), Written)
 
 
-def test_a_keyspace_dropped_while_it_is_being_flushed_stops_nobody_elses_flushes() -> None:
+def test_a_keyspace_dropped_during_its_flush_stops_no_other_flushes() -> None:
     nodes = SlowDisks(3, storage=STORAGE)
     nodes.run(FOUNDED_MS)
     assert nodes.answer(N1, CreateKeyspaceRequest(Settings("brief", partitions=1))) == AdminResult()
@@ -274,7 +274,7 @@ def test_rows_wait_until_the_log_that_they_come_from_is_on_disk() -> None:
     assert nodes.rows_of.get(follower) == 1 and unflushed(host) == 0
 
 
-def test_nothing_is_left_of_a_state_that_was_dropped_with_half_a_slice_in_the_making() -> None:
+def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
     nodes = SlowDisks(1, single_groups=True, storage=StorageConfig(flush_interval_ms=200, flush_slice_rows=1_000))
     nodes.run(FOUNDED_MS)
     assert nodes.answer(N1, CreateKeyspaceRequest(Settings("brief", replicas=1, partitions=1))) == AdminResult()
@@ -296,7 +296,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_with_half_a_slice_in_the_ma
     assert not list(nodes.engines[N1].scan(start, end))
 
 
-def test_others_have_the_disk_between_two_slices_unless_the_flush_lasts_too_long() -> None:
+def test_the_disk_is_free_between_two_slices_unless_the_flush_lasts_too_long() -> None:
     pace = Pace(interval_ms=100)
     pace.begin_slice(Millis(1_000))
     pace.begin_slice(Millis(1_004))  # the next piece of it
@@ -313,8 +313,8 @@ def test_others_have_the_disk_between_two_slices_unless_the_flush_lasts_too_long
     assert pace.pause_until == 1_201 + PAUSE_FACTOR
 
 
-def test_a_flush_that_rests_goes_on_by_itself() -> None:
-    """Nobody writes or asks meanwhile: the node has to wake."""
+def test_a_paused_flush_resumes_by_itself() -> None:
+    """There are no requests meanwhile, so the node needs a timer."""
     alone = SlowDisks(1, storage=StorageConfig(flush_interval_ms=1_000, flush_rows_max=50, flush_slice_rows=10))
     alone.run(FOUNDED_MS)
     alone.answer(N1, alone.batch(many(alone, 40)))

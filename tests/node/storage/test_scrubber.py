@@ -1,4 +1,4 @@
-"""Scrubbing finds flipped bits before a reader does, has them mended, keeps to its pace, and comes by itself."""
+"""Scrubbing finds flipped bits before a reader does, has them repaired, limits its rate, and runs periodically."""
 
 import msgspec
 import pytest
@@ -16,7 +16,7 @@ from tests.node.three_nodes import SteppedCluster
 
 
 def scrubbed(cluster: SteppedCluster, name: NodeId, ms: int = 6_000) -> Scrubbed:
-    """Asked of another node, if there is one."""
+    """Request a scrub through another node, if there is one."""
     requested = next((other for other in cluster.nodes if other != name), name)
     answer = cluster.answer(requested, ScrubRequest(name), ms)
     assert isinstance(answer, AdminResult), answer
@@ -40,7 +40,7 @@ def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, en
     return key
 
 
-def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_mended() -> None:
+def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_repaired() -> None:
     carts = Carts(exchange_ms=3_600_000)
     for number in range(300):
         carts.write(N1, b"k%d" % number, b"v")
@@ -60,7 +60,7 @@ def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_mended() -> None:
     assert any("k77" in what for what in carts.nodes[N2].damage)
 
 
-def test_a_flipped_bit_in_leader_mode_is_found_and_an_image_comes() -> None:
+def test_a_flipped_bit_in_leader_mode_is_found_and_a_snapshot_is_sent() -> None:
     cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=200))
     cluster.run(3_000)
     cluster.answer(N1, cluster.put(b"key", b"precious"))
@@ -73,7 +73,7 @@ def test_a_flipped_bit_in_leader_mode_is_found_and_an_image_comes() -> None:
         assert scrubbed(cluster, name).damaged == 0
 
 
-def test_a_state_that_waits_for_an_image_is_not_read_again() -> None:
+def test_a_state_that_waits_for_a_snapshot_is_not_read_again() -> None:
     cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=200))
     cluster.run(3_000)
     cluster.answer(N1, cluster.put(b"key", b"precious"))
@@ -109,7 +109,7 @@ def test_rows_that_describe_a_leaderless_state_are_read_too() -> None:
     assert sum("checksum" in what for what in carts.nodes[N3].damage) >= 1
 
 
-def test_a_node_alone_finds_damage_and_says_that_nobody_can_mend_it() -> None:
+def test_a_single_node_reports_damage_that_it_cannot_repair() -> None:
     carts = Carts(1, replicas=1)
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
@@ -120,7 +120,7 @@ def test_a_node_alone_finds_damage_and_says_that_nobody_can_mend_it() -> None:
     assert len(carts.nodes[N1].damage) == 1, "it is said once"
 
 
-def test_a_pass_keeps_to_its_pace() -> None:
+def test_a_pass_limits_its_rate() -> None:
     cluster = SteppedCluster(1, storage=StorageConfig(flush_interval_ms=200, scrub_bytes_per_s=100_000))
     cluster.run(3_000)
     for number in range(100):
@@ -143,7 +143,7 @@ def test_a_pass_keeps_to_its_pace() -> None:
     assert not state(cluster, N1).running and state(cluster, N1).passes == 2
 
 
-def test_passes_come_by_themselves() -> None:
+def test_passes_run_periodically() -> None:
     cluster = SteppedCluster(1, storage=StorageConfig(scrub_interval_s=2, flush_interval_ms=200))
     cluster.run(2_000)
     cluster.answer(N1, cluster.put(b"key", b"value"))
@@ -154,7 +154,7 @@ def test_passes_come_by_themselves() -> None:
     assert state(idle, N1) == ScrubStatus(False, 0, 0, 0, 0)
 
 
-def test_a_keyspace_dropped_on_the_way_does_no_harm() -> None:
+def test_a_keyspace_dropped_during_a_pass_does_no_harm() -> None:
     carts = Carts(partitions=4)
     for number in range(50):
         carts.write(N1, b"k%d" % number, bytes(20_000))
@@ -167,7 +167,7 @@ def test_a_keyspace_dropped_on_the_way_does_no_harm() -> None:
 
 @pytest.mark.parametrize("single_groups", [False, True])
 def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: bool) -> None:
-    """The log of a damaged replica goes on where the leader's rows, which it gets, end."""
+    """The log of a damaged replica continues where the rows that it gets from the leader end."""
     cluster = SteppedCluster(single_groups=single_groups, storage=StorageConfig(flush_interval_ms=2_000))
     cluster.run(3_000)
     cluster.answer(N1, cluster.put(b"key", b"flushed"))

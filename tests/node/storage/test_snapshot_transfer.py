@@ -1,4 +1,4 @@
-"""Images: all rows of one instant in any number of parts; damage stays where it is; what is doomed goes in slices."""
+"""Snapshots: all rows of one instant in any number of parts; damage is not sent; old states are deleted in slices."""
 
 from collections.abc import Iterator
 
@@ -84,7 +84,7 @@ def parts_of(sender: SnapshotStore, peer: NodeId = PEER) -> Iterator[Part]:
 
 
 def copied(parts: list[Part]) -> MemoryEngine:
-    """A disk that got them, under another data id."""
+    """Return a disk that has received the parts, under another data id."""
     engine = MemoryEngine()
     receiver = SnapshotStore(engine, 1024, 1)
     for part in parts:
@@ -100,7 +100,7 @@ def bare(engine: MemoryEngine, data: int) -> list[tuple[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 50, 700, 1 << 20])
-def test_however_it_is_cut_the_copy_is_the_state(source: Source, chunk_bytes: int) -> None:
+def test_the_copy_equals_the_state_for_any_size_of_parts(source: Source, chunk_bytes: int) -> None:
     sender = SnapshotStore(source.engine, chunk_bytes, 100)
     parts = list(parts_of(sender))
     assert (len(parts) == 1) is (chunk_bytes == 1 << 20)
@@ -116,7 +116,7 @@ def test_however_it_is_cut_the_copy_is_the_state(source: Source, chunk_bytes: in
     assert copy.next_expiry() == source.state.next_expiry() < NEVER
 
 
-def test_a_part_holds_what_is_asked_for_and_one_row_at_least(source: Source) -> None:
+def test_a_part_has_the_requested_size_and_at_least_one_row(source: Source) -> None:
     rows = len(bare(source.engine, DATA))
     assert len(list(parts_of(SnapshotStore(source.engine, 1, 100)))) == rows
     largest = max(len(key) + len(row) for key, row in bare(source.engine, DATA))
@@ -135,7 +135,7 @@ def test_all_parts_show_the_instant_of_the_first(source: Source) -> None:
     assert fresh.mark.index == 40 + len(parts)
 
 
-def test_a_part_is_read_again_as_often_as_it_is_asked_for(source: Source) -> None:
+def test_a_part_can_be_read_repeatedly(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     first = sender.read(GROUP, wanted(), DATA)
     assert first is not None
@@ -144,7 +144,7 @@ def test_a_part_is_read_again_as_often_as_it_is_asked_for(source: Source) -> Non
 
 
 @pytest.mark.parametrize("requested", [None, LogPosition(Term(1), Index(39))])
-def test_another_image_than_the_open_one_is_cut_anew_from_the_start(
+def test_a_request_for_another_snapshot_than_the_open_one_restarts_it(
     source: Source, requested: LogPosition | None
 ) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
@@ -155,7 +155,7 @@ def test_another_image_than_the_open_one_is_cut_anew_from_the_start(
     assert source.views == 1, "the older snapshot is closed"
 
 
-def test_an_image_that_is_too_old_is_not_cut(source: Source) -> None:
+def test_a_snapshot_that_is_too_old_is_not_sent(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     assert sender.read(GROUP, wanted(mark_min=41), DATA) is None
     assert source.views == 0
@@ -163,11 +163,11 @@ def test_an_image_that_is_too_old_is_not_cut(source: Source) -> None:
     assert part is not None and part.mark.index == 40
 
 
-def test_a_state_that_has_applied_nothing_is_no_image() -> None:
+def test_a_state_that_has_applied_nothing_has_no_snapshot() -> None:
     assert SnapshotStore(MemoryEngine(), 300, 100).read(GROUP, wanted(), DATA) is None
 
 
-def test_when_the_watchdog_has_closed_the_snapshot_a_new_image_begins(source: Source) -> None:
+def test_a_new_snapshot_begins_when_the_watchdog_has_closed_the_view(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     first = sender.read(GROUP, wanted(), DATA)
     assert first is not None
@@ -180,7 +180,7 @@ def test_when_the_watchdog_has_closed_the_snapshot_a_new_image_begins(source: So
 @pytest.mark.parametrize("which", [0, -1], ids=["the first row", "the last row"])
 @pytest.mark.parametrize("table", [META, VALUE, HISTORY, OUTCOME])
 @pytest.mark.parametrize("chunk_bytes", [200, 1 << 20])
-def test_a_damaged_row_never_leaves(source: Source, table: bytes, which: int, chunk_bytes: int) -> None:
+def test_a_damaged_row_is_never_sent(source: Source, table: bytes, which: int, chunk_bytes: int) -> None:
     source.damage(table, which)
     sender, left = SnapshotStore(source.engine, chunk_bytes, 100), []
     damaged = source.rows(table)[which][1]
@@ -192,7 +192,7 @@ def test_a_damaged_row_never_leaves(source: Source, table: bytes, which: int, ch
 
 
 @pytest.mark.parametrize("row", [b"", b"\0", b"\0\0\xff\xffkey"])
-def test_a_row_cut_short_or_with_too_much_never_leaves(source: Source, row: bytes) -> None:
+def test_a_truncated_or_overlong_row_is_never_sent(source: Source, row: bytes) -> None:
     for table in (META, VALUE, HISTORY, OUTCOME, *([EXPIRY] if row else [])):
         batch = Batch()
         batch.put(table_range(table, DATA)[0] + b"\0\0\0\0\0\0\0\1", row)
@@ -211,7 +211,7 @@ def test_a_row_cut_short_or_with_too_much_never_leaves(source: Source, row: byte
     assert list(parts_of(SnapshotStore(source.engine, 1 << 20, 100)))[-1].done
 
 
-def test_rows_of_the_neighbours_stay_out(source: Source) -> None:
+def test_rows_of_other_states_are_not_sent(source: Source) -> None:
     batch = Batch()
     for data in (DATA - 1, DATA + 1):
         for table in STATE_TABLES:
@@ -220,7 +220,7 @@ def test_rows_of_the_neighbours_stay_out(source: Source) -> None:
     assert not any(b"foreign" in part.data for part in parts_of(SnapshotStore(source.engine, 300, 100)))
 
 
-def test_closing_lets_go_of_the_snapshots(source: Source) -> None:
+def test_closing_releases_the_views(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     for group in (GROUP, GroupId(2)):
         for peer in (PEER, OTHER):
@@ -236,7 +236,7 @@ def test_closing_lets_go_of_the_snapshots(source: Source) -> None:
 
 
 @given(st.binary(max_size=40))
-def test_bytes_from_anywhere_are_rows_or_malformed(data: bytes) -> None:
+def test_any_bytes_are_rows_or_malformed(data: bytes) -> None:
     batch = Batch()
     try:
         SnapshotStore(MemoryEngine(), 300, 100).store(batch, COPY, decode_part(data))
@@ -246,12 +246,12 @@ def test_bytes_from_anywhere_are_rows_or_malformed(data: bytes) -> None:
         assert key[1:5] == COPY.to_bytes(4, "big") or len(key) < 5
 
 
-def test_data_ids_are_never_given_twice() -> None:
+def test_data_ids_are_never_reused() -> None:
     sender = SnapshotStore(MemoryEngine(), 300, 100)
     assert [sender.new_data_id() for _ in range(3)] == [100, 101, 102]
 
 
-def test_a_doomed_state_goes_in_slices_and_leaves_the_others(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot_transfer, "DELETED_ROWS_PER_BATCH", 7)
     replica = SnapshotStore(source.engine, 300, 100)
     left = bare(source.engine, DATA)
@@ -275,5 +275,5 @@ def test_a_doomed_state_goes_in_slices_and_leaves_the_others(source: Source, mon
     assert [key for key, _ in source.rows(VALUE, COPY)] == [table_range(VALUE, COPY)[0] + b"kept"]
 
 
-def test_the_mark_of_an_image_is_never_nothing(source: Source) -> None:
+def test_the_mark_of_a_snapshot_is_never_zero(source: Source) -> None:
     assert all(part.mark != LOG_START for part in parts_of(SnapshotStore(source.engine, 300, 100)))

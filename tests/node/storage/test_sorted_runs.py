@@ -1,4 +1,4 @@
-"""Sorting while it comes: nothing is lost, and the first from anywhere are found without using it up."""
+"""Incremental sorting: no key is lost, and the first keys from any start are found without consuming them."""
 
 from hypothesis import given
 from hypothesis import strategies as st

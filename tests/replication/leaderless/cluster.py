@@ -1,6 +1,6 @@
-"""A few leaderless replicas in one list: messages and disks move when the test says so, in the order it says.
+"""A few leaderless replicas in one list: the test drives messages and disks, in any order.
 
-With `fallback_nodes` there are so many nodes more that hold no replica, and keep hints.
+`fallback_nodes` adds that number of nodes that hold no replica, and keep hints.
 """
 
 from collections.abc import Sequence
@@ -116,7 +116,7 @@ class MemoryTable:
 
 
 class LeaderlessCluster:
-    """Replicas n1, n2 …, a network that holds every message until it is told to deliver, disks that hold entries."""
+    """Replicas n1, n2 …, a network that holds every message until the test delivers it, and disks that hold entries."""
 
     def __init__(
         self, count: int = 3, seed: int = 0, fallback_nodes: int = 0, guest_hints_max: int = 1_000, **settings: object
@@ -260,11 +260,11 @@ class LeaderlessCluster:
             self.handle_event(to, Received(sender, message))
 
     def drop(self, sender: NodeId | None = None, to: NodeId | None = None) -> None:
-        """Lose what is under way."""
+        """Drop the messages in flight."""
         self.in_flight = [each for each in self.in_flight if (sender and each[0] != sender) or (to and each[1] != to)]
 
     def settle(self) -> None:
-        """Everything that is under way arrives, everything that waits for a disk is on it."""
+        """Deliver all messages and sync all disks."""
         while self.in_flight or any(self.synced[name] < len(self.logs[name]) for name in self.alive):
             for name in self.alive:
                 self.sync(name)
@@ -303,7 +303,7 @@ class LeaderlessCluster:
         return self.handles
 
     def settled_read(self, at: NodeId, key: bytes) -> Versions:
-        """What a read finds when everything has come to rest."""
+        """Return the result of a read after everything has settled."""
         handle = self.read(at, key)
         self.settle()
         return self.found(handle)

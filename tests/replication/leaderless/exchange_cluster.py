@@ -1,4 +1,4 @@
-"""Replicas that only exchange: maps with trees, and a network that loses, doubles and reorders as told."""
+"""Replicas that only run anti-entropy: maps with trees, and a network that loses, repeats and reorders messages."""
 
 from collections.abc import Collection, Iterable
 from random import Random
@@ -15,19 +15,19 @@ from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
 from kvstore.replication.merkle import BITS_MIN, Tree
 
 START = 1_000_000
-"""What the wall clock says at first; records with smaller stamps are old."""
+"""The initial wall time; records with smaller stamps are old."""
 DELAY_MS = 1
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def versions_of(actor: int, counter: int, value: bytes | None = b"v", stamp_ms: int = 0) -> Versions:
-    """What is known after one write."""
+    """Return the versions of a key after one write."""
     sibling = Sibling(actor, counter, stamp_at(Millis(stamp_ms)), value)
     return Versions({actor: counter}, (sibling,))
 
 
 class Map:
-    """Knowledge in a dict."""
+    """A `ReplicaView` over a dict."""
 
     def __init__(self, bits: int = BITS_MIN) -> None:
         self.tree = Tree(bits)
@@ -102,7 +102,7 @@ class ExchangeCluster:
                     self.in_flight.append((self.now + DELAY_MS + late, self.sent, name, peer, message))
 
     def request_exchanges(self, name: NodeId = N1, *, check: bool = False) -> list[Outcome]:
-        """Demand, and run until every peer's outcome is there."""
+        """Request exchanges, and run until every peer has an outcome."""
         ticket, before = self.sent + 1, len(self.outcomes)
         self.execute_effects(name, self.exchangers[name].request_exchanges(self.instant, ticket, check=check))
         while sum(o.ticket == ticket for _, o in self.outcomes[before:]) < len(self.names) - 1:
@@ -110,7 +110,7 @@ class ExchangeCluster:
         return [outcome for _, outcome in self.outcomes[before:] if outcome.ticket == ticket]
 
     def one(self) -> None:
-        """The next thing that happens: a message arrives or a clock goes off."""
+        """Run the next event: a message arrives or a timer fires."""
         alarms = [(at, name) for name, each in self.exchangers.items() if (at := each.wake_at) is not None]
         arrival = min(self.in_flight, default=None, key=lambda each: each[:2])
         if arrival is not None and (not alarms or arrival[0] <= min(alarms)[0]):
@@ -144,14 +144,14 @@ def key(number: int) -> bytes:
 
 
 def filled(keys: int, **options: object) -> ExchangeCluster:
-    """Replicas that all know so many keys."""
+    """Return replicas that all have this number of keys."""
     cluster = ExchangeCluster(**options)  # type: ignore[arg-type]
     cluster.fill(None, {key(i): versions_of(1, i + 1) for i in range(keys)})
     return cluster
 
 
 def union(cluster: ExchangeCluster) -> dict[bytes, bytes]:
-    """What all replicas know together."""
+    """Return the union of the records of all replicas."""
     known = Map()
     for each in cluster.maps.values():
         known.merge(list(each.records.items()))

@@ -37,7 +37,7 @@ def statuses(cluster: LeaderlessCluster, handle: int) -> list[int]:
 
 
 def has_siblings(key: bytes) -> LeaderlessCluster:
-    """There is no room for one more value of this key."""
+    """Fill this key up to its limit of siblings."""
     cluster = LeaderlessCluster(siblings_max=2)
     for value in (b"1", b"2"):
         cluster.write(N1, key, value)
@@ -56,7 +56,7 @@ def test_if_one_write_is_refused_the_others_are_not_executed() -> None:
     assert statuses(cluster, loose) == [WRITTEN, TOO_MANY, WRITTEN]
 
 
-def test_a_replica_hears_of_the_whole_batch_at_once() -> None:
+def test_a_replica_receives_the_whole_batch_at_once() -> None:
     cluster = LeaderlessCluster()
     handle = request(cluster, N1, puts(*KEYS))
     assert [(to, len(store.records)) for _, to, store in cluster.in_flight if isinstance(store, Store)] == [
@@ -70,7 +70,7 @@ def test_a_replica_hears_of_the_whole_batch_at_once() -> None:
 
 
 def test_a_retry_where_a_part_of_the_batch_is_known_completes_it() -> None:
-    """It was taken elsewhere: to refuse the rest would be to say that this did not happen."""
+    """It was accepted elsewhere: refusing the rest would report that the batch was not applied."""
     cluster = LeaderlessCluster(siblings_max=1)
     cluster.write(N2, b"b", b"theirs", needed=1)
     cluster.drop()

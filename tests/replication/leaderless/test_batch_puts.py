@@ -1,4 +1,4 @@
-"""Puts by columns come to the same as puts one by one, and are what nearly all puts are."""
+"""Puts by columns have the same effect as puts one by one, and nearly all puts take that path."""
 
 import pytest
 
@@ -16,7 +16,7 @@ KEYS = [b"k%d" % number for number in range(12)]
 
 
 class Writers(LeaderlessCluster):
-    """Clients that put several keys at once, with what they know of them, in an order of their own."""
+    """Clients that put several keys at once, with their contexts, in random order."""
 
     def __init__(self, seed: int, **settings: object) -> None:
         super().__init__(seed=seed, **settings)
@@ -59,7 +59,7 @@ class Writers(LeaderlessCluster):
 
 @pytest.mark.parametrize("lww", [False, True])
 @pytest.mark.parametrize("seed", range(25))
-def test_by_columns_and_one_by_one_come_to_the_same(seed: int, lww: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_by_columns_and_one_by_one_have_the_same_effect(seed: int, lww: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     fast = Writers(seed, lww=lww)
     fast.play(60)
     monkeypatch.setattr(writes, "put_all", lambda *_: None)
@@ -102,7 +102,7 @@ def test_a_retry_goes_one_by_one_and_finds_the_first_try() -> None:
     assert [decode(record).values for record in cluster.tables[N3].rows.values()] == [[b"1"], [b"2"]]
 
 
-def test_a_replica_that_knew_something_else_merges() -> None:
+def test_a_replica_with_another_record_merges() -> None:
     cluster = Writers(0)
     cluster.put(N2, 2, {b"a": b"theirs"}, [])
     cluster.put(N1, 1, {b"a": b"ours", b"b": b"2"}, [])
@@ -115,7 +115,7 @@ def test_a_replica_that_knew_something_else_merges() -> None:
 
 
 @pytest.mark.parametrize("nonsense", [b"\xc1", b"\x91", b"\x91\x92\x01\x00"])
-def test_a_context_that_makes_no_sense_refuses_the_whole_batch(nonsense: bytes) -> None:
+def test_an_invalid_context_refuses_the_whole_batch(nonsense: bytes) -> None:
     cluster = Writers(0)
     handle = cluster.put(N1, 1, {b"a": b"1", b"b": b"2"}, [b"", nonsense])
     answer = cluster.answers[handle]
@@ -134,8 +134,8 @@ def test_the_context_that_a_put_returns_replaces_it_anywhere() -> None:
     assert len(decode_context(cluster.wrote(second).results[0][3])) == 2  # type: ignore[index, misc]
 
 
-def test_one_disk_is_not_two() -> None:
-    """The promise of a replica leaves when its disk has the records, also where they were taken as they came."""
+def test_one_disk_does_not_count_as_two() -> None:
+    """A replica acknowledges when its disk has the records, also if it stored them without a merge."""
     cluster = Writers(0)
     handle = cluster.put(N1, 1, {b"a": b"1"}, [], needed=2)
     store = next(message for sender, to, message in cluster.in_flight if to == N2)

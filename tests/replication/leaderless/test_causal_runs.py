@@ -1,4 +1,4 @@
-"""Replicas in a storm, judged by the checkers of chaos: mixed quorums, retries elsewhere, deletes, lost disks."""
+"""Random runs of replicas, judged by the checkers of chaos: mixed quorums, retries elsewhere, deletes, lost disks."""
 
 from random import Random
 
@@ -33,7 +33,7 @@ class CausalRun:
         w: int = 2,
         collects: bool = False,
     ) -> None:
-        """With `collects` much is deleted, and tombstones are forgotten as soon as all agree."""
+        """With `collects` there are many deletes, and tombstones are collected as soon as all replicas agree."""
         self.rng = Random(f"causal storm {seed}")
         self.collects = collects
         self.cluster = LeaderlessCluster(N, seed, lww=lww, write_quorum=w, collect_after_ms=0 if collects else 1 << 40)
@@ -41,7 +41,7 @@ class CausalRun:
         self.history = HistoryRecorder()
         self.now = 0
         self.open_writes: dict[int, tuple[int, str, tuple[str, ...]]] = {}
-        """By handle of the lab: place in the history, name, what its client had read."""
+        """By handle: position in the history, name, and what its client had read."""
         self.open_reads: dict[int, int] = {}
         self.seen: list[tuple[tuple[str, ...], str, Context]] = [((), "", {})]
         self.tries: list[tuple[int, int, bytes | None, Context, int]] = []
@@ -73,7 +73,7 @@ class CausalRun:
                 self.cluster.read(N1, KEY, N)
 
     def clear_up(self) -> None:
-        """Everybody is there, and somebody deletes all there is: it is forgotten. Then old messages come again."""
+        """With all replicas up, delete all keys and let the tombstones be collected. Then old messages arrive again."""
         self.late += self.rng.sample(self.cluster.in_flight, len(self.cluster.in_flight) // 2)
         for name in self.cluster.names:
             if name not in self.cluster.replicas:
@@ -121,7 +121,7 @@ class CausalRun:
         self.tries.append((handle, sequence, value, context, needed))
 
     def retry(self) -> None:
-        """The client asks somebody else; the first answer that comes is the operation's."""
+        """The client retries at another replica; the first answer is that of the operation."""
         at = self.alive()
         waiting = [each for each in self.tries if each[0] in self.open_writes]
         if at is None or not waiting or not self.retries:
@@ -141,7 +141,7 @@ class CausalRun:
             )
 
     def handle_event(self) -> None:
-        """Clients hear what was answered."""
+        """Deliver answers to the clients."""
         for handle in [handle for handle in self.open_reads if handle in self.cluster.answers]:
             place = self.open_reads.pop(handle)
             if not isinstance(self.cluster.answers[handle], ReadDone):
@@ -244,14 +244,14 @@ def judge(run: CausalRun) -> list[str]:
 
 
 @pytest.mark.parametrize("seed", range(80))
-def test_siblings_are_what_is_concurrent_and_nothing_is_lost(seed: int) -> None:
+def test_siblings_are_the_concurrent_writes_and_nothing_is_lost(seed: int) -> None:
     run = CausalRun(seed)
     run.go(200)
     assert judge(run) == []
 
 
 @pytest.mark.parametrize("seed", range(100))
-def test_what_is_deleted_is_forgotten_and_does_not_come_back(seed: int) -> None:
+def test_deleted_keys_are_collected_and_do_not_come_back(seed: int) -> None:
     run = CausalRun(seed, collects=True)
     run.go(300)
     assert judge(run) == []

@@ -1,4 +1,4 @@
-"""Values that merge on leaderless replicas: one value whatever happens at the same time, and nothing counted twice."""
+"""CRDTs on leaderless replicas: concurrent updates give one value, and nothing is counted twice."""
 
 from random import Random
 from typing import Any
@@ -20,11 +20,11 @@ from tests.replication.leaderless.cluster import LeaderlessCluster
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEY = b"k"
 BITS = 62
-"""So many amounts have a bit of their own in a counter."""
+"""This number of amounts have a bit of their own in a counter."""
 
 
 class CrdtCluster(LeaderlessCluster):
-    """Replicas of a keyspace of values that merge."""
+    """Replicas of a keyspace of CRDTs."""
 
     def __init__(self, seed: int = 0, **settings: Any) -> None:
         super().__init__(3, seed, merges=True, **settings)
@@ -58,7 +58,7 @@ def count(amount: int) -> Update:
     return Update(Type.COUNTER, Verb.ADD, (amount,))
 
 
-def test_updates_at_the_same_time_merge_and_the_next_one_leaves_one_sibling() -> None:
+def test_concurrent_updates_merge_and_the_next_one_leaves_one_sibling() -> None:
     cluster = CrdtCluster()
     writes = [cluster.update(N1, count(1)), cluster.update(N2, count(10))]
     cluster.settle()
@@ -69,7 +69,7 @@ def test_updates_at_the_same_time_merge_and_the_next_one_leaves_one_sibling() ->
     assert cluster.values() == [111] * 3 and len(cluster.tables[N1].known(KEY).siblings) == 1
 
 
-def test_a_retry_at_a_replica_that_heard_of_the_first_try_counts_once() -> None:
+def test_a_retry_at_a_replica_that_has_the_first_attempt_counts_once() -> None:
     cluster = CrdtCluster()
     cluster.update(N1, count(5))
     cluster.settle()
@@ -78,8 +78,8 @@ def test_a_retry_at_a_replica_that_heard_of_the_first_try_counts_once() -> None:
     assert cluster.wrote(again).results[0][0] == Status.WRITTEN and cluster.values() == [5] * 3
 
 
-def test_of_two_tries_none_gives_way_for_each_holds_more_than_itself() -> None:
-    """n2 knew another element when it took the second try; the first one was replaced meanwhile."""
+def test_neither_of_two_attempts_replaces_the_other_because_each_contains_more() -> None:
+    """n2 had another element when it accepted the second attempt; the first one was replaced meanwhile."""
     cluster = CrdtCluster()
     cluster.update(N1, add("twin"))
     cluster.drop(sender=N1)
@@ -91,7 +91,7 @@ def test_of_two_tries_none_gives_way_for_each_holds_more_than_itself() -> None:
     assert cluster.values() == [{"twin", "only n2 knows", "later"}] * 3
 
 
-def test_a_delete_removes_what_was_seen_whoever_updates_at_the_same_time() -> None:
+def test_a_delete_removes_what_was_seen_despite_concurrent_updates() -> None:
     cluster = CrdtCluster()
     cluster.update(N1, add("milk"))
     cluster.settle()
@@ -105,7 +105,7 @@ def test_a_delete_removes_what_was_seen_whoever_updates_at_the_same_time() -> No
     assert cluster.values() == [None] * 3
 
 
-def test_who_has_not_heard_what_a_client_saw_does_not_remove_it() -> None:
+def test_a_replica_that_lacks_what_a_client_saw_does_not_remove_it() -> None:
     cluster = CrdtCluster()
     cluster.update(N1, add("milk", "tea"))
     seen = cluster.tables[N1].known(KEY).context
@@ -124,7 +124,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("update", "expected"), REFUSED)
-def test_what_is_refused_changes_nothing(update: Update, expected: tuple[int, int]) -> None:
+def test_a_refused_update_changes_nothing(update: Update, expected: tuple[int, int]) -> None:
     cluster = CrdtCluster()
     cluster.update(N1, count(1))
     cluster.settle()
@@ -135,7 +135,7 @@ def test_what_is_refused_changes_nothing(update: Update, expected: tuple[int, in
     assert cluster.tables[N1].record(KEY) == before
 
 
-def test_a_value_that_is_too_large_takes_only_what_makes_it_smaller() -> None:
+def test_a_value_that_is_too_large_accepts_only_updates_that_shrink_it() -> None:
     cluster = CrdtCluster(value_bytes_max=100)
     cluster.update(N1, add("x" * 40))
     cluster.update(N2, add("y" * 40))
@@ -148,8 +148,8 @@ def test_a_value_that_is_too_large_takes_only_what_makes_it_smaller() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_storm_leaves_what_the_updates_come_to(seed: int) -> None:
-    """Loss, doubles and crashes: what was acknowledged counts, what was not may."""
+def test_a_random_run_ends_with_the_sum_of_its_updates(seed: int) -> None:
+    """With lost and repeated messages and crashes: acknowledged updates count, and others may."""
     rng, cluster = Random(seed), CrdtCluster(seed)
     amounts: dict[int, int] = {}
     for _ in range(150):

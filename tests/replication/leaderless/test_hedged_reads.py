@@ -1,4 +1,4 @@
-"""A replica that is late is not waited for: one more is asked, whoever answers first counts, and only once."""
+"""A read does not wait for a late replica: it queries one more, and the first responses count, once each."""
 
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.events import PeerDown, TimePassed
@@ -27,7 +27,7 @@ def wait(cluster: LeaderlessCluster, ms: int) -> None:
     cluster.handle_event(N1, TimePassed())
 
 
-def test_one_more_is_asked_when_an_answer_is_late_and_the_first_ones_count() -> None:
+def test_one_more_replica_is_queried_when_a_response_is_late_and_the_first_ones_count() -> None:
     cluster = written()
     read = cluster.read(N1, KEY)
     assert requested(cluster) == [N2] and cluster.replicas[N1].reads.wake_at == cluster.now + 5
@@ -57,7 +57,7 @@ def test_the_same_replica_never_counts_twice() -> None:
     assert read not in cluster.answers, "n1 and n2 are two"
 
 
-def test_the_alarm_comes_when_it_is_time_and_only_while_somebody_waits() -> None:
+def test_the_timer_fires_on_time_and_only_while_a_read_waits() -> None:
     cluster = written()
     cluster.run(100)  # it has looked through its records for deleted ones
     replica = cluster.replicas[N1]
@@ -70,13 +70,13 @@ def test_the_alarm_comes_when_it_is_time_and_only_while_somebody_waits() -> None
     assert after is not None and after >= cluster.now + 100 and (idle is None or idle >= cluster.now + 100)
 
 
-def test_a_read_of_all_replicas_has_nobody_else_to_ask() -> None:
+def test_a_read_of_all_replicas_is_not_hedged() -> None:
     cluster = written()
     cluster.read(N1, KEY, needed=3)
     assert cluster.replicas[N1].reads.wake_at > cluster.now + 10_000
 
 
-def test_a_replica_that_is_late_again_and_again_is_asked_last() -> None:
+def test_a_replica_that_is_often_late_is_queried_last() -> None:
     cluster = written()
     for _ in range(12):
         cluster.read(N1, KEY)
@@ -99,7 +99,7 @@ def test_when_the_budget_is_used_up_a_read_waits_for_its_retry() -> None:
     assert all(read in cluster.answers for read in reads)
 
 
-def test_a_lost_question_is_asked_of_somebody_else_and_no_more_often_than_it_was_lost() -> None:
+def test_a_lost_request_is_sent_to_another_replica_once_for_each_loss() -> None:
     cluster = written()
     cluster.replicas[N1].hedging.begin()
     while cluster.replicas[N1].hedging.acquire():
@@ -114,7 +114,7 @@ def test_a_lost_question_is_asked_of_somebody_else_and_no_more_often_than_it_was
     assert cluster.found(read).values == [b"v"]
 
 
-def test_what_differs_is_asked_for_in_full_and_hedged_as_well() -> None:
+def test_differing_records_are_fetched_in_full_and_hedged_as_well() -> None:
     cluster = written()
     cluster.write(N2, KEY, b"newer", cluster.tables[N2].known(KEY).context, needed=1)
     cluster.in_flight = [each for each in cluster.in_flight if each[1] == N3]
@@ -130,7 +130,7 @@ def test_what_differs_is_asked_for_in_full_and_hedged_as_well() -> None:
     assert cluster.found(read).values == [b"newer"]
 
 
-def test_a_pause_of_our_own_does_not_stop_a_read() -> None:
+def test_a_pause_of_the_coordinator_does_not_stop_a_read() -> None:
     cluster = written()
     read = cluster.read(N1, KEY)
     cluster.now += 3_000

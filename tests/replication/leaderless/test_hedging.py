@@ -1,4 +1,4 @@
-"""What reads learn of the time that replicas take, and how often they may ask one more."""
+"""The latency estimate of replicas, and the budget of hedged requests."""
 
 from random import Random
 
@@ -20,7 +20,7 @@ def learned(times: list[int], hedging: Hedging | None = None) -> Hedging:
 
 
 @pytest.mark.parametrize(("low", "high"), [(0, 40), (20, 60), (50, 150)])
-def test_about_one_answer_in_twenty_takes_longer_than_the_patience(low: int, high: int) -> None:
+def test_about_one_answer_in_twenty_takes_longer_than_the_hedge_delay(low: int, high: int) -> None:
     rng = Random(low)
     hedging, late, count = learned([rng.randrange(low, high) for _ in range(2_000)]), 0, 5_000
     for now in range(2_000, 2_000 + count):
@@ -31,15 +31,15 @@ def test_about_one_answer_in_twenty_takes_longer_than_the_patience(low: int, hig
 
 
 @given(st.lists(st.integers(0, 10_000), max_size=300))
-def test_patience_has_a_floor_and_a_ceiling(times: list[int]) -> None:
+def test_the_hedge_delay_has_a_floor_and_a_ceiling(times: list[int]) -> None:
     assert DELAY_MS_MIN <= learned(times, Hedging(delay_ms_max=80)).delay_ms(N2, Millis(len(times))) <= 80
 
 
-def test_the_first_answer_tells_most() -> None:
+def test_the_first_answer_has_the_largest_weight() -> None:
     assert 38 <= learned([40]).delay_ms(N2, Millis(1)) <= 44
 
 
-def test_patience_grows_fast_and_shrinks_slowly() -> None:
+def test_the_hedge_delay_grows_fast_and_shrinks_slowly() -> None:
     hedging = learned([0] + [1_000] * 20)
     assert hedging.delay_ms(N2, Millis(20)) >= 30
     for now in range(20, 40):
@@ -47,7 +47,7 @@ def test_patience_grows_fast_and_shrinks_slowly() -> None:
     assert hedging.delay_ms(N2, Millis(40)) >= 25
 
 
-def test_who_is_silent_counts_as_soon_as_it_is_late() -> None:
+def test_a_missing_response_counts_as_soon_as_it_is_late() -> None:
     hedging = learned([0] * 100)
     hedging.on_no_response(N2, Millis(100), Millis(3))
     assert hedging.delay_ms(N2, Millis(100)) == 5, "it may yet answer in time"
@@ -56,7 +56,7 @@ def test_who_is_silent_counts_as_soon_as_it_is_late() -> None:
     assert hedging.delay_ms(N2, Millis(100)) == 11, "a stop of 10 ms tells of no longer times than that"
 
 
-def test_who_takes_long_is_late_until_that_is_forgotten() -> None:
+def test_a_slow_replica_counts_as_late_until_that_expires() -> None:
     hedging = learned([60] * 100)
     assert hedging.slow_latency_ms(N2, Millis(100)) >= 50 and hedging.slow_latency_ms(N3, Millis(100)) == 0
     assert hedging.slow_latency_ms(N2, Millis(100 + LATENCY_EXPIRY_MS)) == 0
@@ -65,7 +65,7 @@ def test_who_takes_long_is_late_until_that_is_forgotten() -> None:
 
 
 @given(st.integers(1, 100), st.lists(st.booleans(), max_size=2_000))
-def test_further_questions_are_a_share_of_the_reads_and_a_stock(percent: int, events: list[bool]) -> None:
+def test_hedged_requests_are_a_share_of_the_reads_plus_a_reserve(percent: int, events: list[bool]) -> None:
     hedging = Hedging(percent)
     for is_read in events:
         if is_read:
@@ -77,7 +77,7 @@ def test_further_questions_are_a_share_of_the_reads_and_a_stock(percent: int, ev
     assert counts.asked <= RESERVE + counts.reads * percent / 100
 
 
-def test_nobody_asks_further_without_a_budget() -> None:
+def test_nothing_is_hedged_without_a_budget() -> None:
     hedging = Hedging(0)
     hedging.begin()
     assert not hedging.is_enabled and not hedging.acquire()

@@ -1,4 +1,4 @@
-"""Where the last writer wins, who loses is told of: by a replica that drops it, before others can know it as gone."""
+"""With last writer wins, a replica that drops a value reports it before other replicas can see it as replaced."""
 
 import pytest
 
@@ -20,7 +20,7 @@ def losers(cluster: LeaderlessCluster) -> set[bytes | None]:
     return {lost.loser.value for name in cluster.ledgers for lost in reported(cluster, name)}
 
 
-def test_of_two_writes_at_the_same_time_the_loser_is_told_with_the_winner() -> None:
+def test_the_loser_of_two_concurrent_writes_is_reported_with_the_winner() -> None:
     cluster = LeaderlessCluster(lww=True)
     cluster.write(N1, KEY, b"a")
     cluster.now += 5
@@ -39,7 +39,7 @@ def test_a_write_that_replaces_what_its_coordinator_knows_is_no_conflict() -> No
     assert losers(cluster) == set()
 
 
-def test_a_read_that_finds_out_tells_it_before_it_repairs_others() -> None:
+def test_a_read_that_drops_a_value_reports_it_before_it_repairs_others() -> None:
     cluster = LeaderlessCluster(lww=True)
     cluster.write(N1, KEY, b"a", needed=1)
     cluster.now += 5
@@ -55,7 +55,7 @@ def test_a_read_that_finds_out_tells_it_before_it_repairs_others() -> None:
     assert [(sender, to) for sender, to, _ in cluster.in_flight] == [(N1, N2)]
 
 
-def test_who_keeps_hints_leaves_it_to_the_replicas_which_value_stays() -> None:
+def test_a_fallback_node_leaves_the_choice_of_the_winner_to_the_replicas() -> None:
     cluster = LeaderlessCluster(fallback_nodes=1, lww=True)
     for at, value in ((N1, b"a"), (N2, b"b")):
         for name in cluster.names:
@@ -74,7 +74,7 @@ def test_who_keeps_hints_leaves_it_to_the_replicas_which_value_stays() -> None:
     assert losers(cluster) == {b"a"}
 
 
-def test_a_value_that_was_refused_is_told_without_a_winner() -> None:
+def test_a_refused_value_is_reported_without_a_winner() -> None:
     cluster = LeaderlessCluster(siblings_max=2)
     for value in (b"a", b"b", b"c"):
         cluster.write(N1, KEY, value)
@@ -106,8 +106,8 @@ class LastWriterWinsRun(CausalRun):
 
 
 @pytest.mark.parametrize("seed", [*range(80), 157, 353, 436, 539])
-def test_no_acknowledged_value_vanishes_without_a_word(seed: int) -> None:
-    """The last seeds crash a replica between a loss and the disk, after others have heard what it knew then."""
+def test_no_acknowledged_value_is_lost_without_a_report(seed: int) -> None:
+    """The last seeds crash a replica between a loss and its fsync, after others have received its record."""
     run = LastWriterWinsRun(seed)
     run.go(200)
     there = {operation_id_of(each) for name in run.cluster.names for each in run.siblings(name)}

@@ -1,4 +1,4 @@
-"""Replicas in a storm of loss, doubles and crashes: acknowledged writes stay until somebody replaces them.
+"""Random runs with lost and repeated messages and crashes: acknowledged writes stay until they are replaced.
 
 The model: every value is unique; a write replaces the values that its client had read, and nothing else.
 """
@@ -20,7 +20,7 @@ class RandomRun:
     """One seed."""
 
     def __init__(self, seed: int, *, fallback_nodes: int = 0) -> None:
-        """With guests some writes count hints."""
+        """With fallback nodes some writes count hints."""
         self.rng = Random(seed)
         self.cluster = LeaderlessCluster(3, seed, fallback_nodes=fallback_nodes)
         self.replaces: dict[bytes, list[bytes]] = {}
@@ -46,7 +46,7 @@ class RandomRun:
         return self.rng.choice(names) if names else None
 
     def any_node(self) -> NodeId | None:
-        """Guests, too."""
+        """Includes fallback nodes."""
         names = sorted(self.cluster.alive)
         return self.rng.choice(names) if names else None
 
@@ -132,7 +132,7 @@ def test_what_was_acknowledged_stays_until_it_is_replaced(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(200))
 def test_what_was_acknowledged_with_hints_stays_too(seed: int) -> None:
-    """Two of five nodes may be the only ones that have it, and one of them a guest."""
+    """Only two of five nodes may have it, one of them a fallback node."""
     run = RandomRun(seed, fallback_nodes=2)
     run.go(200)
     found = set(run.known.values)
@@ -144,7 +144,7 @@ def test_what_was_acknowledged_with_hints_stays_too(seed: int) -> None:
     assert all(hint_store.is_done for hint_store in run.cluster.fallback_nodes.values()), "hints that were not returned"
 
 
-def test_storms_do_count_hints() -> None:
+def test_random_runs_do_count_hints() -> None:
     answers = [answer for seed in range(20) for answer in _answers(seed)]
     assert sum(isinstance(answer, WriteDone) and answer.sloppy for answer in answers) > 20
 

@@ -1,4 +1,4 @@
-"""Leaderless replicas: who must have what before anybody is told, and what happens when somebody is missing."""
+"""Leaderless replicas: which disks must have a record before it is acknowledged or read, also with missing replicas."""
 
 import pytest
 
@@ -36,7 +36,7 @@ def test_a_write_is_answered_when_enough_disks_have_it() -> None:
     assert cluster.wrote(write).on_disk == 2
 
 
-def test_our_own_disk_counts_only_when_it_has_it() -> None:
+def test_the_disk_of_the_coordinator_counts_only_after_its_fsync() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v", needed=1)
     assert write not in cluster.answers
@@ -83,7 +83,7 @@ def test_a_write_that_cannot_reach_enough_replicas_changes_nothing() -> None:
     assert not cluster.tables[N1].rows
 
 
-def test_a_write_whose_replicas_die_says_that_it_may_have_happened() -> None:
+def test_a_write_whose_replicas_die_has_an_unknown_outcome() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v")
     cluster.sync(N1)
@@ -95,7 +95,7 @@ def test_a_write_whose_replicas_die_says_that_it_may_have_happened() -> None:
     assert answer.error.facts == {"needed": 2, "got": 1, "replicas": "n1"}
 
 
-def test_what_is_lost_on_the_way_is_sent_again() -> None:
+def test_a_lost_message_is_sent_again() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v", needed=3)
     cluster.drop()
@@ -128,7 +128,7 @@ def test_a_retry_does_not_bring_back_what_was_replaced() -> None:
 
 
 @pytest.mark.parametrize("value", (b"w", None))
-def test_a_first_try_that_comes_late_does_not_bring_back_what_was_replaced(value: bytes | None) -> None:
+def test_a_late_first_attempt_does_not_bring_back_what_was_replaced(value: bytes | None) -> None:
     """Its coordinator was cut off; the retry elsewhere was seen and replaced, and then the first try gets through."""
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v", sequence=5)
@@ -148,7 +148,7 @@ def test_a_first_try_that_comes_late_does_not_bring_back_what_was_replaced(value
     assert all([each.value for each in cluster.tables[name].known(KEY).siblings] == [value] for name in (N2, N3))
 
 
-def test_what_a_damaged_row_held_is_learnt_anew_although_its_operation_is_remembered() -> None:
+def test_a_damaged_row_is_fetched_again_although_its_operation_is_recorded() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v", sequence=5)
     cluster.settle()
@@ -158,7 +158,7 @@ def test_what_a_damaged_row_held_is_learnt_anew_although_its_operation_is_rememb
     assert cluster.tables[N2].known(KEY).values == [b"v"]
 
 
-def test_two_tries_at_two_coordinators_that_did_not_know_are_one_sibling() -> None:
+def test_two_attempts_at_two_independent_coordinators_are_one_sibling() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v", sequence=5)
     cluster.write(N2, KEY, b"v", sequence=5)
@@ -167,7 +167,7 @@ def test_two_tries_at_two_coordinators_that_did_not_know_are_one_sibling() -> No
     assert len({table.record(KEY) for table in cluster.tables.values()}) == 1
 
 
-def test_siblings_have_an_end() -> None:
+def test_the_number_of_siblings_is_limited() -> None:
     cluster = LeaderlessCluster(siblings_max=3)
     for number in range(3):
         cluster.write(N1, KEY, b"%d" % number)
@@ -181,7 +181,7 @@ def test_siblings_have_an_end() -> None:
     assert all(table.known(KEY).values == [b"all"] for table in cluster.tables.values())
 
 
-def test_a_context_that_has_seen_the_future_is_refused() -> None:
+def test_a_context_with_writes_that_do_not_exist_is_refused() -> None:
     cluster = LeaderlessCluster()
     answer = cluster.answers[cluster.write(N1, KEY, b"v", {cluster.replicas[N1].actor: 5})]
     assert isinstance(answer, Refused) and "never happened" in str(answer.error) and not cluster.tables[N1].rows
@@ -197,7 +197,7 @@ def test_a_delete_without_a_context_deletes_what_is_there() -> None:
 
 
 def test_a_delete_without_a_context_that_is_tried_again_deletes_what_replaced_its_first_try() -> None:
-    """Its second coordinator knows that write, and not whom it replaced. Readers find nothing, at every replica."""
+    """Its second coordinator has that write, but not what it replaced. Readers find nothing, at every replica."""
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, None, sequence=5)
     cluster.drop()
@@ -215,7 +215,7 @@ def test_a_delete_without_a_context_that_is_tried_again_deletes_what_replaced_it
 # ── hints ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_replica_that_was_away_gets_what_it_missed() -> None:
+def test_a_replica_that_was_down_gets_what_it_missed() -> None:
     cluster = LeaderlessCluster(batch_records_max=2)
     cluster.crash(N3)
     for number in range(5):
@@ -257,7 +257,7 @@ def test_a_hint_is_no_acknowledgement() -> None:
     assert write not in cluster.answers
 
 
-def test_a_replica_that_stays_silent_is_owed_a_hint() -> None:
+def test_a_replica_that_does_not_respond_gets_a_hint() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v")
     cluster.drop(to=N3)
@@ -285,7 +285,7 @@ def test_a_read_of_one_is_answered_at_once() -> None:
     assert not cluster.in_flight
 
 
-def test_a_quorum_read_asks_for_digests_and_is_content_if_they_agree() -> None:
+def test_a_quorum_read_fetches_digests_and_ends_if_they_agree() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v")
     cluster.settle()
@@ -297,7 +297,7 @@ def test_a_quorum_read_asks_for_digests_and_is_content_if_they_agree() -> None:
     assert cluster.found(read).values == [b"v"]
 
 
-def test_a_quorum_read_finds_what_a_quorum_wrote_and_repairs_who_lacks_it() -> None:
+def test_a_quorum_read_finds_what_a_quorum_wrote_and_repairs_replicas_that_lack_it() -> None:
     cluster = LeaderlessCluster()
     cluster.handle_event(N1, PeerDown(N3))
     cluster.write(N1, KEY, b"v")
@@ -328,7 +328,7 @@ def test_a_repair_is_on_disk_before_the_answer_leaves() -> None:
     assert cluster.found(read).values == [b"v"]
 
 
-def test_what_was_read_by_a_quorum_is_on_the_disks_that_told_it() -> None:
+def test_the_result_of_a_quorum_read_is_on_the_disks_of_its_replicas() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v", needed=1)
     cluster.deliver()
@@ -345,7 +345,7 @@ def test_what_was_read_by_a_quorum_is_on_the_disks_that_told_it() -> None:
     assert cluster.found(read).values == [b"v"]
 
 
-def test_a_replica_tells_only_what_its_disk_has() -> None:
+def test_a_replica_returns_only_what_its_disk_has() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v")
     cluster.drop()
@@ -367,7 +367,7 @@ def test_a_read_of_all_waits_for_all() -> None:
 
 
 def test_values_that_are_too_much_for_one_answer_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Although the coordinator, which knows none of them, could not say so."""
+    """This holds although the coordinator has none of them."""
     monkeypatch.setattr("kvstore.replication.leaderless.reads.REQUEST_BYTES_MAX", 1_000)
     cluster = LeaderlessCluster()
     for key in (b"j", b"k"):
@@ -391,7 +391,7 @@ def test_a_read_goes_elsewhere_when_a_replica_is_silent() -> None:
     assert cluster.found(read).values == [b"v"]
 
 
-def test_a_read_that_finds_too_few_says_who_was_there() -> None:
+def test_a_read_that_reaches_too_few_replicas_names_them() -> None:
     cluster = LeaderlessCluster()
     read = cluster.read(N1, KEY, needed=3)
     cluster.drop()
@@ -401,7 +401,7 @@ def test_a_read_that_finds_too_few_says_who_was_there() -> None:
     assert answer.error.facts["needed"] == 3 and "n3" not in answer.error.facts["replicas"].split()
 
 
-def test_not_found_is_what_enough_replicas_said() -> None:
+def test_not_found_needs_the_answers_of_a_quorum() -> None:
     cluster = LeaderlessCluster()
     read = cluster.read(N1, KEY)
     assert read not in cluster.answers
@@ -409,7 +409,7 @@ def test_not_found_is_what_enough_replicas_said() -> None:
     assert cluster.found(read).is_deleted and cluster.answers[read].answered == 2  # type: ignore[union-attr]
 
 
-def test_a_page_is_what_enough_replicas_know_together() -> None:
+def test_a_page_is_the_merge_of_a_quorum() -> None:
     cluster = LeaderlessCluster()
     cluster.handle_event(N1, PeerDown(N2))
     cluster.handle_event(N1, PeerDown(N3))

@@ -1,4 +1,4 @@
-"""Keys with many siblings are named once, and not without end."""
+"""Keys with many siblings are reported once, up to a limit."""
 
 from kvstore.replication.leaderless.settings import SIBLINGS_WARNED
 from kvstore.replication.leaderless.staleness import RECORDED_KEYS_MAX, SiblingCounter
@@ -18,7 +18,7 @@ def test_a_key_is_named_once() -> None:
     assert crowding.keys == {b"k": SIBLINGS_WARNED}
 
 
-def test_not_all_keys_of_the_world_are_named() -> None:
+def test_the_number_of_reported_keys_is_limited() -> None:
     crowding = SiblingCounter()
     for number in range(RECORDED_KEYS_MAX + 9):
         crowding.observe(b"k%d" % number, SIBLINGS_WARNED)

@@ -6,7 +6,7 @@ from kvstore.replication.leaderless.staleness import Measured, Staleness
 MINUTE = 60_000
 
 
-def test_ages_are_told_by_bounds() -> None:
+def test_ages_are_counted_in_buckets() -> None:
     found = Staleness()
     found.read(Millis(0), 10)
     for age in (-5, 0, 10, 11, 100, 5_000, 3_600_001):
@@ -16,7 +16,7 @@ def test_ages_are_told_by_bounds() -> None:
     assert reported.ages == {"10": 3, "100": 2, "10000": 1, "more": 1}
 
 
-def test_what_is_older_than_an_hour_is_forgotten() -> None:
+def test_counts_older_than_an_hour_expire() -> None:
     found = Staleness()
     for minute in range(90):
         found.read(Millis(minute * MINUTE), 1)
@@ -25,7 +25,7 @@ def test_what_is_older_than_an_hour_is_forgotten() -> None:
     assert found.last_hour(Millis(1_000 * MINUTE)).reads == 0
 
 
-def test_two_are_added() -> None:
+def test_two_measurements_are_summed() -> None:
     one, other = Measured(3, 1, {"10": 1}, 7), Measured(2, 2, {"10": 1, "more": 1}, 5)
     one.add(other)
     assert one == Measured(5, 3, {"10": 2, "more": 1}, 7)

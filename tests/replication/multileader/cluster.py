@@ -1,7 +1,7 @@
-"""A few leaders in one list: messages and disks move when the test says so, in the order it says.
+"""A few leaders in one list: the test drives messages and disks, in any order.
 
-A disk holds log entries up to where it was synced, and rows as of the last flush. `check` looks at a leader after each
-step: whoever sees a write sees everything that its writer saw.
+A disk holds log entries up to its last sync, and rows as of the last flush. `check` verifies causality after each step:
+a leader that shows a write shows everything that its writer saw.
 """
 
 from collections import deque
@@ -44,7 +44,7 @@ TAIL_BYTES = 300
 
 
 class Disk:
-    """What a crash leaves."""
+    """The state that survives a crash."""
 
     def __init__(self) -> None:
         self.entries: dict[int, bytes] = {}
@@ -62,7 +62,7 @@ class Disk:
 
 
 class Write:
-    """What the model knows of one: its place among all, and whatever its leader had applied."""
+    """A write in the model: its position among all, and the writes that its leader had applied."""
 
     def __init__(self, number: int, change: Change, causes: int) -> None:
         self.bit, self.change, self.causes = 1 << number, change, causes
@@ -70,7 +70,7 @@ class Write:
 
 
 class MultileaderCluster:
-    """Leaders n1, n2 …, a network that holds every message until it is told to deliver, disks that hold entries."""
+    """Leaders n1, n2 …, a network that holds every message until the test delivers it, and disks that hold entries."""
 
     def __init__(
         self, count: int = 3, seed: int = 0, offline_leaders: Mapping[str, bytes] | None = None, **settings: object
@@ -95,9 +95,9 @@ class MultileaderCluster:
         self.causes: list[Dot] = []
         """All writes there ever were, by their bits."""
         self.lost: set[Dot] = set()
-        """Values that somebody has said to be dropped by a conflict."""
+        """Values that a leader has reported as dropped in a conflict."""
         self.cut: set[frozenset[NodeId]] = set()
-        """Pairs that do not hear each other."""
+        """Pairs that are disconnected."""
         for name in self.names:
             self.start(name)
 
@@ -146,7 +146,7 @@ class MultileaderCluster:
         return other in self.replicas and frozenset((one, other)) not in self.cut
 
     def crash(self, name: NodeId) -> None:
-        """What was not synced is gone, and nobody may have heard of it."""
+        """Unsynced entries are lost; no other leader may have received them."""
         actor, disk = self.replicas.pop(name).actor, self.disks[name]
         kept = decode_step(disk.entries[disk.synced]).vector if disk.synced else {}
         for dot in [dot for dot in self.writes if dot.actor == actor and not covers(kept, dot)]:
@@ -166,14 +166,14 @@ class MultileaderCluster:
         self.disks[name].is_recovering = True
 
     def cut_off(self, *names: NodeId) -> None:
-        """These do not hear the others, nor are they heard."""
+        """Disconnect these leaders from the others, in both directions."""
         for one in names:
             for other in self.names:
                 if other not in names:
                     self.cut_off_pair(one, other)
 
     def cut_off_pair(self, one: NodeId, other: NodeId) -> None:
-        """These two do not hear each other."""
+        """Disconnect these two leaders."""
         if frozenset((one, other)) not in self.cut:
             self.cut.add(frozenset((one, other)))
             for here, there in ((one, other), (other, one)):
@@ -232,7 +232,7 @@ class MultileaderCluster:
             self._send_after_fsync(name)
 
     def flush(self, name: NodeId) -> None:
-        """The rows have everything that is in the log; of that goes what nobody needs."""
+        """Write everything in the log to the rows, and compact the entries that no leader needs."""
         disk, replica = self.disks[name], self.replicas.get(name)
         if replica is None or disk.synced < disk.last:
             return
@@ -250,7 +250,7 @@ class MultileaderCluster:
             self.handle_event(to, Received(sender, message))
 
     def settle(self) -> None:
-        """Everything that is under way arrives, everything that waits for a disk is on it."""
+        """Deliver all messages and sync all disks."""
         while self.in_flight or any(self.disks[name].synced < self.disks[name].last for name in self.replicas):
             for name in list(self.replicas):
                 self.sync(name)
@@ -266,7 +266,7 @@ class MultileaderCluster:
         self.settle()
 
     def run_far_apart(self, ms: int, latency_ms: int, meanwhile: Callable[[], object] = lambda: None) -> None:
-        """Every message takes so long; every 10 ms something is done, every 100 ms leaders look at the time."""
+        """Every message takes this long; an action runs every 10 ms, and leaders get the time every 100 ms."""
         on_way: deque[tuple[int, tuple[NodeId, NodeId, Message]]] = deque()
         for turn in range(ms // 10):
             meanwhile()
@@ -286,7 +286,7 @@ class MultileaderCluster:
     # ── the model ──
 
     def seen(self, name: NodeId) -> int:
-        """The writes that this leader says it has applied, as bits."""
+        """Return the writes that this leader reports as applied, as bits."""
         vector = self.replicas[name].vector
         return sum(write.bit for write in self.writes.values() if covers(vector, write.dot))
 
@@ -305,7 +305,8 @@ class MultileaderCluster:
             self.writes[write.dot] = write
 
     def check(self, name: NodeId) -> None:
-        """Nothing is applied without its causes, and what it shows is what the applied writes come to."""
+        """Check that no write is applied without its causes, and that the records are the result of the applied writes.
+        """
         replica, table = self.replicas[name], self.tables[name]
         if replica.is_recovering or table.damaged or len(replica.row_repair):
             return
@@ -339,7 +340,7 @@ class MultileaderCluster:
         return self.handles
 
     def update(self, at: NodeId, key: bytes, update: Update, context: dict[int, int] | None = None) -> int:
-        """Of a value that merges."""
+        """Update a CRDT."""
         self.handles += 1
         self.sequence += 1
         seen = encode_context(context) if context is not None else b""

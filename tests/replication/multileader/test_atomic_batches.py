@@ -63,7 +63,7 @@ def test_the_other_leaders_get_it_as_one_commit() -> None:
 
 
 def test_a_retry_where_a_part_of_the_batch_is_known_completes_it() -> None:
-    """Who has fetched the state of another leader remembers only the writes whose values are still there."""
+    """A leader that has fetched the state of another one records only the writes whose values still exist."""
     cluster = cluster_with([(N1, b"b", False)], siblings_max=1)
     cluster.tables[N1].remember(9, 1, 7)
     assert reported(cluster, puts(b"a", b"b")) == [WRITTEN, WRITTEN]

@@ -1,4 +1,4 @@
-"""Puts by columns come to what they come to one by one, at the leader that takes them and at the others."""
+"""Puts by columns have the same effect as puts one by one, at the leader that accepts them and at the others."""
 
 from random import Random
 
@@ -29,7 +29,7 @@ def put(cluster: MultileaderCluster, at: NodeId, keys: list[bytes], contexts: li
 
 
 def played(seed: int, policy: Policy) -> tuple[MultileaderCluster, list[WriteDone]]:
-    """Two leaders that are put to by clients who have seen all there is, or something else, and hear of it late."""
+    """Two leaders that get puts with current or other contexts, and receive each other's writes late."""
     cluster, rng, answers = MultileaderCluster(2, seed, policy=policy), Random(seed), []
     cluster.run(1_000)
     for _ in range(60):
@@ -47,7 +47,9 @@ def played(seed: int, policy: Policy) -> tuple[MultileaderCluster, list[WriteDon
 
 @pytest.mark.parametrize("policy", [SIBLINGS, LAST_WRITER_WINS])
 @pytest.mark.parametrize("seed", range(10))
-def test_they_are_what_they_are_one_by_one(seed: int, policy: Policy, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_by_columns_and_one_by_one_have_the_same_effect(
+    seed: int, policy: Policy, monkeypatch: pytest.MonkeyPatch
+) -> None:
     quick, reported = played(seed, policy)
     monkeypatch.setattr(batch_puts, "are_plain", lambda settings: False)
     monkeypatch.setattr("kvstore.replication.multileader.step_log.are_plain", lambda settings: False)
@@ -61,7 +63,7 @@ def test_they_are_what_they_are_one_by_one(seed: int, policy: Policy, monkeypatc
     assert [answer.siblings for answer in reported] == [answer.siblings for answer in replay_events]
 
 
-def test_what_must_be_looked_at_one_by_one() -> None:
+def test_puts_that_must_be_handled_one_by_one() -> None:
     cluster = MultileaderCluster(1)
     cluster.run(1_000)
     (n1,) = cluster.names

@@ -1,4 +1,4 @@
-"""Leaders that are far apart, or busy, while one lacks something: answers come late, and are never of this moment."""
+"""Leaders that are distant or busy while one lags: responses are late, and never current."""
 
 import pytest
 
@@ -10,7 +10,7 @@ N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
 @pytest.mark.parametrize("latency_ms", [20, 300, 700])
-def test_a_leader_catches_up_though_answers_take_longer_than_its_patience(latency_ms: int) -> None:
+def test_a_leader_catches_up_though_responses_take_longer_than_its_timeout(latency_ms: int) -> None:
     cluster = MultileaderCluster(page_records=1)
     cluster.write(N1, b"a", b"v")
     cluster.write(N1, b"b", b"v")
@@ -22,7 +22,7 @@ def test_a_leader_catches_up_though_answers_take_longer_than_its_patience(latenc
 
 
 @pytest.mark.parametrize("latency_ms", [20, 300])
-def test_a_damaged_row_is_mended_while_its_leader_is_never_without_news(latency_ms: int) -> None:
+def test_a_damaged_row_is_repaired_under_continuous_writes(latency_ms: int) -> None:
     cluster = MultileaderCluster()
     cluster.write(N1, b"k", b"v")
     cluster.run(500)

@@ -1,4 +1,4 @@
-"""The log of a leader: what it keeps in memory, what it reads from the disk, and what it must not forget."""
+"""The log of a leader: which entries it keeps in memory, reads from the disk, and must not drop."""
 
 import pytest
 
@@ -40,7 +40,7 @@ def indexes(found: list[Numbered]) -> list[int]:
     return [index for index, _ in found]
 
 
-def test_what_the_disk_cannot_tell_yet_stays_in_memory() -> None:
+def test_entries_that_cannot_be_read_from_the_disk_yet_stay_in_memory() -> None:
     disk = Disk()
     log = written(disk, 30)
     assert indexes(log.after(Index(0), 100)) == list(range(1, 31)) and disk.reads == 0

@@ -1,4 +1,4 @@
-"""Leaders outside the cluster: for long, with a part of the keys, in storms; and what others may not expect of them."""
+"""Offline leaders: disconnected for long, with a part of the keys, in random runs; and what others must not rely on."""
 
 import doctest
 from random import Random
@@ -21,7 +21,7 @@ N1, N2, N3, SOME = map(NodeId, ("n1", "n2", "n3", "some"))
 
 
 class OfflineLeaderRun(RandomRun):
-    """Three replicas, a leader outside that has everything, and one that has the keys that begin with `a`."""
+    """Three replicas, an offline leader with all keys, and one with the keys that begin with `a`."""
 
     def __init__(self, seed: int, *, wipes: bool = False, **settings: object) -> None:
         super().__init__(seed, wipes=wipes)
@@ -29,7 +29,7 @@ class OfflineLeaderRun(RandomRun):
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_they_come_to_know_the_same_as_the_others(seed: int) -> None:
+def test_offline_leaders_converge_with_the_replicas(seed: int) -> None:
     few = {"log_bytes_max": 500, "batch_bytes": 100, "page_records": 1, "kept_bytes_max": Random(seed).choice((0, 300))}
     run = OfflineLeaderRun(seed, **(few if seed % 2 else {}))
     run.go(400)
@@ -40,7 +40,7 @@ def test_they_come_to_know_the_same_as_the_others(seed: int) -> None:
 
 @pytest.mark.parametrize("topology", [RING, STAR])
 @pytest.mark.parametrize("seed", range(15))
-def test_so_they_do_whatever_way_writes_go_in_the_cluster(topology: str, seed: int) -> None:
+def test_offline_leaders_converge_in_every_topology(topology: str, seed: int) -> None:
     run = OfflineLeaderRun(seed, topology=topology, log_bytes_max=Random(seed).choice((500, 1 << 20)))
     run.go(300)
     check_end(run.cluster)
@@ -48,7 +48,7 @@ def test_so_they_do_whatever_way_writes_go_in_the_cluster(topology: str, seed: i
 
 @pytest.mark.parametrize("policy", [LAST_WRITER_WINS, CRDT])
 @pytest.mark.parametrize("seed", range(20))
-def test_so_they_do_when_the_last_writer_wins_and_when_values_merge(policy: Policy, seed: int) -> None:
+def test_offline_leaders_converge_with_last_writer_wins_and_with_crdts(policy: Policy, seed: int) -> None:
     run = OfflineLeaderRun(seed, policy=policy, log_bytes_max=Random(seed).choice((500, 1 << 20)), collect_after_ms=0)
     run.go(300)
     check_end(run.cluster)
@@ -58,13 +58,13 @@ def test_so_they_do_when_the_last_writer_wins_and_when_values_merge(policy: Poli
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_so_they_do_when_disks_of_the_cluster_are_lost(seed: int) -> None:
+def test_offline_leaders_converge_when_disks_of_the_cluster_are_lost(seed: int) -> None:
     run = OfflineLeaderRun(seed, wipes=True, log_bytes_max=500)
     run.go(300)
     check_end(run.cluster)
 
 
-def test_a_doctest() -> None:
+def test_examples_in_docstrings_are_true() -> None:
     assert doctest.testmod(offline_leaders).failed == 0
 
 
@@ -72,7 +72,7 @@ def all_have(cluster: MultileaderCluster, key: bytes, value: bytes) -> bool:
     return all(cluster.tables[name].known(key).values == [value] for name in cluster.members)
 
 
-def test_a_lost_disk_is_not_filled_by_who_has_a_part() -> None:
+def test_a_lost_disk_is_not_filled_from_a_leader_with_a_prefix() -> None:
     cluster = MultileaderCluster(3, 1, {"some": b"a"})
     cluster.write(N2, b"b", b"not for some")
     cluster.run(1_000)
@@ -88,7 +88,7 @@ def test_a_lost_disk_is_not_filled_by_who_has_a_part() -> None:
     assert all_have(cluster, b"b", b"not for some")
 
 
-def test_who_has_a_part_does_not_pass_it_on() -> None:
+def test_a_leader_with_a_prefix_does_not_relay_writes() -> None:
     cluster = MultileaderCluster(3, 1, {"some": b"a"})
     cluster.cut_off(N3)
     cluster.write(N1, b"b", b"not for some")
@@ -104,7 +104,7 @@ def test_who_has_a_part_does_not_pass_it_on() -> None:
     assert all_have(cluster, b"b", b"not for some")
 
 
-def test_a_write_waits_for_no_disk_outside() -> None:
+def test_a_write_waits_for_no_disk_of_an_offline_leader() -> None:
     cluster = MultileaderCluster(3, 1, {"all": b""})
     cluster.run(500)
     cluster.crash(N3)
@@ -117,7 +117,7 @@ def test_a_write_waits_for_no_disk_outside() -> None:
     assert cluster.wrote(handle).on_disk == 2
 
 
-def test_only_what_concerns_it_is_sent() -> None:
+def test_a_leader_with_a_prefix_is_sent_only_its_keys() -> None:
     changes = [Change(key, Sibling(7, number, 1, b"v")) for number, key in enumerate((b"a1", b"b", b"a2"), 4)]
     data = encode_commit(Commit(7, 4, 6, {8: 1}, changes))
     part = decode_commit(OfflineRelation(b"a").filter_commit(data))
@@ -130,8 +130,8 @@ def test_only_what_concerns_it_is_sent() -> None:
     )
 
 
-def test_a_tombstone_stays_outside_too_while_anybody_lacks_the_delete() -> None:
-    """Who is outside does not know who else is: the cluster says what everybody has."""
+def test_an_offline_leader_keeps_a_tombstone_while_any_leader_lacks_the_delete() -> None:
+    """An offline leader does not know the other ones: the cluster reports what all leaders have."""
     cluster = MultileaderCluster(3, 1, {"one": b"", "two": b""}, policy=LAST_WRITER_WINS, collect_after_ms=0)
     one, two = map(NodeId, ("one", "two"))
     cluster.run(500)
@@ -146,8 +146,8 @@ def test_a_tombstone_stays_outside_too_while_anybody_lacks_the_delete() -> None:
         assert b"a" not in cluster.tables[name].rows, name
 
 
-def test_a_write_that_one_disk_had_alone_does_not_hold_up_who_knew_it_in_part() -> None:
-    """What depends on a write can only be applied after that; so one that may yet be lost is not shown around."""
+def test_a_write_on_a_single_disk_does_not_block_a_leader_with_a_prefix() -> None:
+    """Dependent writes can only be applied after it; so a write that may still be lost is not sent to that leader."""
     cluster = MultileaderCluster(3, 1, {"some": b"a"})
     cluster.run(500)
     cluster.cut_off(N2, N3)  # n1 is alone with the leader outside

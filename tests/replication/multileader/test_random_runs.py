@@ -1,8 +1,8 @@
-"""Leaders of all topologies in storms of loss, doubles, disorder, crashes and cuts.
+"""Random runs of leaders in all topologies, with lost, repeated and reordered messages, crashes and partitions.
 
-At every step no leader shows a write without what its writer could see (`MultileaderCluster.check`), and no crash takes
-back what anybody else has heard of (`MultileaderCluster.crash`). Each log has each commit once. In the end all know the
-same, byte for byte: what was written, less what somebody replaced who had seen it.
+At every step no leader shows a write without what its writer could see (`MultileaderCluster.check`), and no crash loses
+what another leader has received (`MultileaderCluster.crash`). Each log has each commit once. In the end all leaders
+have the same bytes: all writes that no causally later write replaced.
 """
 
 from collections import Counter
@@ -165,7 +165,8 @@ class RandomRun:
 
 
 def check_end(cluster: MultileaderCluster) -> None:
-    """All know the same; `MultileaderCluster.check` has seen that it is what was written and not replaced."""
+    """All leaders are equal; `MultileaderCluster.check` has verified that they have the writes that were not replaced.
+    """
     assert not any(replica.is_recovering or replica.wake_at for replica in cluster.replicas.values()), (
         "they do not come to rest"
     )
@@ -185,7 +186,7 @@ def check_once(cluster: MultileaderCluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_leaders_come_to_know_the_same(seed: int) -> None:
+def test_leaders_converge(seed: int) -> None:
     run = RandomRun(seed)
     run.go(400)
     check_end(run.cluster)
@@ -194,7 +195,7 @@ def test_leaders_come_to_know_the_same(seed: int) -> None:
 
 @pytest.mark.parametrize("policy", [LAST_WRITER_WINS, CRDT])
 @pytest.mark.parametrize("seed", range(15))
-def test_so_they_do_when_the_last_writer_wins_and_when_values_merge(policy: Policy, seed: int) -> None:
+def test_leaders_converge_with_last_writer_wins_and_with_crdts(policy: Policy, seed: int) -> None:
     run = RandomRun(seed, policy=policy, log_bytes_max=Random(seed).choice((500, 1 << 20)), collect_after_ms=0)
     run.go(300)
     check_end(run.cluster)
@@ -205,7 +206,7 @@ def test_so_they_do_when_the_last_writer_wins_and_when_values_merge(policy: Poli
 
 
 def check_lost(cluster: MultileaderCluster) -> None:
-    """Where the last writer wins, a value stays, was overwritten by somebody who had seen it, or is said to be lost."""
+    """With last writer wins, a value stays, was overwritten by a write that had seen it, or is reported as lost."""
     known = {key: cluster.tables[cluster.names[0]].known(key) for key in KEYS}
     changes = [write.change for write in cluster.writes.values()]
     for change in changes:
@@ -217,7 +218,7 @@ def check_lost(cluster: MultileaderCluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_so_they_do_when_logs_are_short_and_messages_small(seed: int) -> None:
+def test_leaders_converge_when_logs_are_short_and_messages_small(seed: int) -> None:
     run = RandomRun(
         seed, log_bytes_max=500, batch_bytes=100, page_records=1, kept_bytes_max=Random(seed).choice((0, 300, 1 << 20))
     )
@@ -226,7 +227,7 @@ def test_so_they_do_when_logs_are_short_and_messages_small(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_so_they_do_when_disks_are_lost(seed: int) -> None:
+def test_leaders_converge_when_disks_are_lost(seed: int) -> None:
     run = RandomRun(seed, wipes=True, log_bytes_max=500)
     run.go(300)
     check_end(run.cluster)

@@ -45,7 +45,7 @@ def values(cluster: MultileaderCluster, name: NodeId, key: bytes = b"k") -> list
     return cluster.tables[name].known(key).values
 
 
-def test_a_write_is_acknowledged_when_our_own_disk_has_it_and_nobody_hears_of_it_before(
+def test_a_write_is_acknowledged_and_sent_only_after_the_fsync_of_its_leader(
     cluster: MultileaderCluster,
 ) -> None:
     handle = cluster.write(N1, b"k", b"v")
@@ -71,7 +71,7 @@ def test_a_client_may_wait_for_more_disks(cluster: MultileaderCluster) -> None:
     assert cluster.wrote(three).on_disk == 3
 
 
-def test_more_disks_than_can_be_reached_are_refused_at_once_or_said_to_be_missing(cluster: MultileaderCluster) -> None:
+def test_more_disks_than_can_be_reached_are_refused_at_once_or_reported_as_missing(cluster: MultileaderCluster) -> None:
     waiting = cluster.write(N1, b"k", b"v", needed=3)
     cluster.sync(N1)
     cluster.cut_off(N1)
@@ -81,7 +81,7 @@ def test_more_disks_than_can_be_reached_are_refused_at_once_or_said_to_be_missin
     assert values(cluster, N1) == [b"v"]
 
 
-def test_concurrent_writes_stay_until_somebody_replaces_them_who_has_seen_both(cluster: MultileaderCluster) -> None:
+def test_concurrent_writes_stay_until_a_write_that_has_seen_both_replaces_them(cluster: MultileaderCluster) -> None:
     cluster.cut_off(N1)
     cluster.write(N1, b"k", b"left")
     cluster.write(N2, b"k", b"right")
@@ -126,7 +126,7 @@ def test_a_write_waits_for_what_its_client_has_seen_elsewhere(cluster: Multilead
     assert cluster.wrote(handle) and values(cluster, N1) == [b"after"]
 
 
-def test_it_does_not_wait_for_ever(cluster: MultileaderCluster) -> None:
+def test_the_wait_for_a_context_has_a_timeout(cluster: MultileaderCluster) -> None:
     cluster.cut_off(N1)
     cluster.write(N2, b"k", b"seen")
     handle = cluster.write(N1, b"k", b"after", cluster.tables[N2].known(b"k").context)
@@ -135,13 +135,13 @@ def test_it_does_not_wait_for_ever(cluster: MultileaderCluster) -> None:
 
 
 @pytest.mark.parametrize("context", [b"\xc1", encode_context({5: -1})])
-def test_contexts_that_make_no_sense_are_refused(cluster: MultileaderCluster, context: bytes) -> None:
+def test_invalid_contexts_are_refused(cluster: MultileaderCluster, context: bytes) -> None:
     command = Command(1, Kind.PUT.value, b"k", b"v", context=context)
     cluster.handle_event(N1, WritesRequested([WriteRequested(500, 7, [command], 1, Millis(cluster.now + 5_000))]))
     assert isinstance(refusal(cluster, 500), InvalidRequest)
 
 
-def test_a_reader_is_not_told_what_a_crash_can_take_back(cluster: MultileaderCluster) -> None:
+def test_a_read_does_not_return_what_a_crash_can_undo(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     changed, other = cluster.read(N1, b"k"), cluster.read(N1, b"other")
     page = cluster.page(N1)
@@ -152,7 +152,7 @@ def test_a_reader_is_not_told_what_a_crash_can_take_back(cluster: MultileaderClu
     assert isinstance(answer, PageDone) and [key for key, _ in answer.records] == [b"k"]
 
 
-def test_a_key_takes_no_more_siblings_than_it_may() -> None:
+def test_the_number_of_siblings_is_limited() -> None:
     cluster = MultileaderCluster(siblings_max=2)
     for value in (b"1", b"2", b"3"):
         handle = cluster.write(N1, b"k", value)
@@ -161,7 +161,7 @@ def test_a_key_takes_no_more_siblings_than_it_may() -> None:
     assert values(cluster, N2) == [b"1", b"2"]
 
 
-def test_what_a_dead_leader_told_one_other_reaches_the_third(cluster: MultileaderCluster) -> None:
+def test_writes_of_a_dead_leader_that_reached_one_other_leader_reach_the_third(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     cluster.sync(N1)
     cluster.in_flight = [each for each in cluster.in_flight if each[1] == N2]
@@ -170,7 +170,7 @@ def test_what_a_dead_leader_told_one_other_reaches_the_third(cluster: Multileade
     assert values(cluster, N3) == [b"v"]
 
 
-def test_who_was_slow_to_answer_needs_no_state_if_it_has_what_the_log_dropped() -> None:
+def test_a_slow_leader_needs_no_state_transfer_if_it_has_what_the_log_dropped() -> None:
     cluster = MultileaderCluster(3, messages_max=1)
     cluster.run(1_000)
     cluster.write(N1, b"a", b"1")
@@ -198,7 +198,7 @@ def test_who_was_slow_to_answer_needs_no_state_if_it_has_what_the_log_dropped() 
     assert cluster.tables[N3].rows == cluster.tables[N1].rows
 
 
-def test_commits_that_come_early_wait_and_those_that_come_twice_are_passed_over(cluster: MultileaderCluster) -> None:
+def test_early_commits_wait_and_repeated_ones_are_skipped(cluster: MultileaderCluster) -> None:
     for value in (b"1", b"2", b"3"):
         cluster.write(N1, value, value)
         cluster.sync(N1)
@@ -212,7 +212,7 @@ def test_commits_that_come_early_wait_and_those_that_come_twice_are_passed_over(
     assert cluster.replicas[N2].applied_commits == 3
 
 
-def test_who_was_away_for_longer_than_the_log_gets_the_state_and_loses_nothing() -> None:
+def test_a_leader_that_was_down_for_longer_than_the_log_gets_the_state_and_loses_nothing() -> None:
     cluster = MultileaderCluster(log_bytes_max=200, page_records=3)
     cluster.run(500)
     cluster.cut_off(N3)
@@ -228,7 +228,7 @@ def test_who_was_away_for_longer_than_the_log_gets_the_state_and_loses_nothing()
     assert cluster.tables[N1].rows == cluster.tables[N3].rows and len(cluster.tables[N3].rows) == 31
 
 
-def test_of_the_state_only_keys_in_differing_leaves_travel() -> None:
+def test_a_state_transfer_sends_only_keys_in_differing_leaves() -> None:
     cluster = MultileaderCluster(log_bytes_max=1)
     for number in range(300):
         cluster.write(N1, b"same %d" % number, b"v")
@@ -256,7 +256,7 @@ def test_of_the_state_only_keys_in_differing_leaves_travel() -> None:
     assert values(cluster, N3, b"new") == [b"1", b"2"] and values(cluster, N1, b"mine") == [b"unsent"]
 
 
-def test_what_nobody_else_has_stays_in_the_log_whatever_its_size() -> None:
+def test_writes_that_no_other_leader_has_stay_in_the_log_whatever_its_size() -> None:
     cluster = MultileaderCluster(log_bytes_max=200)
     cluster.run(500)
     cluster.cut_off(N1)
@@ -270,7 +270,7 @@ def test_what_nobody_else_has_stays_in_the_log_whatever_its_size() -> None:
     assert len(cluster.tables[N2].rows) == 30
 
 
-def test_a_leader_that_lost_its_disk_serves_nobody_until_it_has_the_state(cluster: MultileaderCluster) -> None:
+def test_a_leader_that_lost_its_disk_serves_no_clients_until_it_has_the_state(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     cluster.run(500)
     cluster.wipe(N1)
@@ -309,7 +309,7 @@ def test_an_older_copy_of_a_disk_is_noticed_and_its_numbers_are_not_used_again(c
     assert values(cluster, N2, b"c") == values(cluster, N3, b"c") == [b"newer"]
 
 
-def test_a_damaged_row_is_refused_and_mended_by_another_leader(cluster: MultileaderCluster) -> None:
+def test_a_damaged_row_is_refused_and_repaired_by_another_leader(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     cluster.run(500)
     cluster.tables[N2].damaged.add(b"k")
@@ -321,7 +321,7 @@ def test_a_damaged_row_is_refused_and_mended_by_another_leader(cluster: Multilea
     assert cluster.tables[N1].rows == cluster.tables[N2].rows
 
 
-def test_a_damaged_row_that_a_scrub_finds_is_mended(cluster: MultileaderCluster) -> None:
+def test_a_damaged_row_that_a_scrub_finds_is_repaired(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     cluster.run(500)
     cluster.tables[N2].damaged.add(b"k")
@@ -330,18 +330,18 @@ def test_a_damaged_row_that_a_scrub_finds_is_mended(cluster: MultileaderCluster)
     assert cluster.found(cluster.read(N2, b"k")).values == [b"v"] and not len(cluster.replicas[N2].row_repair)
 
 
-def test_leaders_that_know_the_same_have_nothing_to_say(cluster: MultileaderCluster) -> None:
+def test_equal_leaders_send_nothing(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     cluster.run(1_000)
     assert [replica.wake_at for replica in cluster.replicas.values()] == [None] * 3 and not cluster.in_flight
 
 
-def test_strangers_are_not_heard(cluster: MultileaderCluster) -> None:
+def test_unknown_nodes_are_ignored(cluster: MultileaderCluster) -> None:
     cluster.handle_event(N1, Received(NodeId("n9"), Applied(1, encode_context({5: 5}), wants_reply=True)))
     assert not cluster.in_flight
 
 
-def test_commits_say_what_they_are(cluster: MultileaderCluster) -> None:
+def test_commits_have_a_repr(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     (logged,) = cluster.replicas[N1].log.step.commits
     commit = decode_commit(logged.data)
@@ -354,7 +354,7 @@ def test_commits_say_what_they_are(cluster: MultileaderCluster) -> None:
         decode_commit(encode_commit(Commit(5, 1, 2, {}, [change])))
 
 
-def test_what_has_waited_for_one_write_is_applied_some_at_a_time(cluster: MultileaderCluster) -> None:
+def test_commits_that_waited_for_one_write_are_applied_a_few_at_a_time(cluster: MultileaderCluster) -> None:
     cluster.check = lambda name: None  # type: ignore[method-assign]  # which takes long
     for number in range(3_001):
         cluster.write(N1, b"%d" % number, b"v")

@@ -19,7 +19,7 @@ N1, N2, N3, N4 = map(NodeId, ("n1", "n2", "n3", "n4"))
 def run_until(
     cluster: MultileaderCluster, is_enough: Callable[[], object], on_next: Callable[[Message], bool] = lambda _: True
 ) -> None:
-    """Message by message. `on_next` hears of each before it arrives, and says whether it shall."""
+    """Deliver message by message. `on_next` is called before each, and returns whether it arrives."""
     for _ in range(1_000):
         for name in cluster.names:
             cluster.sync(name)
@@ -37,7 +37,7 @@ def run_until(
 
 
 def join(cluster: MultileaderCluster, one: NodeId, other: NodeId) -> None:
-    """These hear each other again."""
+    """Reconnect these leaders."""
     cluster.cut.discard(frozenset((one, other)))
     cluster.handle_event(one, PeerUp(other))
     cluster.handle_event(other, PeerUp(one))
@@ -78,7 +78,7 @@ def test_a_leader_catches_up_while_others_write_more_than_their_logs_keep(topolo
     assert same_rows(cluster)
 
 
-def test_what_came_from_a_leader_that_went_away_counts_for_nothing_to_who_goes_on_with_another() -> None:
+def test_a_transfer_from_a_leader_that_went_down_is_discarded_for_one_from_another() -> None:
     cluster = MultileaderCluster(page_records=1)
     cluster.write(N2, b"a", b"old")
     cluster.write(N2, b"z", b"old")
@@ -96,7 +96,7 @@ def test_what_came_from_a_leader_that_went_away_counts_for_nothing_to_who_goes_o
     assert cluster.found(cluster.read(N3, b"a")).values == cluster.found(cluster.read(N3, b"z")).values == [b"old"]
 
 
-def test_who_waits_for_writes_that_went_with_a_disk_does_not_do_so_for_ever() -> None:
+def test_a_leader_does_not_wait_for_ever_for_writes_that_were_lost_with_a_disk() -> None:
     cluster = MultileaderCluster(page_records=1)
     for key in (b"a", b"b"):
         cluster.write(N2, key, b"old")
@@ -124,7 +124,7 @@ def test_who_waits_for_writes_that_went_with_a_disk_does_not_do_so_for_ever() ->
     assert not any(replica.is_recovering for replica in cluster.replicas.values()) and same_rows(cluster)
 
 
-def test_a_deleted_value_stays_so_though_its_tombstone_is_collected_while_somebody_fetches_the_state() -> None:
+def test_a_deleted_value_stays_deleted_if_its_tombstone_is_collected_during_a_state_transfer() -> None:
     """n2 has written the key at the same time as n1 deleted it, and comes back while n3 fetches the state of n1."""
     cluster = MultileaderCluster(4, policy=LAST_WRITER_WINS, log_bytes_max=1)
     other = next(key for key in map(b"%d".__mod__, range(1 << 20)) if not (key_hash(key) ^ key_hash(b"k")) & LEAVES[-1])

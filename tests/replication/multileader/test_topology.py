@@ -1,4 +1,4 @@
-"""Topologies: every write comes to every leader by one way, and without waiting for the safety net."""
+"""Topologies: every write reaches every leader by one path, without waiting for the periodic repair."""
 
 from collections import Counter
 
@@ -17,7 +17,7 @@ N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))
 
 
 def arrivals(leaders: list[NodeId], away: set[NodeId], topology: str, hub: str, writer: NodeId) -> Counter[NodeId]:
-    """How often each leader gets one write, if all agree who is there."""
+    """Return how often each leader gets one write, if all agree on which leaders are up."""
     found: Counter[NodeId] = Counter()
     has = [writer]
     for sender in has:
@@ -30,7 +30,7 @@ def arrivals(leaders: list[NodeId], away: set[NodeId], topology: str, hub: str, 
 
 
 @given(st.integers(1, 9), st.sets(st.integers(1, 9)), st.sampled_from(TOPOLOGIES), st.integers(0, 10), st.randoms())
-def test_every_write_comes_to_everybody_once(
+def test_every_write_reaches_every_leader_once(
     count: int, missing: set[int], topology: str, hub: int, rng: object
 ) -> None:
     leaders = [NodeId(f"n{number}") for number in range(1, count + 1)]
@@ -80,7 +80,7 @@ def test_a_write_is_sent_once_to_each_and_all_acknowledge_it(topology: str, coun
 
 @pytest.mark.parametrize("topology", TOPOLOGIES)
 @pytest.mark.parametrize("gone", [N1, N2, N3, N4])
-def test_others_take_the_place_of_who_is_gone(topology: str, gone: NodeId) -> None:
+def test_other_leaders_relay_for_one_that_is_down(topology: str, gone: NodeId) -> None:
     cluster = MultileaderCluster(4, topology=topology, hub=N2, stuck_ms=NEVER)
     cluster.run(1_000)
     cluster.crash(gone)
@@ -96,7 +96,7 @@ def test_others_take_the_place_of_who_is_gone(topology: str, gone: NodeId) -> No
 
 
 @pytest.mark.parametrize("topology", [RING, STAR])
-def test_who_is_cut_off_from_some_gets_their_writes_later(topology: str) -> None:
+def test_a_leader_that_is_cut_off_from_some_others_gets_their_writes_later(topology: str) -> None:
     cluster = MultileaderCluster(3, topology=topology, stuck_ms=1_000)
     cluster.run(1_000)
     cluster.cut_off_pair(N1, N2)

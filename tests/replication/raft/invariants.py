@@ -1,7 +1,8 @@
-"""The laws of Raft as an observer who sees every step of every replica, and remembers more than any of them.
+"""The invariants of Raft, checked by an observer of every step of every replica.
 
-Figure 3 of the Raft paper (election safety, append-only, log matching, leader completeness, state machine safety),
-what must be on disk before it is said, one vote a term over all lives of a disk, and what readers are promised.
+They are those of figure 3 of the Raft paper (election safety, append-only, log matching, leader completeness, state
+machine safety), what must be on disk before a message is sent, one vote a term across all losses of a disk, and the
+guarantees of reads.
 """
 
 from kvstore.core.ids import Index, NodeId, Term
@@ -20,7 +21,7 @@ from tests.raft_cluster import Node, Observer, RaftCluster
 
 
 def must_wait_for_the_disk(message: Message) -> bool:
-    """Persist before promise: what may not be among the messages that leave at once."""
+    """Return whether this message must not be sent before the disk has the state that it depends on."""
     match message:
         case VoteReply(granted=True, pre=False) | VoteRequest(pre=False) | SnapshotReply() | TermReply():
             return True
@@ -30,7 +31,7 @@ def must_wait_for_the_disk(message: Message) -> bool:
 
 
 class Invariants(Observer):
-    """Raises AssertionError, naming the law, at the step that breaks it."""
+    """Raises AssertionError, naming the invariant, at the step that breaks it."""
 
     def __init__(self) -> None:
         self.leaders: dict[Term, NodeId] = {}

@@ -1,4 +1,4 @@
-"""A storm: random events in a random order over one group, from a seed. Each seed is a different kind of bad day."""
+"""A random run: random events in a random order over one group. Each seed has its own mix of faults."""
 
 from random import Random
 
@@ -37,7 +37,7 @@ WILD = {
 
 
 class RandomRun:
-    """Draws what kind of day it is, then lives it step by step. The laws watch."""
+    """Draws the mix of faults, then runs events one by one, with the invariants checked."""
 
     def __init__(self, seed: int, rng: Random | None = None) -> None:
         self.rng = rng = rng or Random(f"storm {seed}")
@@ -77,7 +77,7 @@ class RandomRun:
         self.cluster.start(node.name)
 
     def live(self, steps: int) -> None:
-        """So many random events."""
+        """Run this number of random events."""
         weights = tuple(self.weights.values())
         for verb in self.rng.choices(self.verbs, weights, k=steps):
             getattr(self, verb)()
@@ -128,13 +128,13 @@ class RandomRun:
             self.cluster.sync(node.name, self.rng.choice((None, None, 1, 2)))
 
     def sync_unreported(self) -> None:
-        """The disk is done, and dies or goes on writing before the replica hears of it."""
+        """The disk has synced, and the node dies or writes more before the replica is notified."""
         node = self._node()
         if node:
             node.disk.sync(self.rng.choice((None, 1)))
 
     def pass_time(self) -> None:
-        """Time passes for those who are awake."""
+        """Time passes for the nodes that are not paused."""
         self.cluster.now += self.rng.choice((1, 5, 20, 60))
         for node in self._nodes():
             when = self.cluster.wake_time(node)
@@ -142,12 +142,12 @@ class RandomRun:
                 self.cluster.pass_time_of(node)
 
     def surge(self) -> None:
-        """A long while without any mail."""
+        """A long time passes without any delivery."""
         self.cluster.now += self.rng.choice((200, 600, 1_000))
         self.pass_time()
 
     def campaign(self) -> None:
-        """One node's alarm goes off at the earliest moment."""
+        """One node's timer fires at the earliest moment."""
         node = self._node()
         if node and node.alive.wake_at is not None and not node.alive.is_leader:
             self.cluster.now = max(self.cluster.now, self.cluster.wake_time(node) or 0)
@@ -183,7 +183,7 @@ class RandomRun:
             self._report_liveness(PeerDown(node.name))
 
     def topple(self) -> None:
-        """Whoever has just been elected loses what it was about to say, and its power or its peers."""
+        """A newly elected leader loses its outgoing messages, and crashes or is cut off."""
         leaders = [node for node in self._nodes() if node.alive.is_leader]
         if leaders:
             node = max(leaders, key=lambda node: node.alive.term)
@@ -204,7 +204,7 @@ class RandomRun:
             self._report_liveness(PeerUp(node.name, restarted=True))
 
     def wipe(self) -> None:
-        """A minority at most may be without its memory at any time."""
+        """At most a minority may be without its disk at any time."""
         lost = sum(node.disk.voter_status is VoterStatus.RECOVERING for node in self.cluster.nodes.values())
         node = self.rng.choice(list(self.cluster.nodes.values()))
         if lost < (len(self.cluster.nodes) - 1) // 2 or node.disk.voter_status is VoterStatus.RECOVERING:
@@ -236,7 +236,7 @@ class RandomRun:
         self.cluster.heal()
 
     def liveness(self) -> None:
-        """The node-level failure detector says something, true or not."""
+        """The node-level failure detector reports a change, true or not."""
         name = self.rng.choice(self.cluster.names)
         up = self.rng.random() < 0.6
         self._report_liveness(PeerUp(name, restarted=self.rng.random() < 0.3) if up else PeerDown(name))
@@ -250,7 +250,7 @@ class RandomRun:
     # --- the end ---
 
     def stop_faults(self) -> None:
-        """Everything works again: there must be one leader, progress, recovery of everyone, and equal logs."""
+        """Stop all faults: there must be one leader, progress, recovery of all replicas, and equal logs."""
         cluster = self.cluster
         cluster.heal()
         self.paused.clear()

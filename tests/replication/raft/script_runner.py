@@ -55,7 +55,7 @@ def words(*pairs: tuple[bool, str]) -> str:
 
 
 def tell(message: Message) -> str:
-    """A message as a person would say it. Instants are left out: they differ by nothing that matters."""
+    """Return a message as text. Instants are left out, because they do not matter here."""
     match message:
         case VoteRequest(term=term, log_end=end, pre=pre, transfer=transfer):
             return f"asks for a {'pre-vote' if pre else 'vote'} in term {term}, log {end}" + words(
@@ -102,7 +102,7 @@ def _condition(reply: AppendReply | HeartbeatReply) -> str:
 
 
 class Transcript(Invariants):
-    """Tells what each step decided, and objects to a broken law."""
+    """Records what each step decided, and checks the invariants."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -147,7 +147,7 @@ class Transcript(Invariants):
 
 
 class ScriptRunner:
-    """Carries out commands."""
+    """Executes commands."""
 
     def __init__(self) -> None:
         self.transcript = Transcript()

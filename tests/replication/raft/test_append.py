@@ -1,4 +1,4 @@
-"""Flow control, lost and late messages, and where two logs meet."""
+"""Flow control, lost and late messages, and log matching."""
 
 import pytest
 
@@ -34,7 +34,7 @@ def test_messages_are_limited_in_bytes() -> None:
     assert [len(request.entries) for request in appends(cluster, "n2")] == [2, 1, 1]
 
 
-def test_bytes_under_way_are_limited() -> None:
+def test_bytes_in_flight_are_limited() -> None:
     cluster = led_by_n1(append_bytes_max=1, inflight_bytes_max=8)
     cluster.propose("n1", *["aaaa"] * 5)
     assert len(appends(cluster, "n2")) == 2
@@ -42,7 +42,7 @@ def test_bytes_under_way_are_limited() -> None:
     assert cluster["n2"].last.index == 6
 
 
-def test_messages_under_way_are_limited() -> None:
+def test_messages_in_flight_are_limited() -> None:
     cluster = led_by_n1(inflight_appends_max=3)
     for _ in range(5):
         cluster.propose("n1", "a")
@@ -51,7 +51,7 @@ def test_messages_under_way_are_limited() -> None:
     assert cluster["n2"].last.index == 6
 
 
-def test_entries_that_waited_travel_together() -> None:
+def test_entries_that_waited_share_a_message() -> None:
     cluster = led_by_n1(inflight_appends_max=1)
     for _ in range(5):
         cluster.propose("n1", "a")
@@ -135,7 +135,7 @@ def test_every_message_after_a_lost_one_is_rejected_and_only_the_first_rejection
     assert sent <= 29 + 30 + 3, f"{sent} messages for 30 entries"
 
 
-def test_a_long_divergence_is_found_with_few_questions() -> None:
+def test_a_long_divergence_is_found_with_few_probes() -> None:
     cluster = led_by_n1()
     cluster.cut(["n1"], ["n2", "n3"])
     for _ in range(200):
@@ -169,8 +169,8 @@ def test_a_gap_is_rejected_at_once() -> None:
     assert isinstance(reply, AppendReply) and (reply.rejected, reply.hint, reply.sent_at) == (4, LOG_START, 7)
 
 
-def test_one_reply_speaks_for_everything_before_it() -> None:
-    """Several appends on disk with one sync: the last answer says it all, and old ones come to nothing."""
+def test_one_reply_acknowledges_all_earlier_entries() -> None:
+    """Several appends on disk with one sync: the last reply covers all, and older ones change nothing."""
     cluster = led_by_n1()
     cluster.nodes[N2].holds_disk = True
     cluster.crash("n3")
@@ -191,7 +191,7 @@ def test_an_empty_proposal_is_accepted_and_does_nothing() -> None:
     assert effects.accepted == (1, 2) and not effects.append and not effects.send
 
 
-def test_a_follower_that_went_away_is_not_flooded() -> None:
+def test_a_follower_that_is_down_is_not_flooded() -> None:
     """Nothing but heartbeats goes to one that does not answer a probe."""
     cluster = led_by_n1()
     cluster.cut(["n1", "n2"], ["n3"])

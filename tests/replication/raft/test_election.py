@@ -1,4 +1,4 @@
-"""Campaigns beyond the sentences of the thesis: late answers, recovering and damaged voters, promises."""
+"""Elections beyond the thesis: late replies, recovering and damaged voters, persistence of votes."""
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, HardState, LogPosition
@@ -24,7 +24,7 @@ def receive(cluster: RaftCluster, name: str, sender: str, message: Message) -> E
 
 
 def candidate(count: int = 3, term: int = 1) -> RaftCluster:
-    """n1 campaigns in earnest, for the `term`-th time."""
+    """n1 campaigns after a successful pre-vote, for the `term`-th time."""
     cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=Invariants())
     node = cluster.nodes[N1]
     for attempt in range(1, term + 1):
@@ -85,8 +85,8 @@ def test_a_refusal_from_a_later_term_ends_a_campaign() -> None:
     assert cluster["n1"].hard_state == HardState(Term(7), None) and str(cluster["n1"].role.value) == "follower"
 
 
-def test_a_denied_request_does_not_make_a_voter_more_patient() -> None:
-    """Or a candidate that cannot win would keep the others from trying."""
+def test_a_denied_request_does_not_reset_the_election_timer() -> None:
+    """Otherwise a candidate that cannot win would keep the others from campaigning."""
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     cluster.crash("n1")
@@ -96,7 +96,7 @@ def test_a_denied_request_does_not_make_a_voter_more_patient() -> None:
     assert cluster["n2"].wake_at == before and cluster["n2"].term == 5
 
 
-def test_a_granted_vote_makes_it_patient() -> None:
+def test_a_granted_vote_resets_the_election_timer() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.now += 500
     receive(cluster, "n2", "n3", VoteRequest(Term(5), LOG_START))
@@ -104,7 +104,7 @@ def test_a_granted_vote_makes_it_patient() -> None:
     assert wake is not None and wake >= cluster.clock(cluster.nodes[N2]) + cluster.settings.election_timeout_ms_min
 
 
-def test_a_pre_vote_for_a_term_we_are_in_is_refused_with_our_term() -> None:
+def test_a_pre_vote_for_the_current_term_is_refused_with_that_term() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.now += 500
     receive(cluster, "n2", "n3", VoteRequest(Term(5), LOG_START))
@@ -156,10 +156,11 @@ def test_a_candidates_own_vote_and_request_wait_for_the_disk() -> None:
     assert cluster.nodes[N1].disk.hard_state == HardState(Term(1), N1) and len(cluster.in_flight) == 4
 
 
-def test_a_term_that_comes_with_a_refusal_does_not_end_loyalty() -> None:
-    """n1 hears its leader, and then that the term is another: an answer to a question it asked before, and late.
+def test_a_term_that_comes_with_a_refusal_does_not_end_leader_stickiness() -> None:
+    """n1 gets a message of its leader, and then a later term, in a late reply to its own earlier request.
 
-    Its leader may hold a lease that counts on n1, so n1 elects nobody before the election timeout is over (seed 22390).
+    Its leader may hold a lease that counts on n1, so n1 grants no vote before the election timeout is over (seed
+    22390).
     """
     cluster = RaftCluster(["n1", "n2", "n3"], watch=Invariants())
     receive(cluster, "n1", "n2", AppendRequest(Term(1), LOG_START, (), Index(0), Millis(0)))

@@ -1,4 +1,4 @@
-"""Patience, loyalty, and how fresh a follower knows its data to be."""
+"""The election timeout, leader stickiness, and the freshness of a follower's data."""
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Damaged, Received
@@ -26,7 +26,7 @@ def test_a_follower_knows_how_fresh_it_is_by_its_own_clock() -> None:
     assert index == cluster["n1"].commit
 
 
-def test_without_news_its_freshness_stands_still() -> None:
+def test_freshness_does_not_advance_without_messages() -> None:
     cluster = led_by_n1()
     cluster.run(300)
     before = cluster["n2"].fresh
@@ -36,8 +36,8 @@ def test_without_news_its_freshness_stands_still() -> None:
     assert cluster["n2"].fresh == before is not None
 
 
-def test_a_leader_without_a_lease_vouches_for_nobody() -> None:
-    """Cut off from n3 and n1's own clock standing, n2 still hears n1 …, whose commit index may be old by then."""
+def test_a_leader_without_a_lease_confirms_no_freshness() -> None:
+    """n1 is cut off from n3 and its clock stands still. n2 still gets its heartbeats, whose commit index may be old."""
     cluster = led_by_n1()
     cluster.run(300)
     cluster.cuts |= {(N2, N1), (NodeId("n3"), N1)}  # it is heard, and hears nobody
@@ -48,7 +48,7 @@ def test_a_leader_without_a_lease_vouches_for_nobody() -> None:
     assert cluster["n2"].fresh == before
 
 
-def test_an_echo_of_an_earlier_life_is_not_believed() -> None:
+def test_an_echo_from_before_a_restart_is_ignored() -> None:
     """A machine that restarts counts its clock from zero again; an old echo would seem to come from the future."""
     cluster = led_by_n1()
     cluster.run(300)
@@ -60,8 +60,8 @@ def test_an_echo_of_an_earlier_life_is_not_believed() -> None:
     assert cluster["n2"].fresh is None
 
 
-def test_the_preferred_leader_loses_its_patience_first() -> None:
-    """Not always: its interval is the first eighth of everybody's."""
+def test_the_preferred_leader_times_out_first() -> None:
+    """Not always: its interval is the first eighth of that of the others."""
     won = 0
     for seed in range(20):
         cluster = RaftCluster(seed=seed, preferred="n2", watch=Invariants())
@@ -80,7 +80,7 @@ def test_a_damaged_replica_is_the_last_to_campaign() -> None:
     assert (cluster["n2"].wake_at or 0) - cluster.clock(cluster.nodes[N2]) <= cluster.settings.election_timeout_ms_max
 
 
-def test_a_damaged_replica_leads_if_nobody_else_can() -> None:
+def test_a_damaged_replica_leads_if_no_other_one_can() -> None:
     """Its log is ahead of n3's and n1 is gone: it leads to bring n3 up to date, and hands over."""
     cluster = led_by_n1()
     cluster.cut(["n1", "n2"], ["n3"])

@@ -1,4 +1,4 @@
-"""The leader's tick, and what heartbeats mend."""
+"""The leader's tick, and the repair of lost messages by heartbeats."""
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received, TimePassed
@@ -62,7 +62,7 @@ def test_lost_appends_are_sent_again_after_the_next_heartbeat() -> None:
     assert cluster["n2"].last.index == cluster["n3"].last.index == 3
 
 
-def test_a_lost_acknowledgement_is_made_good() -> None:
+def test_a_lost_acknowledgement_is_replaced_by_a_heartbeat_reply() -> None:
     cluster = led_by_n1()
     cluster.propose("n1", "a")
     for letter in list(cluster.in_flight):
@@ -86,7 +86,7 @@ def test_a_lost_probe_is_repeated() -> None:
     assert cluster["n1"].followers()[0].pace == "stream" and cluster["n2"].last.index == 2
 
 
-def test_a_restarted_follower_is_asked_where_it_is() -> None:
+def test_a_restarted_follower_is_probed() -> None:
     """It has everything on disk, but does not know that this equals the log of its leader."""
     cluster = led_by_n1()
     cluster.propose("n1", "a")
@@ -111,7 +111,7 @@ def test_old_answers_do_not_make_the_leader_start_over() -> None:
 
 
 def test_a_follower_that_acknowledges_nothing_for_long_is_probed() -> None:
-    """Its answers to heartbeats say that it has everything in memory, and nothing about its disk."""
+    """Its heartbeat replies show that it has everything in memory, and nothing about its disk."""
     cluster = led_by_n1()
     cluster.propose("n1", "a")
     cluster.in_flight.clear()
@@ -123,7 +123,7 @@ def test_a_follower_that_acknowledges_nothing_for_long_is_probed() -> None:
     assert [m.previous.index for _, m in effects.send if isinstance(m, AppendRequest)] == [2]
 
 
-def test_a_leader_hears_of_a_later_term() -> None:
+def test_a_leader_steps_down_for_a_later_term() -> None:
     cluster = led_by_n1()
     reply = HeartbeatReply(Term(3), Millis(1), Millis(1), 0, Index(1), Index(1), Index(1))
     effects = cluster.step("n1", Received(N2, reply))

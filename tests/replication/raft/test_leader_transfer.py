@@ -1,4 +1,4 @@
-"""Handing over: on request, to the preferred leader, away from a slow disk, and never with a lease in hand."""
+"""Leader transfer: on request, to the preferred leader, away from a slow disk, and never while holding a lease."""
 
 import pytest
 
@@ -25,7 +25,7 @@ def handed_to(cluster: RaftCluster) -> list[NodeId]:
 
 
 @pytest.mark.parametrize("to", ["n1", "n9"])
-def test_nonsense_is_ignored(to: str) -> None:
+def test_invalid_transfers_are_ignored(to: str) -> None:
     cluster = led_by_n1()
     cluster.step("n1", TransferLeadership(NodeId(to)))
     assert not handed_to(cluster) and not cluster.propose("n1", "a").refused
@@ -37,7 +37,7 @@ def test_only_the_leader_hands_over() -> None:
     assert not cluster.in_flight
 
 
-def test_without_a_name_it_goes_to_the_one_who_has_most() -> None:
+def test_without_a_target_the_follower_with_the_longest_log_is_chosen() -> None:
     cluster = led_by_n1()
     cluster.cut(["n1", "n3"], ["n2"])
     cluster.propose("n1", "a")
@@ -46,13 +46,13 @@ def test_without_a_name_it_goes_to_the_one_who_has_most() -> None:
     assert handed_to(cluster) == ["n3"]
 
 
-def test_without_a_name_and_nobody_better_it_goes_to_the_preferred() -> None:
+def test_without_a_target_the_preferred_leader_wins_a_tie() -> None:
     cluster = led_by_n1(preferred="n3")
     cluster.step("n1", TransferLeadership(None))
     assert handed_to(cluster) == ["n3"]
 
 
-def test_it_goes_to_nobody_who_is_down_or_recovering() -> None:
+def test_a_follower_that_is_down_or_recovering_is_not_chosen() -> None:
     cluster = led_by_n1()
     cluster.step("n1", PeerDown(N2))
     reply = AppendReply(Term(1), Index(1), Millis(1), Millis(1), recovering=True)
@@ -63,7 +63,7 @@ def test_it_goes_to_nobody_who_is_down_or_recovering() -> None:
     cluster.in_flight.clear()
 
 
-def test_no_lease_while_it_is_under_way_nor_after_timeout_now_has_left() -> None:
+def test_no_lease_during_a_transfer_nor_after_timeout_now_was_sent() -> None:
     cluster = led_by_n1()
     node = cluster.nodes[N1]
     assert cluster["n1"].has_lease(cluster.clock(node))
@@ -76,7 +76,7 @@ def test_no_lease_while_it_is_under_way_nor_after_timeout_now_has_left() -> None
 
 
 def test_an_election_by_a_late_timeout_now_finds_no_lease() -> None:
-    """n2 gets it long after the handover was given up, and is elected while n1 still believes to lead."""
+    """n2 gets it long after the transfer was given up, and is elected while n1 still considers itself leader."""
     cluster = led_by_n1()
     cluster.step("n1", TransferLeadership(N2))
     (letter,) = cluster.in_flight
@@ -95,7 +95,7 @@ def test_an_election_by_a_late_timeout_now_finds_no_lease() -> None:
     assert cluster.nodes[N1].answered == []
 
 
-def test_before_timeout_now_has_left_the_lease_comes_back() -> None:
+def test_the_lease_returns_if_timeout_now_was_not_sent() -> None:
     cluster = led_by_n1()
     cluster.cut(["n1", "n3"], ["n2"])
     cluster.propose("n1", "a")
@@ -113,7 +113,7 @@ def test_timeout_now_is_repeated_at_the_next_tick() -> None:
     assert cluster["n2"].is_leader
 
 
-def test_it_is_given_up_at_once_when_the_target_goes_down() -> None:
+def test_a_transfer_is_given_up_at_once_when_the_target_goes_down() -> None:
     cluster = led_by_n1()
     cluster.cut(["n1", "n3"], ["n2"])
     cluster.step("n1", TransferLeadership(N2))
@@ -165,7 +165,7 @@ def test_a_preferred_leader_that_is_down_is_left_alone() -> None:
     assert cluster["n2"].is_leader
 
 
-def test_a_preferred_leader_that_does_not_take_over_is_asked_once_a_term() -> None:
+def test_a_preferred_leader_that_does_not_take_over_is_tried_once_a_term() -> None:
     cluster = led_by_n1(preferred="n2", prefer_after_ms=1_000, quiesce_after_ms=1_000_000)
     cluster.observer = watch = Handovers()
     for _ in range(100):
@@ -202,7 +202,7 @@ def test_a_slow_disk_hands_over_only_to_one_that_is_ahead() -> None:
 
 
 def test_a_disk_that_is_merely_busy_is_not_slow() -> None:
-    """Each write takes 400 ms, and there is always one under way."""
+    """Each write takes 400 ms, and one is always in progress."""
     cluster = led_by_n1(slow_disk_ms=500)
     cluster.nodes[N1].holds_disk = True
     for _ in range(10):

@@ -1,4 +1,4 @@
-"""Whom the leader trusts: leases, check-quorum, and replicas that lost their disks."""
+"""Which followers count for the leader: leases, check-quorum, and replicas that lost their disks."""
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received, TimePassed
@@ -27,7 +27,7 @@ def beat(cluster: RaftCluster, sender: str, sent_at: int, *, recovering: bool = 
 
 
 def cut_off_with_an_entry() -> tuple[RaftCluster, Millis]:
-    """n1 leads with 2@1 that nobody else has; from here on its mail is made up."""
+    """n1 leads with 2@1 that no other replica has; from here on the test writes its incoming messages."""
     cluster = led_by_n1()
     cluster.observer = Observer()
     cluster.propose("n1", "a")
@@ -44,7 +44,7 @@ def test_a_recovering_replica_does_not_count_for_commits() -> None:
     assert cluster["n1"].commit == 2
 
 
-def test_nor_when_somebody_else_makes_the_leader_count() -> None:
+def test_a_recovering_replica_does_not_count_when_another_reply_triggers_the_count() -> None:
     cluster = led_by_n1()
     cluster.observer = Observer()
     cluster.nodes[N1].holds_disk = True
@@ -54,7 +54,7 @@ def test_nor_when_somebody_else_makes_the_leader_count() -> None:
     assert cluster["n1"].persisted == 2 and cluster["n1"].commit == 1
 
 
-def test_what_was_said_before_the_loss_does_not_count_afterwards() -> None:
+def test_replies_from_before_the_loss_do_not_count_afterwards() -> None:
     cluster, now = cut_off_with_an_entry()
     cluster.now += 10
     acknowledge(cluster, "n2", 0, now + 10, recovering=True)
@@ -66,7 +66,7 @@ def test_what_was_said_before_the_loss_does_not_count_afterwards() -> None:
     assert cluster["n1"].commit == 2
 
 
-def test_nor_when_it_has_recovered_meanwhile() -> None:
+def test_replies_from_before_the_loss_do_not_count_after_the_recovery() -> None:
     cluster, now = cut_off_with_an_entry()
     cluster.now += 10
     acknowledge(cluster, "n2", 0, now + 10, recovering=True)
@@ -76,22 +76,22 @@ def test_nor_when_it_has_recovered_meanwhile() -> None:
     assert cluster["n1"].followers()[0].match == 1 and cluster["n1"].commit == 1
 
 
-def test_its_match_begins_anew_when_it_is_a_voter_again() -> None:
-    """What a recovering replica said of its log may come from yet another life."""
+def test_the_match_index_is_reset_when_a_replica_is_a_voter_again() -> None:
+    """The replies of a recovering replica may be from before yet another loss of its disk."""
     cluster, now = cut_off_with_an_entry()
     acknowledge(cluster, "n2", 2, now, recovering=True)
     acknowledge(cluster, "n2", 1, now + 1)
     assert cluster["n1"].commit == 1 and cluster["n1"].followers()[0].match == 1
 
 
-def test_its_match_may_go_back() -> None:
+def test_the_match_index_of_a_recovering_replica_may_go_back() -> None:
     cluster, now = cut_off_with_an_entry()
     acknowledge(cluster, "n2", 1, now)
     acknowledge(cluster, "n2", 0, now, recovering=True)
     assert cluster["n1"].followers()[0].match == 0 and cluster["n1"].followers()[0].recovering
 
 
-def test_recovering_replicas_do_not_keep_a_leader_in_office() -> None:
+def test_recovering_replicas_do_not_satisfy_check_quorum() -> None:
     cluster, _ = cut_off_with_an_entry()
     for _ in range(15):
         cluster.now += 100
@@ -100,7 +100,7 @@ def test_recovering_replicas_do_not_keep_a_leader_in_office() -> None:
     assert not cluster["n1"].is_leader
 
 
-def test_one_voter_of_two_keeps_a_leader_in_office() -> None:
+def test_one_voter_of_two_satisfies_check_quorum() -> None:
     cluster, _ = cut_off_with_an_entry()
     for _ in range(15):
         cluster.now += 100
@@ -109,8 +109,8 @@ def test_one_voter_of_two_keeps_a_leader_in_office() -> None:
     assert cluster["n1"].is_leader
 
 
-def test_a_lease_outlives_nobody() -> None:
-    """It is over before the most impatient voter, whose clock runs a tenth faster, would vote for another."""
+def test_a_lease_ends_before_any_voter_can_vote_for_another() -> None:
+    """This holds for the shortest election timeout, on a clock that runs a tenth faster."""
     cluster = led_by_n1()
     cluster.run(200)
     spoke = cluster["n1"].lease_until

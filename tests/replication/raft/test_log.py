@@ -1,4 +1,4 @@
-"""The log in memory: its invariants, where two logs meet, and what the disk's word is worth."""
+"""The log in memory: its invariants, log matching, and which entries count as persisted."""
 
 import pytest
 from hypothesis import given
@@ -21,12 +21,12 @@ def log(*terms: int, start: LogPosition = LOG_START) -> Log:
     return Log(start, entries(start.index + 1, *terms))
 
 
-def test_it_begins_with_what_is_on_disk() -> None:
+def test_the_log_begins_with_what_is_on_disk() -> None:
     fresh = log(1, 1, 2)
     assert (fresh.last, fresh.persisted, fresh.term_at(Index(2)), fresh.term_at(Index(4))) == (end(3, 2), 3, 1, None)
 
 
-def test_gaps_and_falling_terms_are_mistakes() -> None:
+def test_gaps_and_falling_terms_are_internal_errors() -> None:
     with pytest.raises(AssertionError, match="gap"):
         log(1).extend(entries(3, 1))
     with pytest.raises(AssertionError, match="never fall"):
@@ -50,7 +50,7 @@ def test_compacting_keeps_the_rest() -> None:
     assert some.start == end(3, 2)
 
 
-def test_the_disk_is_heard_in_its_order() -> None:
+def test_completions_of_the_disk_count_in_their_order() -> None:
     some = log(1)
     some.extend(entries(2, 1))
     some.extend(entries(3, 1))
@@ -89,7 +89,7 @@ def test_an_entry_that_left_and_came_back_counts_from_its_second_write() -> None
     assert some.on_persisted(end(3, 3)) and some.persisted == 3
 
 
-def test_after_an_image_nothing_is_on_disk_until_the_disk_says_so() -> None:
+def test_after_a_snapshot_nothing_is_persisted_until_the_disk_reports_it() -> None:
     some = log(1, 1)
     some.install(end(5, 2))
     assert (some.start, some.last, some.persisted) == (end(5, 2), end(5, 2), 0)
@@ -98,14 +98,15 @@ def test_after_an_image_nothing_is_on_disk_until_the_disk_says_so() -> None:
     assert not some.is_pending(end(5, 2))
 
 
-def test_after_an_image_an_equal_log_stays() -> None:
+def test_after_a_snapshot_an_equal_log_stays() -> None:
     some = log(1, 1, 2)
     some.install(end(2, 1))
     assert (some.start, some.last, some.persisted) == (end(2, 1), end(3, 2), 3)
 
 
-def test_an_image_behind_our_log_speaks_for_what_was_written_before_it() -> None:
-    """Both in one transaction: the disk names the last write, which is the image, and has the entries as well."""
+def test_a_snapshot_behind_the_log_confirms_the_entries_written_before_it() -> None:
+    """Both are in one transaction: the disk reports the last write, which is the snapshot, and has the entries as well.
+    """
     some = log(1, 1)
     some.extend(entries(3, 1, 1))
     some.install(end(2, 1))
@@ -119,16 +120,16 @@ terms = st.lists(st.integers(0, 2), min_size=1, max_size=12).map(
 
 
 @given(terms, st.integers(0, 14), st.integers(0, 25))
-def test_the_meeting_point_like_the_slow_twin(mine: list[int], index: int, term: int) -> None:
-    """The last of ours that is not above that index and not of a later term."""
+def test_the_match_point_equals_that_of_the_reference(mine: list[int], index: int, term: int) -> None:
+    """Return the last own entry that is not above that index and not of a later term."""
     some = log(*mine)
     fits = [(i, t) for i, t in enumerate([0, *mine]) if i <= index and t <= term]
     assert some.last_possible_match(end(index, term)) == end(*fits[-1])
 
 
 @given(terms, terms)
-def test_two_logs_meet_within_one_question_per_term(mine: list[int], yours: list[int]) -> None:
-    """The leader asks at its end; each rejection's hint is turned into the next question, as `appending` does it."""
+def test_two_logs_match_within_one_probe_per_term(mine: list[int], yours: list[int]) -> None:
+    """The leader probes at its end; the hint of each rejection gives the next probe, as in `append.py`."""
     leader, follower = log(*mine), log(*yours)
     questions, requested = 0, leader.last
     while not follower.has(requested):
@@ -139,7 +140,9 @@ def test_two_logs_meet_within_one_question_per_term(mine: list[int], yours: list
     assert questions <= len(set(mine)) + len(set(yours))
 
 
-def test_a_meeting_point_before_the_start_is_not_the_start() -> None:
-    """Our start is of a later term than theirs there: what we have forgotten cannot be compared, so ask for less."""
+def test_a_match_point_before_the_start_is_not_the_start() -> None:
+    """The own start has a later term than the other log there. Compacted entries cannot be compared, so the hint is
+    lower.
+    """
     assert log(5, start=end(4, 5)).last_possible_match(end(4, 1)).index == 3
     assert log(5, start=end(4, 1)).last_possible_match(end(6, 1)) == end(4, 1)

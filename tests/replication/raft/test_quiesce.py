@@ -1,4 +1,4 @@
-"""Idle groups stop their clocks, whoever has news wakes them, and nobody is left behind in silence."""
+"""Idle groups stop their timers, any event wakes them, and no replica is left behind while they are quiesced."""
 
 import pytest
 
@@ -24,14 +24,14 @@ def quiet(cluster: RaftCluster) -> list[str]:
     return [node.name for node in cluster.nodes.values() if node.replica is not None and node.replica.quiesced]
 
 
-def test_a_silent_group_waits_for_nothing_and_says_nothing() -> None:
+def test_a_quiesced_group_has_no_timers_and_sends_nothing() -> None:
     cluster = silent()
     assert [node.alive.wake_at for node in cluster.nodes.values()] == [None, None, None]
     cluster.run(100_000, step_ms=10_000)
     assert not cluster.in_flight and cluster["n1"].is_leader
 
 
-def test_a_silent_leader_has_no_lease_and_asks() -> None:
+def test_a_quiesced_leader_has_no_lease_and_confirms_reads_by_a_round() -> None:
     cluster = silent()
     assert not cluster["n1"].has_lease(cluster.clock(cluster.nodes[N1]))
     cluster.read("n1", 1)
@@ -40,7 +40,7 @@ def test_a_silent_leader_has_no_lease_and_asks() -> None:
     assert cluster.nodes[N1].answered == [(1, 1)] and quiet(cluster) == []
 
 
-def test_the_lease_ends_the_moment_the_leader_falls_silent() -> None:
+def test_the_lease_ends_when_the_leader_quiesces() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     while not cluster["n1"].quiesced:
@@ -48,7 +48,7 @@ def test_the_lease_ends_the_moment_the_leader_falls_silent() -> None:
     assert not cluster["n1"].has_lease(cluster.clock(cluster.nodes[N1]))
 
 
-def test_a_proposal_wakes_everybody() -> None:
+def test_a_proposal_wakes_all_replicas() -> None:
     cluster = silent()
     cluster.propose("n1", "a")
     cluster.run(300)
@@ -58,21 +58,21 @@ def test_a_proposal_wakes_everybody() -> None:
     assert quiet(cluster) == ["n1", "n2", "n3"]
 
 
-def test_a_handover_wakes_it() -> None:
+def test_a_leader_transfer_wakes_the_group() -> None:
     cluster = silent()
     cluster.step("n1", TransferLeadership(N2))
     cluster.settle()
     assert cluster["n2"].is_leader
 
 
-def test_a_replica_that_lost_its_disk_wakes_it() -> None:
+def test_a_replica_that_lost_its_disk_wakes_the_group() -> None:
     cluster = silent()
     cluster.step("n1", Received(N3, TermQuery(7)))
     assert quiet(cluster) == ["n2", "n3"] and len(cluster.in_flight) == 3, "heartbeats, and the answer"
 
 
-def test_somebody_who_asks_for_a_vote_wakes_it_and_gets_none() -> None:
-    """n3 alone thinks that n1 is gone. n2 is loyal to its silent leader, and n1 speaks up."""
+def test_a_vote_request_wakes_the_group_and_is_refused() -> None:
+    """Only n3 considers n1 down. n2 still follows its quiesced leader, and n1 sends heartbeats again."""
     cluster = silent()
     cluster.cut(["n1"], ["n3"])
     cluster.step("n3", PeerDown(N1))
@@ -83,8 +83,8 @@ def test_somebody_who_asks_for_a_vote_wakes_it_and_gets_none() -> None:
     assert quiet(cluster) == ["n1", "n2", "n3"]
 
 
-def test_if_the_silent_leader_is_gone_for_one_it_is_soon_gone_for_all() -> None:
-    """Only n3 is told, and n2 hears of it from n3: refused at first, elected in the end."""
+def test_a_quiesced_leader_that_is_down_for_one_follower_is_soon_replaced() -> None:
+    """Only n3 gets the event, and n2 gets its vote requests: refused at first, granted in the end."""
     cluster = silent()
     cluster.crash("n1")
     cluster.step("n3", PeerDown(N1))
@@ -92,7 +92,7 @@ def test_if_the_silent_leader_is_gone_for_one_it_is_soon_gone_for_all() -> None:
     assert cluster["n2"].is_leader or cluster["n3"].is_leader
 
 
-def test_a_leader_that_is_another_process_leads_no_more() -> None:
+def test_a_leader_that_has_restarted_no_longer_leads() -> None:
     cluster = silent()
     cluster.crash("n1")
     cluster.start("n1")
@@ -103,7 +103,7 @@ def test_a_leader_that_is_another_process_leads_no_more() -> None:
     assert sum(node.alive.is_leader for node in cluster.nodes.values()) == 1
 
 
-def test_the_same_process_again_is_no_news_to_a_follower() -> None:
+def test_a_reconnect_of_the_same_process_does_not_wake_a_follower() -> None:
     cluster = silent()
     cluster.step("n2", PeerUp(N1))
     assert quiet(cluster) == ["n1", "n2", "n3"]
@@ -119,7 +119,7 @@ def test_a_follower_that_comes_back_wakes_the_leader() -> None:
     assert quiet(cluster) == ["n1", "n2", "n3"] and cluster["n1"].is_leader
 
 
-def test_a_follower_that_is_down_keeps_nobody_awake() -> None:
+def test_a_follower_that_is_down_does_not_prevent_quiescence() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     cluster.crash("n3")
@@ -129,7 +129,7 @@ def test_a_follower_that_is_down_keeps_nobody_awake() -> None:
     assert quiet(cluster) == ["n1", "n2"]
 
 
-def test_without_a_majority_that_is_up_nobody_falls_silent() -> None:
+def test_a_group_does_not_quiesce_without_a_majority_that_is_up() -> None:
     cluster = RaftCluster(settings=RaftSettings(quiesce_after_ms=Millis(100)), watch=Invariants())
     cluster.elect("n1")
     for name in ("n2", "n3"):
@@ -139,7 +139,7 @@ def test_without_a_majority_that_is_up_nobody_falls_silent() -> None:
     assert quiet(cluster) == []
 
 
-def test_a_group_that_is_not_where_it_belongs_stays_awake_until_it_is() -> None:
+def test_a_group_stays_awake_until_its_preferred_leader_leads() -> None:
     """Idle groups too: their preferred leader gets them first."""
     cluster = RaftCluster(preferred="n2", watch=Invariants())
     cluster.elect("n1")
@@ -150,7 +150,7 @@ def test_a_group_that_is_not_where_it_belongs_stays_awake_until_it_is() -> None:
 
 
 def offer(cluster: RaftCluster, commit: int = 1) -> HeartbeatReply:
-    """What n2 answers to an offer of silence."""
+    """Return the reply of n2 to an offer to quiesce."""
     sent_at = cluster.clock(cluster.nodes[N1])
     beat = Heartbeat(Term(1), Index(commit), Index(commit), Millis(sent_at), quiesce=True)
     effects = cluster.step("n2", Received(N1, beat))
@@ -184,14 +184,14 @@ def test_a_follower_whose_disk_lags_refuses() -> None:
     assert not offer(cluster, commit=2).quiesced
 
 
-def test_a_follower_refuses_if_nobody_would_tell_it_that_the_leader_is_gone() -> None:
+def test_a_follower_refuses_if_it_would_not_be_notified_when_the_leader_goes_down() -> None:
     cluster = led_by_n1()
     cluster.step("n2", PeerDown(N1))
     assert not offer(cluster).quiesced
 
 
 def falling_silent() -> tuple[RaftCluster, Millis]:
-    """n1 has offered silence; the answers are made up from here on."""
+    """n1 has offered to quiesce; from here on the test writes the replies."""
     cluster = led_by_n1()
     cluster.observer = Observer()
     cluster.run(2_600)
@@ -211,7 +211,7 @@ def answer(cluster: RaftCluster, sender: str, sent_at: int, *, agreed: bool) -> 
     cluster.step("n1", Received(NodeId(sender), reply))
 
 
-def test_a_leader_falls_silent_only_when_all_have_agreed() -> None:
+def test_a_leader_quiesces_only_when_all_have_agreed() -> None:
     cluster, now = falling_silent()
     answer(cluster, "n2", now, agreed=True)
     assert not cluster["n1"].quiesced
@@ -221,7 +221,7 @@ def test_a_leader_falls_silent_only_when_all_have_agreed() -> None:
     assert cluster["n1"].quiesced
 
 
-def test_a_refusal_that_comes_late_wakes_it() -> None:
+def test_a_late_refusal_wakes_the_leader() -> None:
     cluster, now = falling_silent()
     for name in ("n2", "n3"):
         answer(cluster, name, now, agreed=True)
@@ -230,7 +230,7 @@ def test_a_refusal_that_comes_late_wakes_it() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_reads_keep_it_awake(count: int) -> None:
+def test_reads_keep_a_group_awake(count: int) -> None:
     cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=Invariants())
     if count > 1:
         cluster.elect("n1")
@@ -240,7 +240,7 @@ def test_reads_keep_it_awake(count: int) -> None:
     assert quiet(cluster) == [] and len(cluster.nodes[N1].answered) == 50
 
 
-def test_a_single_node_falls_silent_and_reads_on() -> None:
+def test_a_single_node_quiesces_and_still_serves_reads() -> None:
     cluster = RaftCluster(["n1"], watch=Invariants())
     cluster.run(4_000)
     assert quiet(cluster) == ["n1"]

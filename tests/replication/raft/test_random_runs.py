@@ -26,24 +26,24 @@ ROOT = Path(__file__).parents[3]
 
 @pytest.mark.parametrize("first", range(0, SEEDS, 25))
 def test_random_runs(first: int) -> None:
-    """No law is broken, and in the calm afterwards there is a leader, progress, and equal logs."""
+    """No invariant is broken, and after the faults there is a leader, progress, and equal logs."""
     for seed in range(first, first + 25):
         live_through(seed, STEPS)
 
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(st.randoms(use_true_random=False), st.integers(1, 250))
-def test_small_storms(rng: Random, steps: int) -> None:
-    """The same with hypothesis drawing each event, so that a failure shrinks to a short story."""
+def test_short_random_runs(rng: Random, steps: int) -> None:
+    """The same with hypothesis drawing each event, so that a failure shrinks to a short sequence."""
     run = RandomRun(0, rng)
     run.live(steps)
 
 
 @pytest.mark.parametrize("first", range(0, 1_000, 200))
-def test_palace_revolutions(first: int) -> None:
-    """Leaders rise and fall before their entries have reached everybody: the stories around figure 3.7 of the thesis.
+def test_frequent_changes_of_the_leader(first: int) -> None:
+    """Leaders change before their entries have reached all replicas: the cases around figure 3.7 of the thesis.
 
-    A storm rarely loses just those messages. Here votes always arrive, and entries as chance will have it, one by one.
+    A random run rarely loses just those messages. Here votes always arrive, and entries arrive at random, one by one.
     """
     for seed in range(first, first + 200):
         revolution(Random(f"revolution {seed}"))
@@ -70,8 +70,8 @@ def revolution(rng: Random) -> None:
             cluster.crash(node.name)
 
 
-def test_a_storm_is_a_storm() -> None:
-    """If they stopped electing, committing, installing images and recovering, the laws would watch nothing."""
+def test_random_runs_cover_all_events() -> None:
+    """If they stopped electing, committing, installing snapshots and recovering, the invariants would check nothing."""
     reported = "".join(trace_of(seed, STEPS) for seed in range(20))
     for sign in (
         "committed=[Entry",
@@ -92,7 +92,7 @@ def test_a_storm_is_a_storm() -> None:
         assert sign in reported, sign
 
 
-def test_a_seed_tells_the_same_story_in_every_interpreter() -> None:
+def test_a_seed_gives_the_same_run_in_every_interpreter() -> None:
     """Whatever the hash seed: nothing may depend on the order of a set."""
     code = "from tests.replication.raft.test_random_runs import print_digest; print_digest()"
     digests = {
@@ -121,7 +121,7 @@ def live_through(seed: int, steps: int) -> RandomRun:
 
 
 def trace_of(seed: int, steps: int) -> str:
-    """Every event and every effect of one storm."""
+    """Return every event and every effect of one random run."""
     run = RandomRun(seed)
     lines: list[str] = []
     watch = run.laws.stepped

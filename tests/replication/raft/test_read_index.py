@@ -47,7 +47,7 @@ def test_an_earlier_round_confirms_nothing() -> None:
 
 
 def test_a_recovering_replica_confirms_nothing() -> None:
-    """Its promise not to vote for another may be one of those it forgot."""
+    """It may have lost the record of whom it follows, and vote for another candidate."""
     cluster = led_by_n1()
     cluster.read("n1", 5)
     answer(cluster, "n2", 1, recovering=True)
@@ -109,7 +109,7 @@ def test_a_lease_needs_a_majority() -> None:
 
 
 def test_a_lease_counts_from_when_the_heartbeat_left() -> None:
-    """The follower may have heard it long before we hear of that."""
+    """The follower may have received it long before its reply arrives."""
     cluster = led_by_n1()
     cluster.cut(["n1"], ["n2", "n3"])
     cluster.run(600)

@@ -1,4 +1,4 @@
-"""A replica that lost its disk: what it may not do, what it asks, and when it is a voter again."""
+"""A replica that lost its disk: what it must not do, its queries, and when it is a voter again."""
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import HardState, LogPosition
@@ -53,7 +53,7 @@ def know_the_terms(cluster: RaftCluster, *terms: int) -> Effects:
     return effects
 
 
-def test_it_comes_back_by_itself() -> None:
+def test_a_wiped_replica_recovers_by_itself() -> None:
     cluster = wiped()
     cluster.run(1_500)
     assert cluster["n3"].voter_status is cluster.nodes[N3].disk.voter_status is VoterStatus.VOTER
@@ -61,7 +61,7 @@ def test_it_comes_back_by_itself() -> None:
     assert not cluster["n1"].followers()[1].recovering
 
 
-def test_it_comes_back_with_an_image() -> None:
+def test_a_wiped_replica_recovers_with_a_snapshot() -> None:
     cluster = wiped()
     cluster.compact("n1")
     cluster.compact("n2")
@@ -69,7 +69,7 @@ def test_it_comes_back_with_an_image() -> None:
     assert cluster["n3"].voter_status is VoterStatus.VOTER and cluster["n3"].log_start.index == 2
 
 
-def test_it_comes_back_while_the_group_is_silent() -> None:
+def test_a_wiped_replica_recovers_while_the_group_is_quiesced() -> None:
     laws = Invariants()
     cluster = RaftCluster(watch=laws)
     cluster.elect("n1")
@@ -92,7 +92,7 @@ def test_two_of_five_come_back_together() -> None:
     assert cluster["n3"].voter_status is cluster["n4"].voter_status is VoterStatus.VOTER
 
 
-def test_it_does_not_vote() -> None:
+def test_a_recovering_replica_does_not_vote() -> None:
     cluster = wiped()
     cluster.now += 1_000
     for pre in (True, False):
@@ -101,7 +101,7 @@ def test_it_does_not_vote() -> None:
         assert [answer.granted for answer in answers] == [False]
 
 
-def test_it_does_not_campaign() -> None:
+def test_a_recovering_replica_does_not_campaign() -> None:
     cluster = wiped()
     for letter in (TimePassed(), Received(N1, TimeoutNow(Term(0)))):
         cluster.now += 5_000
@@ -109,7 +109,7 @@ def test_it_does_not_campaign() -> None:
         assert not any(isinstance(m, VoteRequest) for _, m in effects.send + effects.send_after_fsync)
 
 
-def test_it_says_so_in_every_answer() -> None:
+def test_every_reply_shows_that_the_replica_is_recovering() -> None:
     cluster = wiped()
     ((_, reply),) = receive(cluster, "n1", Heartbeat(Term(1), Index(2), Index(2), Millis(9))).send
     assert isinstance(reply, HeartbeatReply) and reply.recovering
@@ -117,7 +117,7 @@ def test_it_says_so_in_every_answer() -> None:
     assert isinstance(stale, AppendReply) and stale.recovering
 
 
-def test_it_asks_everyone_for_the_term_and_asks_again() -> None:
+def test_a_recovering_replica_queries_all_terms_repeatedly() -> None:
     cluster = wiped()
     requested = [letter.to for letter in cluster.in_flight if isinstance(letter.message, TermQuery)]
     assert requested == ["n1", "n2"]
@@ -134,14 +134,14 @@ def test_the_largest_term_is_taken_over_with_its_vote_used_up() -> None:
     assert cluster.nodes[N3].disk.hard_state == HardState(Term(7), VOTE_USED)
 
 
-def test_its_own_term_counts_too() -> None:
-    """It heard of a later one meanwhile."""
+def test_the_own_term_counts_too() -> None:
+    """It has received a later term meanwhile."""
     cluster = wiped()
     receive(cluster, "n1", Heartbeat(Term(9), Index(0), Index(0), Millis(9)))
     assert know_the_terms(cluster, 4, 7).hard_state == HardState(Term(9), VOTE_USED)
 
 
-def test_all_others_must_have_told_theirs() -> None:
+def test_all_other_replicas_must_have_reported_their_terms() -> None:
     cluster = wiped(5)
     for peer in ("n1", "n2", "n4", "n4"):
         assert receive(cluster, peer, TermReply(Term(4), nonce(cluster))).hard_state is None
@@ -162,8 +162,8 @@ def test_every_loss_has_a_number_of_its_own() -> None:
     assert nonce(cluster) != before
 
 
-def test_a_term_is_told_from_the_disk() -> None:
-    """Otherwise the teller might forget it, and campaign in it again, asking for a vote that was given already."""
+def test_a_term_is_reported_only_when_it_is_on_disk() -> None:
+    """Otherwise the sender might lose it, campaign in it again, and request a vote that was already granted."""
     cluster = wiped()
     cluster.nodes[N2].holds_disk = True
     receive(cluster, "n1", Heartbeat(Term(5), Index(0), Index(0), Millis(9)), to="n2")
@@ -172,7 +172,7 @@ def test_a_term_is_told_from_the_disk() -> None:
 
 
 def test_the_leader_answers_when_the_others_have_confirmed_it() -> None:
-    """Under a lease as well: the lease rests on promises, and ours are among those."""
+    """Also under a lease: the lease depends on the followers, and the recovering replica is one of them."""
     cluster = wiped()
     assert cluster["n1"].has_lease(cluster.clock(cluster.nodes[N1]))
     cluster.in_flight.clear()
@@ -186,7 +186,7 @@ def test_the_leader_answers_when_the_others_have_confirmed_it() -> None:
     assert RecoveryReply(Term(1), 5, Index(2)) in [m for _, m in effects.send]
 
 
-def test_the_leader_distrusts_from_the_question_on() -> None:
+def test_the_leader_distrusts_the_replica_from_its_query_on() -> None:
     cluster = wiped()
     now = cluster.clock(cluster.nodes[N1])
     receive(cluster, "n3", RecoveryQuery(Term(1), 5), to="n1")
@@ -201,7 +201,7 @@ def test_a_follower_does_not_answer() -> None:
 
 
 def reported(upto: int, term: int = 1, *, number: int | None = None) -> tuple[RaftCluster, Effects]:
-    """n3 has two entries of term 1 in memory and is told how far it must be."""
+    """n3 has two entries of term 1 in memory, and gets the index that it must reach."""
     cluster = wiped()
     know_the_terms(cluster, 1, 1)
     cluster.nodes[N3].holds_disk = True
@@ -212,26 +212,26 @@ def reported(upto: int, term: int = 1, *, number: int | None = None) -> tuple[Ra
     )
 
 
-def test_it_is_a_voter_when_its_disk_has_what_the_leader_said() -> None:
+def test_a_replica_is_a_voter_when_its_disk_has_the_index_that_the_leader_named() -> None:
     cluster, effects = reported(2)
     assert effects.voter_status is None, "it has it in memory only"
     cluster.sync("n3")
     assert cluster["n3"].voter_status is VoterStatus.VOTER
 
 
-def test_it_is_no_voter_before_that() -> None:
+def test_a_replica_is_no_voter_before_its_disk_has_that_index() -> None:
     cluster, effects = reported(3)
     cluster.sync("n3")
     assert effects.voter_status is None and cluster["n3"].voter_status is VoterStatus.RECOVERING
 
 
-def test_another_loss_s_answer_does_not_make_it_a_voter() -> None:
+def test_the_reply_to_an_earlier_loss_does_not_make_a_voter() -> None:
     cluster, _ = reported(2, number=1)
     cluster.sync("n3")
     assert cluster["n3"].voter_status is VoterStatus.RECOVERING
 
 
-def test_what_another_leader_said_does_not_make_it_a_voter() -> None:
+def test_the_reply_of_another_leader_does_not_make_a_voter() -> None:
     cluster, _ = reported(2)
     receive(cluster, "n2", Heartbeat(Term(2), Index(0), Index(0), Millis(9)))
     cluster.sync("n3")
@@ -244,7 +244,7 @@ def test_what_another_leader_said_does_not_make_it_a_voter() -> None:
     ]
 
 
-def test_as_a_voter_it_is_loyal_for_an_election_timeout() -> None:
+def test_a_recovered_voter_grants_no_vote_for_an_election_timeout() -> None:
     cluster, _ = reported(2)
     cluster.sync("n3")
     cluster.now += 400
@@ -252,7 +252,7 @@ def test_as_a_voter_it_is_loyal_for_an_election_timeout() -> None:
     assert effects.hard_state is None and not effects.send_after_fsync
 
 
-def test_its_promises_as_a_voter_wait_for_its_standing() -> None:
+def test_replies_as_a_voter_wait_until_the_voter_status_is_on_disk() -> None:
     cluster, _ = reported(2)
     cluster.nodes[N3].disk.sync()
     cluster.in_flight.clear()
@@ -273,7 +273,7 @@ def test_its_promises_as_a_voter_wait_for_its_standing() -> None:
     assert not cluster["n1"].followers()[1].recovering
 
 
-def test_a_single_voter_has_nobody_to_ask() -> None:
+def test_a_single_voter_recovers_without_queries() -> None:
     laws = Invariants()
     cluster = RaftCluster(["n1"], watch=laws)
     laws.disk_lost(N1)

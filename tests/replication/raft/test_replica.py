@@ -1,4 +1,4 @@
-"""The replica as a whole: birth, facts, strangers, and the dispatch of every event and message."""
+"""The replica as a whole: its start, its properties, unknown senders, and the dispatch of every event and message."""
 
 import typing
 from random import Random
@@ -35,18 +35,18 @@ def newborn(
     )
 
 
-def test_it_is_born_from_what_was_on_disk() -> None:
+def test_a_replica_starts_from_its_disk() -> None:
     replica = newborn(entries=3, start=LogPosition(Term(1), Index(4)))
     assert (replica.log_start, replica.last, replica.commit, replica.persisted) == ((1, 4), (1, 7), 4, 7)
     assert str(replica) == "n1@0 follower log=7@1 commit=4 start=4@1"
 
 
-def test_it_is_one_of_its_voters() -> None:
+def test_a_replica_must_be_one_of_its_voters() -> None:
     with pytest.raises(AssertionError, match="n1 is not a voter"):
         newborn((N2, N3))
 
 
-def test_the_first_event_tells_when_to_wake_it() -> None:
+def test_the_first_event_sets_the_timer() -> None:
     wake = newborn().step(Millis(1_000), TimePassed()).wake_at
     assert wake is not None and 1_500 <= wake <= 1_900
 
@@ -60,7 +60,7 @@ def test_a_single_voter_leads_at_once() -> None:
     assert [entry.index for entry in second.committed] == [1] and replica.has_lease(Millis(9_999_999))
 
 
-def test_strangers_are_not_heard() -> None:
+def test_unknown_nodes_are_ignored() -> None:
     replica = newborn()
     effects = replica.step(Millis(9_000), Received(NodeId("n9"), VoteRequest(Term(9), LogPosition(Term(9), Index(9)))))
     assert effects == Effects(wake_at=replica.wake_at) and replica.term == 0
@@ -69,7 +69,7 @@ def test_strangers_are_not_heard() -> None:
     assert not replica.down
 
 
-def test_what_only_a_leader_knows() -> None:
+def test_properties_that_only_a_leader_has() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     cluster.cut(["n1", "n2"], ["n3"])
@@ -82,7 +82,7 @@ def test_what_only_a_leader_knows() -> None:
     assert [(f.peer, f.match, f.pace) for f in leader.followers()] == [(N2, 2, "stream"), (N3, 1, "stream")]
 
 
-def test_a_role_is_told_when_it_changes_and_only_then() -> None:
+def test_a_role_is_reported_when_it_changes_and_only_then() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     beat = Heartbeat(Term(1), Index(1), Index(1), Millis(1))
@@ -95,8 +95,8 @@ def test_a_role_is_told_when_it_changes_and_only_then() -> None:
 @pytest.mark.parametrize(
     "kind", [*typing.get_args(effects.Event), *typing.get_args(messages.Message)], ids=lambda kind: kind.__name__
 )
-def test_every_event_and_message_is_heard_in_every_role(kind: type) -> None:
-    """Values are plausible, nothing more: whatever arrives, the replica keeps its invariants and lives on."""
+def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
+    """Values are only plausible: whatever arrives, the replica keeps its invariants and does not crash."""
     plausible = {
         "term": Term(1),
         "log_end": LOG_START,
@@ -142,7 +142,7 @@ def test_every_event_and_message_is_heard_in_every_role(kind: type) -> None:
         assert any(node.alive.is_leader for node in cluster.nodes.values())
 
 
-def test_an_answer_nobody_asked_for_is_no_answer() -> None:
+def test_an_unsolicited_reply_is_ignored() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     effects = cluster.step("n2", Received(N1, RecoveryReply(Term(1), 0, Index(1))))

@@ -1,4 +1,4 @@
-"""Every story in tests/scripts/raft ends as it was written down. `python -m tests.golden` rewrites them."""
+"""Every script in tests/scripts/raft gives its recorded output. `python -m tests.golden` rewrites them."""
 
 from pathlib import Path
 

@@ -7,7 +7,7 @@ from kvstore.core.ids import Millis
 from kvstore.replication.raft.settings import RaftSettings
 
 
-def test_a_lease_is_shorter_than_the_patience_of_any_voter() -> None:
+def test_a_lease_is_shorter_than_the_election_timeout_of_any_voter() -> None:
     settings = RaftSettings(election_timeout_ms_min=Millis(500), clock_drift_percent=10)
     assert settings.lease_ms == 450
 
@@ -22,6 +22,6 @@ def test_a_lease_is_shorter_than_the_patience_of_any_voter() -> None:
         ({"append_bytes_max": -1}, "append_bytes_max"),
     ],
 )
-def test_nonsense_is_refused_by_name(wrong: dict[str, int], named: str) -> None:
+def test_invalid_settings_are_refused_by_name(wrong: dict[str, int], named: str) -> None:
     with pytest.raises(ConfigError, match=named):
         RaftSettings(**wrong)  # type: ignore[arg-type]

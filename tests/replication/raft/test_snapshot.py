@@ -1,4 +1,4 @@
-"""Images of the state: chunk by chunk, resumed after a cut, begun again by another leader, and what the log keeps."""
+"""Snapshots: sent in chunks, resumed after a cut, restarted by another leader, and what the log keeps."""
 
 import pytest
 
@@ -30,7 +30,7 @@ N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def behind(entries: int = 5, **settings: int) -> RaftCluster:
-    """n1 leads and has compacted what n3 missed; n3 has just come back, and its image is on its way."""
+    """n1 leads and has compacted what n3 missed; n3 has just come back, and its snapshot is in flight."""
     cluster = RaftCluster(settings=RaftSettings(**settings), watch=Invariants())  # type: ignore[arg-type]
     cluster.elect("n1")
     cluster.crash("n3")
@@ -55,7 +55,7 @@ def end(index: int, term: int = 1) -> LogPosition:
 
 
 def alone() -> RaftCluster:
-    """n1 as a follower whose leader is made up."""
+    """n1 as a follower; the test writes the messages of its leader."""
     cluster = RaftCluster()
     cluster.nodes[N1].holds_disk = True
     return cluster
@@ -76,7 +76,7 @@ def replied(cluster: RaftCluster, event: Received) -> tuple[bytes, bool]:
     return reply.cursor, reply.done
 
 
-def test_a_follower_gets_the_state_and_goes_on_with_entries() -> None:
+def test_a_follower_gets_the_state_and_continues_with_entries() -> None:
     cluster = behind()
     cluster.propose("n1", "later")
     cluster.run(300)
@@ -96,7 +96,7 @@ def test_a_chunk_is_acknowledged_from_the_disk() -> None:
     ]
 
 
-def test_a_lost_chunk_is_sent_again_after_a_silence() -> None:
+def test_a_lost_chunk_is_sent_again_after_a_timeout() -> None:
     cluster = behind(snapshot_retry_ms=300)
     cluster.in_flight.clear()
     cluster.run(280)
@@ -105,7 +105,7 @@ def test_a_lost_chunk_is_sent_again_after_a_silence() -> None:
     assert cluster["n3"].log_start.index == 6
 
 
-def test_a_transfer_goes_on_where_it_was_cut() -> None:
+def test_a_transfer_resumes_where_it_was_cut() -> None:
     cluster = behind(entries=9, snapshot_retry_ms=300)
     for _ in range(4):  # two chunks and their acknowledgements
         cluster.deliver(cluster.in_flight[0])
@@ -128,7 +128,7 @@ class Chunks(Observer):
             self.cursors.append(message.cursor)
 
 
-def test_a_transfer_is_given_up_and_begun_anew_when_the_follower_speaks() -> None:
+def test_a_transfer_is_given_up_and_restarted_when_the_follower_responds() -> None:
     cluster = behind(snapshot_timeout_ms=1_000)
     cluster.cut(["n1", "n2"], ["n3"])
     cluster.run(1_200)
@@ -140,21 +140,21 @@ def test_a_transfer_is_given_up_and_begun_anew_when_the_follower_speaks() -> Non
     assert cluster.nodes[N3].applied == cluster.nodes[N1].applied
 
 
-def test_a_leader_that_steps_down_closes_its_images() -> None:
+def test_a_leader_that_steps_down_closes_its_snapshots() -> None:
     cluster = behind()
     assert list(cluster.nodes[N1].snapshots) == [N3]
     cluster.step("n1", Received(N2, Heartbeat(Term(5), Index(0), Index(0), Millis(1))))
     assert not cluster.nodes[N1].snapshots
 
 
-def test_what_nobody_waits_for_any_more_is_closed() -> None:
+def test_a_snapshot_that_no_follower_needs_any_more_is_closed() -> None:
     cluster = behind()
     cluster.run(500)
     effects = cluster.step("n1", ChunkRead(N3, end(6), b"", b"", b"2", False))
     assert effects.snapshots_done == [N3] and not effects.send
 
 
-def test_an_image_that_moved_on_is_sent_from_its_beginning() -> None:
+def test_a_newer_snapshot_is_sent_from_its_beginning() -> None:
     """The one the transfer began with is gone; the node opened a later one."""
     cluster = behind()
     cluster.in_flight.clear()
@@ -163,7 +163,7 @@ def test_an_image_that_moved_on_is_sent_from_its_beginning() -> None:
     assert isinstance(message, SnapshotChunk) and message.mark == end(7) and message.cursor == b""
 
 
-def test_an_image_must_reach_the_log() -> None:
+def test_a_snapshot_must_reach_the_log() -> None:
     cluster = behind(snapshot_retry_ms=300)
     cluster.in_flight.clear()
     cluster.now += 300
@@ -171,7 +171,7 @@ def test_an_image_must_reach_the_log() -> None:
     assert effects.chunks_wanted == [SnapshotChunkRequest(N3, end(6), b"", mark_min=Index(6))]
 
 
-def test_chunks_are_taken_in_order() -> None:
+def test_chunks_are_accepted_in_order() -> None:
     cluster = alone()
     assert replied(cluster, chunk(end(9), 2, 4)) == (b"", False), "it lacks the beginning"
     assert replied(cluster, chunk(end(9), 0, 2)) == (b"2", False)
@@ -188,7 +188,7 @@ def test_only_new_chunks_are_stored() -> None:
     assert stored == [False, True, False, False]
 
 
-def test_another_leader_or_image_begins_again() -> None:
+def test_another_leader_or_snapshot_restarts_the_transfer() -> None:
     cluster = alone()
     replied(cluster, chunk(end(9), 0, 2))
     assert replied(cluster, chunk(end(9), 2, 4, term=2)) == (b"", False)
@@ -196,7 +196,7 @@ def test_another_leader_or_image_begins_again() -> None:
     assert replied(cluster, chunk(end(12), 2, 4, term=2)) == (b"", False)
 
 
-def test_the_last_chunk_installs_the_image() -> None:
+def test_the_last_chunk_installs_the_snapshot() -> None:
     cluster = alone()
     append(cluster, 0, 1, 1, 1, 1, 1, 1)
     replied(cluster, chunk(end(5, 2), 0, 2, term=2))
@@ -209,14 +209,14 @@ def test_the_last_chunk_installs_the_image() -> None:
     assert cluster["n1"].persisted == 5
 
 
-def test_a_log_that_reaches_the_mark_needs_no_image() -> None:
+def test_a_log_that_reaches_the_mark_needs_no_snapshot() -> None:
     cluster = alone()
     append(cluster, 0, 1, 1, 1, 1, 1)
     assert replied(cluster, chunk(end(3), 0, 2)) == (b"", True)
     assert cluster["n1"].commit == 3, "the mark is committed, and so is all of an equal log before it"
 
 
-def test_a_state_that_is_further_needs_no_image() -> None:
+def test_a_state_that_is_further_needs_no_snapshot() -> None:
     cluster = alone()
     append(cluster, 0, 1, 1, 1, commit=3)
     cluster["n1"].step(cluster.clock(cluster.nodes[N1]), Persisted(end(3)))
@@ -235,7 +235,7 @@ def damaged(committed: int = 4, persisted: bool = True) -> RaftCluster:
 
 
 def test_a_damaged_state_is_replaced_and_the_log_after_the_mark_kept() -> None:
-    """The entries after the mark are promised. What was committed of them is delivered again, to the new state."""
+    """The entries after the mark were acknowledged. The committed ones are delivered again, to the new state."""
     cluster = damaged()
     now = cluster.clock(cluster.nodes[N1])
     effects = cluster["n1"].step(now, chunk(end(3), 0, 3, done=True))
@@ -248,7 +248,7 @@ def test_a_damaged_state_is_replaced_and_the_log_after_the_mark_kept() -> None:
 
 
 @pytest.mark.parametrize("suffix", [False, True])
-def test_a_leader_delivers_nothing_while_an_image_is_on_its_way_to_its_disk(suffix: bool) -> None:
+def test_a_leader_delivers_nothing_while_a_snapshot_is_being_installed(suffix: bool) -> None:
     """It was elected in the meantime; what its followers have on disk is committed when there is a state again."""
     cluster = damaged() if suffix else alone()
     now = Millis(cluster.clock(cluster.nodes[N1]) + 5_000)
@@ -265,8 +265,8 @@ def test_a_leader_delivers_nothing_while_an_image_is_on_its_way_to_its_disk(suff
     assert [entry.index for entry in delivered] == list(range(4, first + 1))
 
 
-def test_an_image_from_before_our_log_is_not_installed() -> None:
-    """Between it and our log there would be a hole, and in the hole entries that we promised to keep."""
+def test_a_snapshot_from_before_the_start_of_the_log_is_not_installed() -> None:
+    """There would be a gap between it and the log, with entries that this replica has acknowledged."""
     cluster = damaged()
     now = cluster.clock(cluster.nodes[N1])
     cluster["n1"].step(now, Compact(Index(4)))
@@ -276,8 +276,8 @@ def test_an_image_from_before_our_log_is_not_installed() -> None:
     assert getattr(reply, "needs_snapshot", None) == 4
 
 
-def test_an_image_waits_for_our_own_disk() -> None:
-    """If the disk still owes us the entry at the mark, its word could be taken for that of the image."""
+def test_a_snapshot_waits_for_the_own_disk() -> None:
+    """If the entry at the mark is not persisted yet, its completion could be mistaken for that of the snapshot."""
     cluster = damaged(persisted=False)
     now = cluster.clock(cluster.nodes[N1])
     assert cluster["n1"].step(now, chunk(end(6), 0, 6, done=True)).install is None
@@ -285,7 +285,7 @@ def test_an_image_waits_for_our_own_disk() -> None:
     assert cluster["n1"].step(now, chunk(end(6), 0, 6, done=True)).install == end(6)
 
 
-def test_a_damaged_follower_is_mended_even_if_its_group_is_silent() -> None:
+def test_a_damaged_follower_is_repaired_even_if_its_group_is_quiesced() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     cluster.propose("n1", "a")
@@ -296,7 +296,7 @@ def test_a_damaged_follower_is_mended_even_if_its_group_is_silent() -> None:
     assert not cluster["n3"].damaged and cluster["n3"].log_start.index == 2
 
 
-def test_a_damaged_follower_whose_request_was_lost_asks_again() -> None:
+def test_a_damaged_follower_repeats_a_lost_request() -> None:
     cluster = RaftCluster(watch=Invariants())
     cluster.elect("n1")
     cluster.propose("n1", "a")

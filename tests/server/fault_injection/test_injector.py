@@ -1,4 +1,4 @@
-"""Nodes that are hurt on purpose: whatever is wrong is done, seen and taken back; and nobody else can do it."""
+"""Fault injection in real nodes: each fault is applied, observed and removed; other nodes refuse it."""
 
 import asyncio
 import time
@@ -36,13 +36,13 @@ KEY = b"key"
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
-    """Three nodes that can be hurt."""
+    """Three nodes that accept injected faults."""
     async with running_cluster(tmp_path, 3, testing=FAULTS) as cluster:
         yield cluster
 
 
 async def hurt(cluster: InProcessCluster, name: str, **faults: Any) -> dict[str, int]:
-    """Say what is wrong with a node; returns what was done so far."""
+    """Set the faults of a node; return the counts of what was injected so far."""
     stub = testing_pb2_grpc.TestingStub(cluster.channel(name))
     return dict((await stub.SetFaults(pb.Faults(**faults))).counts)
 
@@ -53,14 +53,14 @@ async def conversation(cluster: InProcessCluster, name: str) -> RawSession:
     return session
 
 
-async def test_a_node_that_was_not_started_for_it_cannot_be_hurt(tmp_path: Path) -> None:
+async def test_a_node_that_was_not_started_for_it_refuses_faults(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 1) as cluster:
         with pytest.raises(grpc.aio.AioRpcError) as error:
             await hurt(cluster, "n1")
         assert error.value.code() is grpc.StatusCode.UNIMPLEMENTED
 
 
-async def test_a_node_that_is_cut_off_hears_nobody_until_the_network_is_whole(cluster: InProcessCluster) -> None:
+async def test_an_isolated_node_receives_nothing_until_the_network_is_healed(cluster: InProcessCluster) -> None:
     peers = cluster.runtimes["n1"].node.liveness.peers
     await hurt(cluster, "n1", links=[pb.LinkFaults(peer=peer, is_cut=True, is_deaf=True) for peer in ("n2", "n3")])
     await until(lambda: not any(peer.up for peer in peers.values()), "n1 still hears somebody")
@@ -89,7 +89,7 @@ async def test_a_flipped_bit_fails_the_checksum(cluster: InProcessCluster) -> No
     assert b'kvstore_testing_faults_total{kind="frames corrupted"}' in cluster.runtimes["n1"].metrics.text()
 
 
-async def test_strangers_and_unknown_points_are_refused_and_nothing_is_changed(cluster: InProcessCluster) -> None:
+async def test_unknown_peers_and_failpoints_are_refused_and_nothing_is_changed(cluster: InProcessCluster) -> None:
     async with refused(InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
         await hurt(cluster, "n1", disk_full=True, links=[pb.LinkFaults(peer="n9", is_cut=True)])
     async with refused(InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
@@ -124,7 +124,7 @@ async def test_a_lost_message_of_a_client_is_never_answered_and_a_broken_connect
     assert error.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-async def test_a_client_does_not_mind_messages_that_come_twice_and_late(cluster: InProcessCluster) -> None:
+async def test_a_client_tolerates_repeated_and_late_messages(cluster: InProcessCluster) -> None:
     rough = pb.Weather(repeat_per_mille=1_000, repeat_us_max=30_000, delay_us_max=5_000, overtakes=True)
     for member in cluster.members:
         await hurt(cluster, member.id, clients=rough)
@@ -136,7 +136,7 @@ async def test_a_client_does_not_mind_messages_that_come_twice_and_late(cluster:
     assert sum(_injector(cluster, member.id).counts["messages repeated"] for member in cluster.members) >= 80
 
 
-async def test_single_calls_have_the_same_weather(cluster: InProcessCluster) -> None:
+async def test_unary_calls_have_the_same_faults(cluster: InProcessCluster) -> None:
     await hurt(cluster, "n1", clients=pb.Weather(loss_per_mille=1_000))
     with pytest.raises(grpc.aio.AioRpcError) as error:
         await cluster.kv("n1").Get(kv.GetRequest(key=KEY), timeout=0.3)
@@ -152,7 +152,7 @@ def _injector(cluster: InProcessCluster, name: str) -> FaultInjector:
     return injector
 
 
-async def test_clocks_go_wrong_and_right_again_and_never_back(cluster: InProcessCluster) -> None:
+async def test_clocks_jump_and_are_corrected_and_never_go_back(cluster: InProcessCluster) -> None:
     runtime = cluster.runtimes["n1"]
     await hurt(cluster, "n1", wall_offset_ms=60_000, clock_rate=3_000_000)
     before = runtime.now()
@@ -167,7 +167,7 @@ async def test_clocks_go_wrong_and_right_again_and_never_back(cluster: InProcess
     assert fast <= runtime.now().monotonic and abs(runtime.now().wall - time.time() * 1_000) < 5_000
 
 
-async def test_what_was_wrong_before_a_node_began_is_wrong_from_its_first_step_on(tmp_path: Path) -> None:
+async def test_stored_faults_apply_from_the_first_step_of_a_node(tmp_path: Path) -> None:
     (tmp_path / FILE).write_bytes(pb.Faults(disk_full=True).SerializeToString())
     cluster = InProcessCluster(tmp_path, 1, testing=FAULTS)
     try:
@@ -180,7 +180,7 @@ async def test_what_was_wrong_before_a_node_began_is_wrong_from_its_first_step_o
     await cluster.one.close()
 
 
-def test_a_trap_springs_once_at_its_visit_also_if_it_is_told_again() -> None:
+def test_a_failpoint_fires_once_at_its_visit_also_if_it_is_set_again() -> None:
     died: list[int] = []
     points = failpoints.Failpoints(lambda: died.append(1))
     failpoint = pb.Failpoint(number=7, point="before-send", visits=2)

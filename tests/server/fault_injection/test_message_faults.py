@@ -1,4 +1,4 @@
-"""What becomes of messages: at the rates and in the order that the weather says."""
+"""The faults of messages have the configured rates and order."""
 
 from collections import Counter
 from random import Random
@@ -11,7 +11,7 @@ from kvstore.v1 import testing_pb2 as pb
 
 
 def draw_faults(count: int, gap_us: int = 0, **weather: Any) -> list[MessageFault]:
-    """Of so many messages of 100 bytes, one after the other."""
+    """Return the faults of this number of messages of 100 bytes, sent one after the other."""
     model = MessageFaultModel(Random(1))
     model.conditions = pb.Weather(**weather)
     return [model.next(number * gap_us, 100) for number in range(count)]
@@ -27,7 +27,7 @@ def arrivals(reported: list[MessageFault], gap_us: int = 0) -> list[int]:
     return [number for _, number in sorted(times)]
 
 
-def test_in_good_weather_nothing_happens() -> None:
+def test_without_faults_nothing_happens() -> None:
     assert set(draw_faults(100)) == {MessageFault()}
     assert MessageFaultModel(Random(1)).is_idle(0)
 
@@ -41,7 +41,7 @@ def test_in_good_weather_nothing_happens() -> None:
         ("repeated", {"repeat_per_mille": 100, "repeat_us_max": 1_000}),
     ],
 )
-def test_each_thing_happens_as_often_as_it_should(what: str, weather: dict[str, int]) -> None:
+def test_each_fault_has_its_configured_rate(what: str, weather: dict[str, int]) -> None:
     counts = Counter(fault_drawn.kind for fault_drawn in draw_faults(10_000, **weather))
     assert set(counts) == {what, ""}
     assert counts[what] == pytest.approx(1_000, abs=100)
@@ -68,7 +68,7 @@ def test_a_few_are_much_slower() -> None:
     assert len(slow) == pytest.approx(250, abs=60) and max(slow).delays_us[0] > 45_000
 
 
-def test_a_narrow_way_lets_through_so_much_and_loses_what_queues_for_long() -> None:
+def test_a_bandwidth_limit_delays_messages_and_drops_those_that_queue_too_long() -> None:
     reported = draw_faults(1_000, bytes_per_s=10_000)  # 100 a second
     through = [fault_drawn for fault_drawn in reported if fault_drawn.kind != "dropped"]
     assert [fault_drawn.delays_us[0] for fault_drawn in through] == [
@@ -77,7 +77,7 @@ def test_a_narrow_way_lets_through_so_much_and_loses_what_queues_for_long() -> N
     assert through[-1].delays_us[0] == pytest.approx(QUEUE_US_MAX, abs=SECOND_US // 50)
 
 
-def test_calm_comes_when_all_that_was_on_its_way_has_arrived() -> None:
+def test_the_queue_is_idle_when_all_delayed_messages_have_arrived() -> None:
     model = MessageFaultModel(Random(1))
     model.conditions = pb.Weather(delay_us_min=5_000, delay_us_max=5_000)
     assert model.next(1_000, 1).delays_us == (5_000,)

@@ -1,4 +1,4 @@
-"""What a client may do to the cluster, and the standard services beside it: reflection and health."""
+"""The Admin service, and the standard services beside it: reflection and health."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -73,7 +73,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("request_", "kind", "status"), REFUSED)
-async def test_keyspaces_that_cannot_be(
+async def test_invalid_keyspaces(
     cluster: InProcessCluster, request_: pb.CreateKeyspaceRequest, kind: type[errors.KvError], status: grpc.StatusCode
 ) -> None:
     async with refused(kind, status):
@@ -82,7 +82,7 @@ async def test_keyspaces_that_cannot_be(
     assert ring is not None and ring.epoch == 3
 
 
-async def test_leadership_can_be_sent_only_to_nodes_there_are(cluster: InProcessCluster) -> None:
+async def test_leadership_can_be_transferred_only_to_existing_nodes(cluster: InProcessCluster) -> None:
     group = cluster.group_of(b"key")
     async with refused(errors.InvalidRequest, INVALID) as reported:
         await cluster.admin().TransferLeader(pb.TransferLeaderRequest(group=group, to="n9"))
@@ -108,7 +108,7 @@ async def test_the_health_service_answers_for_every_service(cluster: InProcessCl
 
 
 async def test_reflection_lists_and_describes_the_services(cluster: InProcessCluster) -> None:
-    """So that grpcurl works without our files."""
+    """So that grpcurl works without the proto files."""
     reflect = reflection_pb2_grpc.ServerReflectionStub(cluster.channel())
     requested = [
         reflection_pb2.ServerReflectionRequest(list_services=""),

@@ -1,4 +1,4 @@
-"""Lost values over gRPC: the ledgers of all nodes as one, on real disks; and how their pages are put together."""
+"""Lost values over gRPC: the ledgers of all nodes as one, on real disks; and the merging of their pages."""
 
 import asyncio
 from pathlib import Path
@@ -29,12 +29,12 @@ def found(pages: dict[NodeId, Page], limit: int = 0) -> tuple[list[tuple[str, in
     return [(value.node, value.noted.lost.loser.sequence) for value in values], upto
 
 
-def test_each_value_is_told_once_by_who_dropped_it_last() -> None:
+def test_each_value_is_listed_once_with_the_node_that_dropped_it_last() -> None:
     pages = {N1: Page([noted(9, 1), noted(5, 2)], 0), N2: Page([noted(8, 2), noted(7, 1)], 0)}
     assert found(pages) == ([(N1, 1), (N2, 2)], 0)
 
 
-def test_nothing_is_told_from_before_the_reach_of_a_page() -> None:
+def test_nothing_is_listed_beyond_the_reach_of_a_page() -> None:
     pages = {N1: Page([noted(9, 1), noted(5, 2)], 5), N2: Page([noted(8, 3), noted(4, 4)], 0)}
     assert found(pages) == ([(N1, 1), (N2, 3), (N1, 2)], 5)
     assert found({N1: Page([], 6), N2: Page([noted(4, 4)], 0)}) == ([], 6)
@@ -46,7 +46,7 @@ def test_a_page_does_not_end_between_equal_stamps() -> None:
     assert found(pages, limit=4) == ([(N1, 1), (N2, 3), (N1, 2), (N2, 4)], 0)
 
 
-def test_what_was_lost_after_all_is_no_refusal() -> None:
+def test_a_refused_value_that_was_later_lost_is_no_refusal() -> None:
     pages = {N1: Page([noted(9, 1, Reason.CLOCK_AHEAD)], 0), N2: Page([noted(9, 1)], 0)}
     assert found(pages) == ([(N2, 1)], 0)
 

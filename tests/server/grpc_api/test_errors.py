@@ -1,4 +1,4 @@
-"""Errors as other languages get them: a status to act on, standard details, and little metadata whatever was asked."""
+"""Errors as other languages get them: a status to act on, standard details, and small metadata for any request."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -40,14 +40,14 @@ ADMIN = {
 
 
 def size_of(details: str, metadata: Any) -> int:
-    """As it travels: the message percent-encoded, binary values in base64."""
+    """Return the size on the wire: the message percent-encoded, binary values in base64."""
     message = sum(1 if 0x20 <= byte <= 0x7E and byte != 0x25 else 3 for byte in details.encode())
     return message + 50 + sum(len(key) + (len(value) + 2) // 3 * 4 + 32 for key, value in metadata)
 
 
 @pytest.mark.parametrize("kind", sorted(BY_CODE.values(), key=lambda each: each.__name__))
 @pytest.mark.parametrize("text", LONG)
-def test_errors_are_small_and_say_the_same_in_both_forms(kind: type[KvError], text: str) -> None:
+def test_errors_are_small_and_equal_in_both_forms(kind: type[KvError], text: str) -> None:
     error = kind(f"about {text}", key=text.encode(), replicas=text, size=7)
     status, failure = status_of(error), Failure.of(error)
     metadata = dict(metadata_of(error, status))

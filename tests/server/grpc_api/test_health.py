@@ -1,4 +1,4 @@
-"""The standard health protocol, and that /readyz says the same."""
+"""The standard health protocol, and its agreement with /readyz."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -21,7 +21,7 @@ SERVING, NOT_SERVING, UNKNOWN = (
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
-    """Its groups are quiet soon: a quiet leader must notice, too, that it is alone."""
+    """Its groups quiesce soon: a quiesced leader must detect its isolation, too."""
     async with running_cluster(tmp_path, 3, raft=RaftConfig(quiesce_after_ms=100)) as cluster:
         yield cluster
 

@@ -1,4 +1,4 @@
-"""Unary calls, as grpcurl or another language makes them: every call, and every error with its whole story."""
+"""Unary calls, as grpcurl or another language makes them: every call, and every error with its details."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -39,7 +39,7 @@ async def test_put_get_and_delete(cluster: InProcessCluster) -> None:
     assert not (await kv.Get(pb.GetRequest(key=b"key"))).record.exists
 
 
-async def test_a_put_for_a_while(cluster: InProcessCluster) -> None:
+async def test_a_put_with_a_ttl(cluster: InProcessCluster) -> None:
     kv = cluster.kv()
     written = await kv.Put(pb.PutRequest(key=b"key", value=b"value", ttl_ms=60_000))
     record = (await kv.Get(pb.GetRequest(key=b"key"))).record
@@ -74,7 +74,7 @@ async def test_conditions(cluster: InProcessCluster) -> None:
         await kv.Put(pb.PutRequest(key=b"key", value=b"3", if_version=second.version, if_absent=True))
 
 
-async def test_a_version_of_another_key_is_never_this_ones(cluster: InProcessCluster) -> None:
+async def test_a_version_of_another_key_never_matches(cluster: InProcessCluster) -> None:
     """Stamps are unique inside a partition only: two keys of two partitions may have the same."""
     kv = cluster.kv()
     written = Version.parse((await kv.Put(pb.PutRequest(key=b"key", value=b"1"))).version)
@@ -163,7 +163,7 @@ async def test_bytes_that_are_no_message_end_their_session_and_nothing_else(clus
     assert (await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"v"))).found
 
 
-async def test_a_request_too_large_for_a_message_ends_at_the_door(cluster: InProcessCluster) -> None:
+async def test_a_request_too_large_for_a_message_is_refused_by_grpc(cluster: InProcessCluster) -> None:
     pairs = [pb.Pair(key=b"%d" % i, value=b"v" * MIB) for i in range(18)]
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await cluster.kv().PutMany(pb.PutManyRequest(pairs=pairs))
@@ -187,7 +187,7 @@ async def test_a_retry_with_an_operation_id_is_exact_and_its_outcome_is_known(cl
     assert (await kv.Outcome(pb.OutcomeRequest(operation=unseen))).outcome == pb.OutcomeReply.OUTCOME_NOT_SEEN
 
 
-async def test_many_keys_over_all_partitions_come_in_the_order_asked(cluster: InProcessCluster) -> None:
+async def test_many_keys_over_all_partitions_come_in_the_requested_order(cluster: InProcessCluster) -> None:
     kv = cluster.kv()
     keys = [b"key%03d" % i for i in range(100)]
     written = await kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=key, value=key) for key in keys]))
@@ -259,14 +259,14 @@ async def test_a_scan_of_large_values_is_paged(cluster: InProcessCluster) -> Non
     assert [record.value[:2] for record in found] == [b"%02d" % i for i in range(24)]
 
 
-async def test_a_scan_that_cannot_be_is_refused(cluster: InProcessCluster) -> None:
+async def test_an_invalid_scan_is_refused(cluster: InProcessCluster) -> None:
     async with refused(errors.UnknownKeyspace, NOT_FOUND):
         await scanned(cluster, keyspace="nobody")
     async with refused(errors.KeyTooLarge, INVALID):
         await scanned(cluster, start=b"k" * 600)
 
 
-async def test_keyspaces_are_apart(cluster: InProcessCluster) -> None:
+async def test_keyspaces_are_separate(cluster: InProcessCluster) -> None:
     await cluster.admin().CreateKeyspace(
         admin_pb2.CreateKeyspaceRequest(name="carts", partitions=2, value_bytes_max=10)
     )

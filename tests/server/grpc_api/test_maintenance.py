@@ -1,4 +1,4 @@
-"""Tending over gRPC on real disks: a bit flipped in the data file is found by a scrub and mended by the others."""
+"""Maintenance over gRPC on real disks: a scrub finds a flipped bit in the data file, and other replicas repair it."""
 
 import asyncio
 from pathlib import Path
@@ -14,7 +14,7 @@ from tests.server.test_failures import rot
 
 
 def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
-    """The data id of the replica of carts on a node, and what it knows of the key."""
+    """Return the data id of the replica of carts on a node, and its record of the key."""
     node = cluster.runtimes[name].node
     assert node.ring is not None
     host = node.groups.leaderless_partition(node.ring.keyspace("carts").partitions[0].group)
@@ -22,7 +22,7 @@ def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
     return host.group_metadata.data, host.state.record(b"key")
 
 
-async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_mend_it(tmp_path: Path) -> None:
+async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_repair_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         await cluster.admin("n1").CreateKeyspace(
             pb.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=1)

@@ -1,4 +1,4 @@
-"""Patience: asking again for a caller that cannot, as long as that may help, and no longer than it wants."""
+"""Retries for unary callers: as long as they may help, and no longer than the deadline."""
 
 import asyncio
 import time
@@ -39,7 +39,7 @@ async def test_an_election_is_waited_for() -> None:
 
 
 @pytest.mark.parametrize("error", [Overloaded(), InvalidRequest()])
-async def test_what_no_election_mends_is_told_at_once(error: KvError) -> None:
+async def test_an_error_that_no_election_resolves_is_returned_at_once(error: KvError) -> None:
     request, lefts = asking(error, AdminResult())
     answer = await retry(request, 60_000, lambda: False)
     assert isinstance(answer, Failure) and answer.code == error.code and len(lefts) == 1
@@ -54,15 +54,15 @@ async def test_the_deadline_ends_it_with_the_last_failure() -> None:
     assert len(lefts) > 1
 
 
-async def test_a_lost_try_is_not_forgotten() -> None:
-    """The first may have happened; that the last one did not is no comfort."""
+async def test_a_lost_attempt_makes_the_outcome_unknown() -> None:
+    """The first attempt may have been applied, even if the last one was not."""
     request, _ = asking(OutcomeUnknown("the connection to n1 was lost"), NoLeader("nobody leads"))
     answer = await retry(request, 100, lambda: False)
     assert isinstance(answer, Failure) and answer.code == "OutcomeUnknown" and not answer.definite
     assert answer.message == "an earlier attempt may have been applied; the last one failed: nobody leads"
 
 
-async def test_a_node_that_stops_sends_the_caller_away() -> None:
+async def test_a_stopping_node_refuses_the_call() -> None:
     request, lefts = asking(NotReady("the node is stopping"), AdminResult())
     answer = await retry(request, 60_000, lambda: True)
     assert isinstance(answer, Failure) and answer.code == "NotReady" and len(lefts) == 1

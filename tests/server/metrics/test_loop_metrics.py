@@ -9,7 +9,7 @@ def lines_of(registry: CollectorRegistry) -> list[bytes]:
     return [line for line in generate_latest(registry).splitlines() if b"_created" not in line]
 
 
-def test_the_text_is_that_of_the_library() -> None:
+def test_the_text_equals_that_of_the_library() -> None:
     ours, theirs = CollectorRegistry(), CollectorRegistry()
     Count("steps", "Steps.", ours).value += 3
     Counter("steps", "Steps.", registry=theirs).inc(3)

@@ -1,4 +1,4 @@
-"""The cluster's door for offline leaders: who is let in, who is not and why, and what nobody may say there."""
+"""The service for offline leaders: admission, refusals and their reasons, and forbidden messages."""
 
 import time
 from collections.abc import AsyncIterator
@@ -45,7 +45,7 @@ def hello(cluster: InProcessCluster, /, **changes: Any) -> pb.SyncHello:
 
 
 async def refusal(cluster: InProcessCluster, *output: pb.SyncMessage) -> KvError:
-    """Why the stream ends that begins so."""
+    """Return the error that ends a stream which begins with this message."""
     stream = sync_pb2_grpc.SyncStub(cluster.channel()).Lead()
     for message in output:
         await stream.write(message)
@@ -77,7 +77,7 @@ REFUSED: list[tuple[dict[str, Any], type[KvError], str]] = [
 
 
 @pytest.mark.parametrize(("changes", "kind", "words"), REFUSED)
-async def test_who_is_not_let_in(
+async def test_leaders_that_are_refused(
     cluster: InProcessCluster, changes: dict[str, Any], kind: type[KvError], words: str
 ) -> None:
     error = await refusal(cluster, pb.SyncMessage(hello=hello(cluster, **changes)))
@@ -92,7 +92,7 @@ async def test_a_stream_begins_with_a_hello(cluster: InProcessCluster) -> None:
     assert type(await refusal(cluster, pb.SyncMessage(welcome=True))) is MalformedFrame
 
 
-async def test_each_life_names_the_one_before_and_a_copy_cannot(cluster: InProcessCluster) -> None:
+async def test_each_start_names_the_previous_session_and_a_copy_cannot(cluster: InProcessCluster) -> None:
     await greeted(cluster, hello(cluster))
     await greeted(cluster, hello(cluster))  # the welcome was lost
     await greeted(cluster, hello(cluster, session=8, before=[7]))
@@ -102,7 +102,7 @@ async def test_each_life_names_the_one_before_and_a_copy_cannot(cluster: InProce
     await greeted(cluster, hello(cluster, session=9, before=[8]))
 
 
-async def test_who_is_replaced_by_its_copy_hears_no_more(cluster: InProcessCluster) -> None:
+async def test_a_leader_that_is_replaced_by_its_copy_loses_its_stream(cluster: InProcessCluster) -> None:
     first = await greeted(cluster, hello(cluster))
     await greeted(cluster, hello(cluster, session=8, before=[7]))
     while await first.read() is not grpc.aio.EOF:
@@ -124,7 +124,7 @@ def addressed(group: int, **message: Any) -> pb.SyncMessage:
         addressed(0),
     ],
 )
-async def test_nobody_says_there_what_only_nodes_may_or_what_makes_no_sense(
+async def test_messages_of_nodes_and_invalid_messages_are_refused(
     cluster: InProcessCluster, output: pb.SyncMessage
 ) -> None:
     error = await refusal(cluster, pb.SyncMessage(hello=hello(cluster)), output)

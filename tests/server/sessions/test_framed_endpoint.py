@@ -123,7 +123,7 @@ async def test_a_stopping_node_answers_the_open_calls(cluster: InProcessCluster)
     assert not await session.receive()
 
 
-async def test_only_a_client_that_asks_gets_an_offer(cluster: InProcessCluster) -> None:
+async def test_only_a_client_that_requests_an_offer_gets_one(cluster: InProcessCluster) -> None:
     session = RawSession(cluster.kv())
     await session.send(pb.SessionHello(client=77))
     await session.end()

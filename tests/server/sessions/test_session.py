@@ -91,7 +91,7 @@ REFUSED_HELLOS: list[tuple[pb.SessionHello | None, type[KvError], str]] = [
 
 
 @pytest.mark.parametrize(("hello", "kind", "words"), REFUSED_HELLOS)
-async def test_a_foreign_or_speechless_client_is_refused_and_nothing_it_asked_happens(
+async def test_a_foreign_client_or_one_without_a_hello_is_refused_and_its_calls_are_not_executed(
     cluster: InProcessCluster, hello: pb.SessionHello | None, kind: type[KvError], words: str
 ) -> None:
     raw_session = RawSession(cluster.kv())
@@ -107,7 +107,9 @@ async def test_a_foreign_or_speechless_client_is_refused_and_nothing_it_asked_ha
     await other.end()
 
 
-async def test_bad_calls_fail_alone_and_the_session_goes_on(cluster: InProcessCluster, raw_session: RawSession) -> None:
+async def test_bad_calls_fail_alone_and_the_session_continues(
+    cluster: InProcessCluster, raw_session: RawSession
+) -> None:
     group = cluster.group_of(b"key")
     malformed = pb.Call(id=1, group=group, deadline_ms=DEADLINE_MS, write=pb.Write(commands=b"\xc1garbage"))
     calls = {
@@ -139,14 +141,14 @@ async def test_bad_calls_fail_alone_and_the_session_goes_on(cluster: InProcessCl
     await raw_session.end()
 
 
-async def test_a_client_of_no_cluster_in_particular_is_welcome(cluster: InProcessCluster) -> None:
+async def test_a_client_that_names_no_cluster_is_accepted(cluster: InProcessCluster) -> None:
     raw_session = RawSession(cluster.kv())
     await raw_session.send(pb.SessionHello(client=1))
     await raw_session.end()
     assert raw_session.welcome is not None and raw_session.refused is None
 
 
-async def test_a_session_ends_when_its_client_has_said_all_at_whatever_moment_that_is(
+async def test_a_session_ends_when_its_client_stops_sending_at_any_moment(
     cluster: InProcessCluster,
 ) -> None:
     stub, group = cluster.kv(), cluster.group_of(b"key")
@@ -196,7 +198,7 @@ async def test_values_that_make_more_than_a_message_are_refused_or_paged(
     await raw_session.end()
 
 
-async def test_a_client_that_goes_away_leaves_nothing_behind(cluster: InProcessCluster) -> None:
+async def test_a_client_that_disconnects_leaves_nothing_behind(cluster: InProcessCluster) -> None:
     runtime = cluster.one
     watchers = len(runtime._ring_watchers)
     sessions = [RawSession(cluster.kv()) for _ in range(3)]
@@ -212,7 +214,7 @@ async def test_a_client_that_goes_away_leaves_nothing_behind(cluster: InProcessC
     await until(lambda: runtime.node.open_requests.requests_open == 0, "a request was never answered")
 
 
-async def test_a_session_hears_of_a_changed_ring(cluster: InProcessCluster, raw_session: RawSession) -> None:
+async def test_a_session_receives_a_changed_ring(cluster: InProcessCluster, raw_session: RawSession) -> None:
     from kvstore.v1 import admin_pb2
 
     await raw_session.send(pb.SessionHello(client=77))
@@ -231,7 +233,7 @@ def neighbour(cluster: InProcessCluster, key: bytes) -> bytes:
     return next(other for other in (b"n%d" % i for i in range(400)) if cluster.group_of(other) == cluster.group_of(key))
 
 
-async def test_who_does_not_read_gets_no_more_values_and_the_node_keeps_its_memory(
+async def test_a_client_that_does_not_read_gets_no_more_values_and_the_memory_of_the_node_is_bounded(
     cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "UNREAD_BYTES_MAX", 8 * MIB)
@@ -262,7 +264,7 @@ async def test_who_does_not_read_gets_no_more_values_and_the_node_keeps_its_memo
     await until(lambda: runtime.unread_bytes == 0, "a session that is over still counts")
 
 
-async def test_who_does_not_read_is_not_read(
+async def test_calls_of_a_client_that_does_not_read_are_not_read(
     cluster: InProcessCluster, raw_session: RawSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(session, "UNREAD_BYTES_PAUSE", 2 * MIB)
@@ -296,7 +298,7 @@ async def test_more_calls_than_a_message_may_hold_end_the_session(
     assert cluster.one.node.operations["write"] == 0
 
 
-async def test_what_waits_for_a_client_that_went_away_is_forgotten(
+async def test_waiting_requests_of_a_disconnected_client_are_dropped(
     cluster: InProcessCluster, raw_session: RawSession
 ) -> None:
     runtime, group = cluster.one, cluster.group_of(b"large")

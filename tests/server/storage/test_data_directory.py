@@ -1,4 +1,4 @@
-"""A directory is one node's for ever and one process's at a time; whatever does not fit is refused with a way out."""
+"""A directory belongs to one node for ever and to one process at a time; any mismatch is refused with advice."""
 
 import json
 import os
@@ -24,7 +24,7 @@ def open_it(path: Path, cluster: str = CLUSTER, node: str = NODE) -> DataDirecto
 
 
 def live_through(path: Path, founded: bool = True) -> int:
-    """A node's first life: it starts, writes a row, perhaps founds a cluster, and stops. Returns its incarnation."""
+    """Run a node's first process: it writes a row, perhaps founds a cluster, and stops. Return its incarnation."""
     with open_it(path) as directory:
         engine = directory.open_engine()
         batch = Batch()
@@ -43,7 +43,7 @@ def test_a_new_directory_gets_a_manifest_of_its_own(tmp_path: Path) -> None:
         assert one.path.stat().st_mode & 0o077 == 0, "nobody else may read it"
 
 
-def test_the_next_life_finds_everything(tmp_path: Path) -> None:
+def test_the_next_start_finds_everything(tmp_path: Path) -> None:
     incarnation = live_through(tmp_path)
     with open_it(tmp_path) as directory:
         assert directory.manifest.incarnation == incarnation
@@ -72,7 +72,7 @@ def test_newer_data_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kept", [0, 1, 40, 150])
-def test_a_half_written_manifest_is_refused_with_a_way_out(tmp_path: Path, kept: int) -> None:
+def test_a_half_written_manifest_is_refused_with_advice(tmp_path: Path, kept: int) -> None:
     live_through(tmp_path)
     content = (tmp_path / MANIFEST_FILE).read_bytes()
     (tmp_path / MANIFEST_FILE).write_bytes(content[:kept])
@@ -81,7 +81,7 @@ def test_a_half_written_manifest_is_refused_with_a_way_out(tmp_path: Path, kept:
 
 
 @pytest.mark.parametrize("with_old", [True, False])
-def test_a_manifest_that_was_never_finished_has_no_meaning(tmp_path: Path, with_old: bool) -> None:
+def test_a_manifest_that_was_never_finished_is_ignored(tmp_path: Path, with_old: bool) -> None:
     if with_old:
         live_through(tmp_path)
     (tmp_path / NEW_MANIFEST_FILE).write_bytes(b'{"format": 99, "half')
@@ -139,7 +139,7 @@ HOLDER = """
 """
 
 
-def test_a_killed_process_lets_go(tmp_path: Path) -> None:
+def test_a_killed_process_releases_the_directory(tmp_path: Path) -> None:
     command = [sys.executable, "-c", dedent(HOLDER), str(tmp_path)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT, text=True) as process:
         try:
@@ -152,7 +152,7 @@ def test_a_killed_process_lets_go(tmp_path: Path) -> None:
     open_it(tmp_path).close()
 
 
-def test_a_file_in_the_way_is_told(tmp_path: Path) -> None:
+def test_a_file_in_place_of_the_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(ConfigError, match="cannot be used as a data directory"):
         open_it(tmp_path / "file")
@@ -161,7 +161,7 @@ def test_a_file_in_the_way_is_told(tmp_path: Path) -> None:
 
 
 def test_a_parent_folder_that_may_not_be_listed_is_no_obstacle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Mode 0711, as folders of services have it. Root may list every folder, so the refusal is acted."""
+    """Mode 0711, as folders of services have it. Root may list every folder, so the refusal is simulated."""
     refused: list[Path] = []
 
     def open_unlisted(path: Path, flags: int, mode: int = 0o777) -> int:

@@ -1,4 +1,4 @@
-"""The writer thread: order, sharing of commits, refusals one by one, and what a failing disk does to it."""
+"""The writer thread: order, group commit, single refusals, and a failing disk."""
 
 import asyncio
 import logging
@@ -59,7 +59,7 @@ async def test_a_later_batch_of_the_same_commit_wins(harness: WriterHarness) -> 
     assert harness.engine.get(b"a") == b"3"
 
 
-async def test_batches_submitted_from_the_report_go_on(harness: WriterHarness) -> None:
+async def test_batches_submitted_from_a_completion_are_written(harness: WriterHarness) -> None:
     def go_on(harness: WriterHarness) -> None:
         if len(harness.completions) < 50:
             harness.writer.submit(put(b"%d" % len(harness.completions)), len(harness.completions))
@@ -70,7 +70,7 @@ async def test_batches_submitted_from_the_report_go_on(harness: WriterHarness) -
     assert len(list(harness.engine.scan(b"", b"\xff"))) == 50
 
 
-async def test_one_commit_takes_a_bearable_amount(harness: WriterHarness) -> None:
+async def test_the_size_of_one_commit_is_limited(harness: WriterHarness) -> None:
     for ticket in range(8):
         harness.writer.submit(put(b"%d" % ticket, b"v" * 5 * MIB), ticket)
     await harness.completed(8)
@@ -89,7 +89,7 @@ async def test_small_and_huge_batches_arrive_whole(harness: WriterHarness, rows:
     assert list(harness.engine.scan(b"", b"\xff")) == []
 
 
-async def test_the_map_grows_under_way(tmp_path: Path) -> None:
+async def test_the_map_grows_during_writes(tmp_path: Path) -> None:
     async with harness_on(tmp_path, map_bytes_start=64 * KIB) as harness:
         for ticket in range(40):
             harness.writer.submit(put(b"%02d" % ticket, b"v" * 100 * KIB), ticket)
@@ -100,7 +100,7 @@ async def test_the_map_grows_under_way(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("key", "error"), [(b"", EmptyKey), (b"k" * 600, KeyTooLarge)])
-async def test_a_batch_that_makes_no_sense_takes_along_only_what_puts_after_it(
+async def test_an_invalid_batch_fails_only_later_batches_that_put(
     harness: WriterHarness, key: bytes, error: type[Exception]
 ) -> None:
     harness.writer.submit(put(b"under way"), 0)
@@ -222,10 +222,10 @@ async def test_a_slow_disk_shows_in_the_duration(harness: WriterHarness) -> None
     assert done.error is None
 
 
-async def test_a_mistake_of_ours_is_told_and_ends_the_writing(
+async def test_an_internal_error_is_reported_and_stops_the_writer(
     harness: WriterHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A value that is no bytes cannot be; if it is, no ticket may be left unanswered."""
+    """A value that is not bytes must not occur; if it does, every ticket must still be answered."""
     harness.writer.submit(batch_of((b"a", "text", None)), 1)  # type: ignore[arg-type]
     await harness.completed(1)
     harness.writer.submit(put(b"b"), 2)
@@ -237,7 +237,7 @@ async def test_a_mistake_of_ours_is_told_and_ends_the_writing(
 # ── the end ──
 
 
-async def test_closing_finishes_what_is_under_way_and_refuses_the_rest(tmp_path: Path) -> None:
+async def test_closing_finishes_writes_in_progress_and_refuses_the_rest(tmp_path: Path) -> None:
     async with harness_on(tmp_path) as harness:
         harness.disk.set_fsync_delay(50_000, 50_000)
         harness.writer.submit(put(b"under way"), 1)

@@ -1,4 +1,4 @@
-"""The journal's file: made once and missed if gone; what it holds is taken over, whenever the process dies."""
+"""The journal's file: created once and required afterwards; its content is taken over, whenever the process dies."""
 
 import os
 import shutil
@@ -63,7 +63,7 @@ def test_every_journal_has_its_own_salt(data_folder: DataFolder, tmp_path: Path)
     assert len(salts) == 4
 
 
-def test_a_missing_file_is_missed(data_folder: DataFolder) -> None:
+def test_a_missing_file_is_reported(data_folder: DataFolder) -> None:
     with data_folder.opened() as (_, journal):
         append_all(journal, 1)
     data_folder.file.unlink()
@@ -75,7 +75,7 @@ def test_a_missing_file_is_missed(data_folder: DataFolder) -> None:
     assert not data_folder.file.exists(), "a new one would hide the loss"
 
 
-def test_a_file_that_was_cut_off_is_missed(data_folder: DataFolder) -> None:
+def test_a_truncated_file_is_reported(data_folder: DataFolder) -> None:
     with data_folder.opened():
         pass
     os.truncate(data_folder.file, SIZE - 1)
@@ -87,7 +87,7 @@ def test_a_file_that_was_cut_off_is_missed(data_folder: DataFolder) -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"rubbish", b"\0" * 24])
-def test_a_damaged_mark_is_told(data_folder: DataFolder, value: bytes) -> None:
+def test_a_damaged_mark_is_reported(data_folder: DataFolder, value: bytes) -> None:
     with data_folder.opened() as (engine, _):
         batch = Batch()
         batch.put(JOURNAL_POSITION, value)
@@ -151,7 +151,7 @@ class Died(BaseException):
 
 
 def die_at(patch: pytest.MonkeyPatch, call: int, *, late: bool) -> None:
-    """End at this of all the calls that change something on disk: before it does, or after."""
+    """End the process at this call among those that change the disk: before it, or after it."""
     left = call
 
     def dying(real: Callable[..., Any]) -> Callable[..., Any]:
@@ -244,7 +244,7 @@ def test_a_record_may_fill_the_file_to_the_last_byte_and_not_more(data_folder: D
     assert data_folder.entries() == [1]
 
 
-def test_killed_after_the_hand_over_the_old_round_stays_over(data_folder: DataFolder) -> None:
+def test_records_of_the_old_round_stay_invalid_after_a_kill_that_follows_the_hand_over(data_folder: DataFolder) -> None:
     """What was deleted since does not come back from records that are still in the file."""
     with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
@@ -323,7 +323,7 @@ def test_every_append_waits_for_the_disk(data_folder: DataFolder, monkeypatch: p
             assert len(synced) == index and record in synced[-1]
 
 
-def test_a_closed_journal_takes_nothing(data_folder: DataFolder) -> None:
+def test_a_closed_journal_accepts_nothing(data_folder: DataFolder) -> None:
     with data_folder.opened() as (_, journal):
         journal.close()
         journal.close()
@@ -332,7 +332,7 @@ def test_a_closed_journal_takes_nothing(data_folder: DataFolder) -> None:
 
 
 @pytest.mark.parametrize("code", [EOPNOTSUPP, EINVAL])
-def test_a_file_system_that_cannot_reserve_room_will_do(
+def test_a_file_system_that_cannot_reserve_space_works(
     data_folder: DataFolder, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(os, "posix_fallocate", failing(code))
@@ -358,7 +358,7 @@ def test_no_room_for_the_file(data_folder: DataFolder, monkeypatch: pytest.Monke
     assert data_folder.entries() == [1]
 
 
-def test_another_error_is_handed_on(data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_another_error_is_passed_on(data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "posix_fallocate", failing(EIO))
     with pytest.raises(OSError, match="Input/output"):
         data_folder.entries()

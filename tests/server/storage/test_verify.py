@@ -1,4 +1,4 @@
-"""A sound directory has no findings; every kind of damage is found, and named so that people can find it again."""
+"""A sound directory has no findings; every kind of damage is found, and reported with its location."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -138,7 +138,7 @@ def test_keys_that_fit_no_table(path: Path, key: bytes, finding: str) -> None:
     assert finding in reported(verify_directory(path))[0]
 
 
-def test_a_body_that_makes_no_sense_below_a_good_checksum(path: Path) -> None:
+def test_an_invalid_body_with_a_valid_checksum(path: Path) -> None:
     change(path, put(group_metadata_key(GROUP), seal(b"\xc1")), put(hard_state_key(GROUP), seal(b"short")))
     assert [finding.problem.split(": ")[1].split(" cannot")[0] for finding in verify_directory(path).findings] == [
         "its hard state",
@@ -175,7 +175,7 @@ def test_a_flipped_byte_in_the_file(path: Path) -> None:
 
 
 @pytest.mark.parametrize("pages", [True, False])
-def test_a_damaged_tree_is_told_and_not_walked_into(path: Path, pages: bool) -> None:
+def test_a_damaged_tree_is_reported_and_not_traversed(path: Path, pages: bool) -> None:
     file = path / ENGINE_FOLDER / DATA_FILE
     data = bytearray(file.read_bytes())
     for page in range(2, len(data) // 4096):
@@ -221,7 +221,7 @@ def test_a_directory_in_use_is_refused(path: Path) -> None:
         verify_directory(path)
 
 
-def test_what_is_no_data_directory(tmp_path: Path) -> None:
+def test_folders_that_are_no_data_directory(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="is not a data directory"):
         verify_directory(tmp_path)
     assert list(tmp_path.iterdir()) == []
@@ -234,7 +234,7 @@ def test_nothing_is_changed(path: Path) -> None:
     assert (path / ENGINE_FOLDER / DATA_FILE).read_bytes() == before
 
 
-def test_findings_without_end_are_counted(path: Path) -> None:
+def test_findings_beyond_the_limit_are_only_counted(path: Path) -> None:
     change(path, *(put(b"z%06d" % number, b"") for number in range(FINDINGS_MAX + 5)))
     report = verify_directory(path)
     assert len(report.findings) == FINDINGS_MAX
@@ -264,7 +264,7 @@ def killed(path: Path) -> Path:
     return path
 
 
-def test_rows_in_the_journal_are_looked_at_like_all_others(killed: Path) -> None:
+def test_rows_in_the_journal_are_verified_like_all_others(killed: Path) -> None:
     before = (killed / ENGINE_FOLDER / JOURNAL_FILE).read_bytes()
     report = verify_directory(killed)
     assert reported(report) == []

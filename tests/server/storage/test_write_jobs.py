@@ -1,4 +1,4 @@
-"""The disk writer with a journal: what goes where, what is refused, and what a failing disk does to it."""
+"""The disk writer with a journal: the routing of batches, refusals, and a failing disk."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -67,7 +67,7 @@ async def test_log_entries_wait_for_the_journal_alone(harness: WriterHarness, tm
     assert list(rows_after_a_crash(copied(tmp_path, tmp_path / "copy"))) == [log_key(G, Index(i)) for i in (1, 2, 3)]
 
 
-async def test_rows_of_a_state_go_to_the_data_file_without_a_word_in_the_journal(harness: WriterHarness) -> None:
+async def test_rows_of_a_state_go_to_the_data_file_without_a_journal_record(harness: WriterHarness) -> None:
     """An empty record would be a second wait for the disk, and fill the journal with nothing to hand over."""
     harness.writer.submit(put(meta_key(1), urgent=True), 1)
     await harness.completed(1)
@@ -119,7 +119,7 @@ async def test_a_batch_larger_than_the_journal_goes_to_the_data_file(tmp_path: P
         assert len(rows_in(harness.engine)) == 2
 
 
-async def test_what_the_data_file_may_have_no_room_for_is_not_promised(
+async def test_a_batch_that_may_not_fit_into_the_data_file_is_not_acknowledged(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """A node that was full would find at its start that it cannot take over what its journal holds."""
@@ -162,7 +162,7 @@ def is_waiting(caplog: pytest.LogCaptureFixture) -> bool:
 
 
 @pytest.mark.parametrize("key", [HARD_STATE + b"k" * 600, LOG + b"k" * 511])
-async def test_what_makes_no_sense_is_refused_before_it_reaches_the_journal(harness: WriterHarness, key: bytes) -> None:
+async def test_an_invalid_batch_is_refused_before_it_reaches_the_journal(harness: WriterHarness, key: bytes) -> None:
     harness.writer.submit(entry(1), 1)
     await harness.completed(1)
     harness.writer.submit(put(key, urgent=True), 2)
@@ -192,7 +192,7 @@ async def test_a_value_that_is_no_bytes_never_reaches_the_journal(
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_what_is_refused_takes_nothing_of_the_journal_along(tmp_path: Path, seed: int) -> None:
+async def test_a_refused_batch_takes_nothing_of_the_journal_along(tmp_path: Path, seed: int) -> None:
     """Accepted rows stay, refused ones never come, deleted ones never come back: at once and after a crash."""
     rng, model = Random(seed), MemoryEngine()
     refused = 0
@@ -217,7 +217,7 @@ async def test_what_is_refused_takes_nothing_of_the_journal_along(tmp_path: Path
 
 
 async def test_what_the_journal_holds_counts_as_data(tmp_path: Path) -> None:
-    """The gate in front of the clients must close before the data file is asked to take it over."""
+    """Admission control must refuse clients before the data file has to take the journal over."""
     async with harness_on(tmp_path, MIB, journal_bytes=16 * MIB) as harness:
         for index in range(1, 61):
             harness.writer.submit(entry(index, b"v" * 20 * KIB), index)
@@ -232,7 +232,7 @@ async def test_what_the_journal_holds_counts_as_data(tmp_path: Path) -> None:
     assert list(rows_after_a_crash(tmp_path, 16 * MIB)) == [log_key(G, Index(60))]
 
 
-async def test_while_the_journal_cannot_be_handed_over_nothing_passes_it_by(
+async def test_no_batch_overtakes_a_journal_that_cannot_be_handed_over(
     harness: WriterHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A delete would pass on its own, and the journal would bring back at the next start what it deleted."""

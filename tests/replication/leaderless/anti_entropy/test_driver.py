@@ -1,4 +1,4 @@
-"""Anti-entropy on whole nodes: what neither hints nor reads brought, the next comparison does, and nothing else."""
+"""Anti-entropy on whole nodes: the next comparison repairs what hints and reads missed, and nothing else."""
 
 import contextlib
 from random import Random
@@ -38,7 +38,7 @@ def tree(carts: Carts, name: NodeId) -> QuorumTree:
 
 
 def part(carts: Carts, keys: int = 30) -> None:
-    """n1 alone has the keys: the others were away, and n1 has forgotten that it owes them."""
+    """Only n1 has the keys: the others were down, and n1 has lost its hints for them."""
     for name in (N2, N3):
         carts.crash(name)
     carts.run(2_000)
@@ -56,7 +56,7 @@ def carts() -> Carts:
     return Carts(write_quorum=1, read_quorum=1)
 
 
-def test_what_hints_forgot_is_found_by_comparing(carts: Carts) -> None:
+def test_writes_whose_hints_were_lost_are_found_by_comparing(carts: Carts) -> None:
     part(carts)
     carts.run(LATER_MS)
     for name in (N2, N3):
@@ -65,7 +65,7 @@ def test_what_hints_forgot_is_found_by_comparing(carts: Carts) -> None:
     assert sum(counts(carts, name).false_repairs for name in carts.names) == 0
 
 
-def test_what_was_mended_is_on_disk(carts: Carts) -> None:
+def test_repaired_records_are_on_disk(carts: Carts) -> None:
     part(carts)
     carts.run(LATER_MS)
     carts.crash(N2)
@@ -97,7 +97,7 @@ def test_a_tree_is_the_same_after_a_restart_with_rows_and_log(carts: Carts) -> N
     assert tree(carts, N1).tree.root == before != 0
 
 
-def test_a_damaged_row_is_mended_and_the_tree_with_it(carts: Carts) -> None:
+def test_a_damaged_row_is_repaired_and_the_tree_with_it(carts: Carts) -> None:
     for number in range(30):
         carts.write(N1, b"k%d" % number, b"v")
     carts.run(3_000)
@@ -115,8 +115,8 @@ def test_a_damaged_row_is_mended_and_the_tree_with_it(carts: Carts) -> None:
     assert sum(counts(carts, name).phantom for name in carts.names) == 0
 
 
-def test_writing_all_the_time_makes_nothing_to_repair(carts: Carts) -> None:
-    """A few hot keys among others, from all three nodes, over many exchanges: what differs was only under way."""
+def test_continuous_writes_cause_no_repairs(carts: Carts) -> None:
+    """A few hot keys among others, from all three nodes, over many exchanges: all differences were writes in flight."""
     for number in range(1_500):
         carts.write(carts.names[number % 3], b"k%d" % (number % 7 if number % 2 else number), b"v%d" % number)
         carts.run(10)
@@ -156,7 +156,7 @@ def disturb(carts: Carts, rng: Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_whatever_happened_all_become_equal_and_trees_are_as_if_made_anew(seed: int) -> None:
+def test_replicas_converge_and_trees_match_their_records_after_any_faults(seed: int) -> None:
     rng = Random(seed)
     carts = Carts(write_quorum=rng.choice([1, 2]), read_quorum=1, conflicts=rng.choice(["siblings", "lww"]))
     for _ in range(60):

@@ -1,4 +1,4 @@
-"""Whatever two replicas knew, in the end both know all of it, by few messages, and none of them for nothing."""
+"""Any two replicas converge to the union of their records, with few messages and no needless ones."""
 
 import doctest
 from collections.abc import Callable
@@ -35,7 +35,7 @@ def test_equal_replicas_exchange_one_hash() -> None:
     assert cluster.exchangers[N1].counts.equal == 1
 
 
-def test_both_sides_are_mended() -> None:
+def test_both_sides_are_repaired() -> None:
     cluster = filled(500)
     cluster.fill([N1], {b"ours": versions_of(2, 1), key(3): versions_of(2, 2)})
     cluster.fill([N2], {b"theirs": versions_of(3, 1), key(4): versions_of(3, 2)})
@@ -50,8 +50,8 @@ def test_both_sides_are_mended() -> None:
     assert again.differing == 0
 
 
-def test_who_is_behind_is_not_asked_for_what_it_lacks() -> None:
-    """n2 has an older version: it is sent ours, after one look at its own."""
+def test_a_lagging_replica_is_not_asked_for_records_that_it_lacks() -> None:
+    """n2 has an older version: it gets that of n1, after one fetch of its own."""
     cluster = filled(10)
     newer = Versions({1: 1, 2: 1}, versions_of(2, 1).siblings)
     cluster.fill([N1], {key(0): newer})
@@ -105,7 +105,7 @@ def test_any_two_maps_become_their_union(
     lossy: bool,
     recovering: bool,
 ) -> None:
-    """Through loss, doubling and lateness, within a bounded number of messages."""
+    """With lost, repeated and late messages, within a bounded number of messages."""
     chances = {"loss": 0.2, "doubling": 0.2, "lateness": 0.1} if lossy else {}
     cluster = ExchangeCluster(2, seed, page_keys=4, pull_keys=2, batch_bytes=100, hashes_max=256, **chances)  # type: ignore[arg-type]
     cluster.maps[N1].recovering = recovering
@@ -148,7 +148,7 @@ def test_a_young_record_is_left_to_its_coordinator() -> None:
     assert b"young" not in cluster.maps[N2].records
 
 
-def test_under_steady_writing_nothing_is_repaired_for_nothing() -> None:
+def test_steady_writes_cause_no_false_repairs() -> None:
     """Each write reaches the other replica 20 ms late; one of them never does, and that is repaired."""
     cluster = filled(1_000, bits=16, interval_ms=2_000)
     rng, late = Random(1), list[tuple[int, bytes, Versions]]()
@@ -184,7 +184,7 @@ def test_trees_of_different_depth_do_not_fit() -> None:
     assert outcome.failed == "n2 sent an invalid response: its tree has 12 bits instead of 10"
 
 
-def test_a_tree_that_was_told_wrong_is_noticed() -> None:
+def test_a_wrong_tree_is_detected() -> None:
     cluster = filled(10)
     cluster.maps[N2].tree.change(17, 0, 5)
     (outcome,) = cluster.request_exchanges()
@@ -192,7 +192,7 @@ def test_a_tree_that_was_told_wrong_is_noticed() -> None:
 
 
 def hot(cluster: ExchangeCluster) -> Callable[[], None]:
-    """A key that is another at each look, on n1 alone."""
+    """Write a key on n1 alone, so that it differs at each comparison."""
     counter = 1_000
 
     def written() -> None:
@@ -204,7 +204,9 @@ def hot(cluster: ExchangeCluster) -> Callable[[], None]:
 
 
 def test_a_leaf_that_changes_all_the_time_is_listed_now_and_then() -> None:
-    """Not as a rule, for it differs by what is under way; but each eighth time, for it may hide an old difference."""
+    """Not every time, because writes in flight make it differ; but every eighth time, because it may hide an old
+    difference.
+    """
     cluster = filled(100, interval_ms=2_000)
     write = hot(cluster)
     while not cluster.outcomes or cluster.outcomes[-1][1].pushed == 0:
@@ -217,7 +219,7 @@ def test_a_leaf_that_changes_all_the_time_is_listed_now_and_then() -> None:
 # ── how much at once ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_messages_are_as_long_as_the_settings_say(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_have_the_configured_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(merkle_exchange, "NAMED_LEAVES_MAX", 3)
     cluster = filled(0, page_keys=50, pull_keys=20, batch_bytes=500, hashes_max=256)
     cluster.fill([N1], {b"a%d" % i: versions_of(2, i + 1) for i in range(100)})
@@ -250,10 +252,10 @@ def test_few_leaves_are_named() -> None:
 
 
 @pytest.mark.parametrize(("late", "where", "kind"), [(N2, N1, Repair), (N1, N2, Pull)])
-def test_what_arrives_while_it_is_being_repaired_is_a_false_repair(
+def test_a_record_that_arrives_during_its_repair_counts_as_a_false_repair(
     late: NodeId, where: NodeId, kind: type[Repair] | type[Pull]
 ) -> None:
-    """An old record comes by another way between the question and the answer."""
+    """An old record arrives by another path between request and response."""
     cluster = filled(100)
     cluster.fill([where], {b"news": versions_of(3, 1)})
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
@@ -271,7 +273,7 @@ def test_what_arrives_while_it_is_being_repaired_is_a_false_repair(
     assert (reported.false_repairs, reported.pulled, reported.pushed) == (1, 0, 0)
 
 
-def test_who_recovers_waits_for_nothing() -> None:
+def test_a_recovering_replica_does_not_wait() -> None:
     cluster = filled(100)
     cluster.maps[N1].recovering = True
     write = hot(cluster)

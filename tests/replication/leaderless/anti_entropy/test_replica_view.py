@@ -1,4 +1,4 @@
-"""Young is what its coordinator wrote a moment ago, by the newest sibling."""
+"""A record is young if its coordinator wrote its newest sibling a moment ago."""
 
 import pytest
 
@@ -14,7 +14,7 @@ WALL, SETTLE = Millis(10_000), Millis(500)
 @pytest.mark.parametrize(
     ("stamp_ms", "young"), [(0, False), (9_500, False), (9_501, True), (10_000, True), (10_500, True), (10_501, False)]
 )
-def test_young_is_less_than_a_moment_old_or_early(stamp_ms: int, young: bool) -> None:
+def test_a_record_is_young_within_a_moment_before_and_after_its_stamp(stamp_ms: int, young: bool) -> None:
     assert is_young(encode(versions_of(1, 1, stamp_ms=stamp_ms)), WALL, SETTLE) is young
 
 
@@ -23,10 +23,10 @@ def test_the_newest_sibling_decides() -> None:
     assert is_young(encode(both), WALL, SETTLE)
 
 
-def test_what_has_no_siblings_is_old() -> None:
+def test_a_record_without_siblings_is_old() -> None:
     assert not is_young(encode(EMPTY_VERSIONS), WALL, SETTLE)
 
 
-def test_what_is_no_record_is_said() -> None:
+def test_an_invalid_record_is_reported() -> None:
     with pytest.raises(Corruption):
         is_young(b"no record", WALL, SETTLE)

@@ -1,4 +1,4 @@
-"""What a replica answers depends on the question alone; what makes no sense is not answered."""
+"""The response of a replica depends only on the request; invalid requests get none."""
 
 import pytest
 
@@ -32,7 +32,7 @@ NONSENSE = [
 
 
 @pytest.mark.parametrize("question", NONSENSE)
-def test_a_question_that_makes_no_sense_is_counted_and_not_answered(question: FetchHashes) -> None:
+def test_an_invalid_request_is_counted_and_not_answered(question: FetchHashes) -> None:
     cluster = filled(10)
     out = cluster.exchangers[N2].on_message(cluster.instant, N1, question)
     assert out.send == []
@@ -59,7 +59,7 @@ def test_the_hashes_of_nodes_and_of_what_is_below_them() -> None:
     )
 
 
-def test_a_listing_ends_where_it_stopped_looking() -> None:
+def test_a_listing_ends_where_its_scan_stopped() -> None:
     ours = known(50)
     first = answer(ours, ListLeaves(1, [], b"", 20))
     assert isinstance(first, LeavesListed)
@@ -70,7 +70,7 @@ def test_a_listing_ends_where_it_stopped_looking() -> None:
     assert answer(ours, ListLeaves(1, [], b"", 1 << 30), page_keys=5).upto == key(5)  # type: ignore[union-attr]
 
 
-def test_a_listing_is_of_the_leaves_that_were_named() -> None:
+def test_a_listing_covers_the_requested_leaves() -> None:
     ours = known(50)
     leaf = ours.tree.leaf_of(key_hash(key(7)))
     listed = answer(ours, ListLeaves(1, [leaf], b"", 100))
@@ -78,7 +78,7 @@ def test_a_listing_is_of_the_leaves_that_were_named() -> None:
     assert key(7) in listed.keys and len(listed.keys) < 5
 
 
-def test_pulled_is_what_the_asker_lacks_as_much_as_fits() -> None:
+def test_a_pull_returns_as_many_missing_records_as_fit() -> None:
     ours = known(10)
     digest = record_digest(key_hash(key(1)), ours.record(key(1)))
     keys = [b"unknown", key(1), key(2), key(3), key(4)]
@@ -87,7 +87,7 @@ def test_pulled_is_what_the_asker_lacks_as_much_as_fits() -> None:
     assert answer(ours, Pull(1, [key(2), key(3)], [0, 0]), batch_bytes=1) == Pulled(1, [ours.record(key(2))])
 
 
-def test_what_is_young_is_pulled_only_by_who_recovers() -> None:
+def test_young_records_are_pulled_only_by_a_recovering_replica() -> None:
     ours = known(1, stamp_ms=START)
     assert answer(ours, Pull(1, [key(0)], [0])) == Pulled(1, [b""])
     assert answer(ours, Pull(1, [key(0)], [0], young=True)) == Pulled(1, [ours.record(key(0))])
@@ -100,5 +100,5 @@ def test_a_repair_counts_what_it_changed() -> None:
     assert answer(ours, Repair(2, news)) == Repaired(2, 0)
 
 
-def test_a_tree_of_another_depth_is_told_and_nothing_else() -> None:
+def test_a_tree_of_another_depth_is_only_reported() -> None:
     assert answer(known(5), CompareTrees(1, 12, 0)) == TreesCompared(1, 10)

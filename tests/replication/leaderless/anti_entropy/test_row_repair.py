@@ -1,4 +1,4 @@
-"""Damaged rows and lost disks: learnt again from the others, and for so long they count for nothing."""
+"""Damaged rows and lost disks are fetched again from other replicas, and count for no quorum until then."""
 
 import pytest
 
@@ -14,7 +14,7 @@ N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEY = b"k"
 
 
-def test_a_new_life_is_a_new_actor_so_that_what_it_forgot_is_not_taken_for_replaced() -> None:
+def test_a_wiped_replica_is_a_new_actor_so_that_its_lost_writes_do_not_look_replaced() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"sent and not on our disk")
     cluster.deliver(0)
@@ -55,8 +55,8 @@ def test_a_wiped_replica_counts_for_nothing_until_it_is_whole_again() -> None:
     assert not cluster.replicas[N1].is_recovering and cluster.tables[N1].rows == cluster.tables[N2].rows
 
 
-def test_a_wiped_replica_learns_what_a_request_asked_of_fewer_than_the_keyspace() -> None:
-    """W of the keyspace is 3, of the write 2: n3 does not have it, and n2 is away."""
+def test_a_wiped_replica_gets_writes_that_used_a_smaller_quorum_than_the_keyspace() -> None:
+    """W of the keyspace is 3, of the write 2: n3 does not have it, and n2 is down."""
     cluster = LeaderlessCluster(write_quorum=3)
     write = cluster.write(N1, KEY, b"v", needed=2)
     cluster.drop(to=N3)
@@ -83,7 +83,7 @@ def test_a_wiped_replica_that_had_nothing_to_get_counts_again_too() -> None:
     assert not cluster.replicas[N1].is_recovering
 
 
-def test_a_damaged_row_is_learnt_anew_and_answered_by_others_meanwhile() -> None:
+def test_a_damaged_row_is_fetched_again_and_served_by_others_meanwhile() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v")
     cluster.settle()
@@ -98,8 +98,8 @@ def test_a_damaged_row_is_learnt_anew_and_answered_by_others_meanwhile() -> None
     assert cluster.tables[N1].rows == cluster.tables[N2].rows
 
 
-def test_a_read_of_one_does_not_mend_a_damaged_row() -> None:
-    """Who was asked lacks the write: if that counted as all, it would be taken for replaced when others tell of it."""
+def test_a_read_of_one_replica_does_not_repair_a_damaged_row() -> None:
+    """The queried replica lacks the write. If its record counted as complete, the write would later look replaced."""
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v")
     cluster.drop(to=N2)
@@ -114,7 +114,7 @@ def test_a_read_of_one_does_not_mend_a_damaged_row() -> None:
     assert cluster.tables[N1].known(KEY).values == cluster.tables[N3].known(KEY).values == [b"v"]
 
 
-def test_what_was_under_way_when_its_row_was_damaged_is_not_taken_for_replaced() -> None:
+def test_a_write_in_flight_when_its_row_was_damaged_does_not_look_replaced() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v")
     under_way, cluster.in_flight = cluster.in_flight, []
@@ -131,7 +131,7 @@ def test_what_was_under_way_when_its_row_was_damaged_is_not_taken_for_replaced()
     assert cluster.found(read).values == [b"v"]
 
 
-def test_a_damaged_row_promises_nothing() -> None:
+def test_a_damaged_row_is_not_acknowledged() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v")
     cluster.settle()
@@ -147,11 +147,13 @@ def test_a_damaged_row_promises_nothing() -> None:
 @pytest.mark.parametrize(
     ("replicas", "w", "others"), [(3, 2, 2), (3, 3, 2), (3, 1, 2), (5, 3, 3), (1, 1, 0), (5, 4, 3), (5, 2, 4)]
 )
-def test_how_many_others_know_all_that_was_acknowledged(replicas: int, w: int, others: int) -> None:
+def test_the_number_of_other_replicas_that_together_have_all_acknowledged_writes(
+    replicas: int, w: int, others: int
+) -> None:
     assert other_replicas_needed(replicas, w) == others
 
 
-def test_answers_to_nobody_are_ignored() -> None:
+def test_unsolicited_responses_are_ignored() -> None:
     cluster = LeaderlessCluster()
     for message in (Stored(5), Fetched(5, [b""])):
         cluster.in_flight.append((N2, N1, message))
@@ -160,7 +162,7 @@ def test_answers_to_nobody_are_ignored() -> None:
     assert not cluster.answers and not cluster.tables[N1].rows
 
 
-def test_two_who_lost_the_same_row_do_not_wait_for_each_other() -> None:
+def test_two_replicas_with_the_same_damaged_row_do_not_wait_for_each_other() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v")
     cluster.settle()
@@ -200,7 +202,7 @@ def test_a_page_does_not_wait_for_a_replica_that_is_silent() -> None:
     assert isinstance(answer, PageDone) and len(answer.records) == 1 and answer.answered == 2
 
 
-def test_a_page_for_a_client_is_not_told_by_who_has_a_damaged_row() -> None:
+def test_a_replica_with_a_damaged_row_serves_no_page_to_a_client() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v")
     cluster.settle()
@@ -210,7 +212,7 @@ def test_a_page_for_a_client_is_not_told_by_who_has_a_damaged_row() -> None:
     assert page not in cluster.answers
 
 
-def test_a_row_that_is_damaged_while_a_lost_disk_is_filled_again_is_mended() -> None:
+def test_a_row_that_is_damaged_during_a_rebuild_is_repaired() -> None:
     cluster = LeaderlessCluster()
     for key in (KEY, b"other"):
         cluster.write(N2, key, b"v", needed=3)

@@ -1,4 +1,4 @@
-"""When replicas are compared, what silence and nonsense lead to, and that everybody converges."""
+"""When replicas are compared, the handling of missing and invalid responses, and convergence."""
 
 from random import Random
 
@@ -39,7 +39,7 @@ from tests.wire.messages import LEADERLESS
 
 @settings(max_examples=15)
 @given(seed=st.integers(0, 1 << 30), count=st.integers(2, 5))
-def test_everybody_converges_on_schedule(seed: int, count: int) -> None:
+def test_all_replicas_converge_on_schedule(seed: int, count: int) -> None:
     cluster = ExchangeCluster(count, seed, loss=0.1, doubling=0.1, lateness=0.1, interval_ms=3_000, retry_ms=1_000)
     for position, name in enumerate(cluster.names):
         cluster.fill([name], {key(i): versions_of(position + 1, i + 1) for i in range(position, 100, 3)})
@@ -51,7 +51,7 @@ def test_everybody_converges_on_schedule(seed: int, count: int) -> None:
 
 
 def test_without_loss_nothing_is_repaired_twice() -> None:
-    """Five replicas on their schedules: exchanges do not overlap, so that nobody is sent what another just sent."""
+    """Five replicas on their schedules: exchanges do not overlap, so no replica gets a record twice."""
     for seed in range(10):
         cluster = ExchangeCluster(5, seed, interval_ms=500)
         for position, name in enumerate(cluster.names):
@@ -61,7 +61,7 @@ def test_without_loss_nothing_is_repaired_twice() -> None:
         assert sum(each.counts.false_repairs for each in cluster.exchangers.values()) == 0
 
 
-def test_who_lost_its_disk_knows_when_it_has_everything() -> None:
+def test_a_wiped_replica_detects_when_it_is_complete() -> None:
     cluster = filled(300, count=3, interval_ms=10_000_000)
     cluster.fill([N1], {b"young": versions_of(2, 1, stamp_ms=START + 10_000)})
     wiped = Map()
@@ -95,7 +95,7 @@ def test_a_check_is_no_sync_but_an_equal_pair_is() -> None:
     assert not cluster.exchangers[N1].has_synced(Millis(cluster.now + 1))
 
 
-def test_a_question_is_repeated_and_then_given_up() -> None:
+def test_a_request_is_repeated_and_then_given_up() -> None:
     cluster = filled(10, loss=1.0)
     (outcome,) = cluster.request_exchanges()
     assert outcome.failed == "n2 does not answer"
@@ -107,7 +107,7 @@ def test_a_question_is_repeated_and_then_given_up() -> None:
     assert cluster.exchangers[N1].counts.exchanges == 1
 
 
-def test_a_peer_that_is_down_is_not_asked() -> None:
+def test_a_peer_that_is_down_gets_no_requests() -> None:
     cluster = filled(10)
     exchanger = cluster.exchangers[N1]
     cluster.execute_effects(N1, exchanger.on_peer_down(cluster.instant, N2))
@@ -119,7 +119,7 @@ def test_a_peer_that_is_down_is_not_asked() -> None:
     assert exchanger.counts.exchanges == 1
 
 
-def test_going_down_ends_what_is_under_way() -> None:
+def test_a_peer_that_goes_down_ends_its_exchange() -> None:
     cluster = filled(10)
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 5))
     cluster.execute_effects(N1, cluster.exchangers[N1].on_peer_down(cluster.instant, N2))
@@ -138,7 +138,7 @@ def test_one_exchange_at_a_time() -> None:
     assert sum(each.counts.false_repairs for each in cluster.exchangers.values()) == 0
 
 
-def test_strangers_are_not_answered() -> None:
+def test_unknown_nodes_are_not_answered() -> None:
     cluster = filled(10)
     assert cluster.exchangers[N2].on_message(cluster.instant, NodeId("n9"), CompareTrees(1, 10, 0)).send == []
 
@@ -156,10 +156,8 @@ BAD_ANSWERS = [
 
 
 @pytest.mark.parametrize(("nth", "bad", "failed"), BAD_ANSWERS)
-def test_an_answer_that_makes_no_sense_harms_nobody(
-    nth: int, bad: TreesCompared | HashesFetched | Pulled, failed: str
-) -> None:
-    """The nth answer is replaced: the exchange fails or goes on, and the next one mends everything."""
+def test_an_invalid_response_does_no_harm(nth: int, bad: TreesCompared | HashesFetched | Pulled, failed: str) -> None:
+    """The nth response is replaced: the exchange fails or continues, and the next one repairs everything."""
     cluster = filled(10)
     cluster.fill([N1], {b"a": versions_of(2, 1), key(1): versions_of(2, 2)})
     cluster.fill([N2], {key(1): versions_of(3, 2)})
@@ -180,7 +178,7 @@ def test_an_answer_that_makes_no_sense_harms_nobody(
     assert not cluster.in_flight
 
 
-def test_a_listing_that_does_not_go_on_is_not_waited_for() -> None:
+def test_a_listing_that_makes_no_progress_ends_the_exchange() -> None:
     cluster = filled(10, page_keys=3)
     cluster.fill([N1], {b"a": versions_of(2, 1)})
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
@@ -192,7 +190,7 @@ def test_a_listing_that_does_not_go_on_is_not_waited_for() -> None:
     assert "a listing from" in cluster.outcomes[0][1].failed
 
 
-def test_only_who_was_asked_can_answer() -> None:
+def test_only_the_queried_peer_can_respond() -> None:
     cluster = filled(10, count=3)
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
     _, _, _, to, question = cluster.in_flight.pop()
@@ -207,14 +205,14 @@ def test_only_who_was_asked_can_answer() -> None:
     assert [outcome.peer for _, outcome in cluster.outcomes] == [N2]
 
 
-def test_a_demand_that_waits_ends_when_its_peer_goes_down() -> None:
+def test_a_requested_exchange_that_waits_ends_when_its_peer_goes_down() -> None:
     cluster = filled(10, count=3)
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
     cluster.execute_effects(N1, cluster.exchangers[N1].on_peer_down(cluster.instant, N3))
     assert [(outcome.peer, outcome.failed) for _, outcome in cluster.outcomes] == [(N3, "n3 is down")]
 
 
-def test_losing_the_disk_forgets_who_was_matched() -> None:
+def test_a_lost_disk_resets_the_matched_peers() -> None:
     cluster = filled(10)
     cluster.request_exchanges()
     assert cluster.exchangers[N1].has_synced(Millis(0))
@@ -222,15 +220,15 @@ def test_losing_the_disk_forgets_who_was_matched() -> None:
     assert not cluster.exchangers[N1].has_synced(Millis(0))
 
 
-def test_looking_at_keys_is_throttled_too() -> None:
-    """A thousand keys are looked at for one that differs: as many as a hundred that are sent."""
+def test_scanning_keys_is_throttled_too() -> None:
+    """A thousand keys are scanned for one that differs, which costs as much as sending a hundred."""
     cluster = filled(1_000, keys_per_s=100, page_keys=100)
     cluster.fill([N2], {key(5): versions_of(2, 1)})
     cluster.request_exchanges()
     assert 1_000 < cluster.now < 2_500
 
 
-def test_what_others_do_delays_a_question() -> None:
+def test_the_work_of_other_replicas_delays_a_request() -> None:
     """The throttle is that of all replicas of a node."""
     cluster = filled(10)
     cluster.exchangers[N1]._throttle.charge(Millis(0), 0, cluster.settings.bytes_per_s * 7)
@@ -238,7 +236,7 @@ def test_what_others_do_delays_a_question() -> None:
     assert 7_000 <= cluster.now < 7_100
 
 
-def test_an_answer_that_was_not_asked_for_is_ignored() -> None:
+def test_an_unsolicited_response_is_ignored() -> None:
     cluster = filled(10)
     for answer in (TreesCompared(7, 10), Pulled(7, [b"x"]), Repaired(7, 1), LeavesListed(7, [b"k"], [1], b"")):
         assert cluster.exchangers[N1].on_message(cluster.instant, N2, answer).send == []
@@ -276,7 +274,7 @@ def test_exchanges_are_spread_and_repeated() -> None:
     assert cluster.exchangers[N2].counts.exchanges == 0, "of a pair, the smaller name asks"
 
 
-def test_an_exchanger_alone_has_nothing_to_do() -> None:
+def test_a_single_replica_has_no_exchanges() -> None:
     settings_, now = ExchangeSettings(), Instant(Millis(0), Millis(0))
     alone = ExchangeScheduler(N1, [], Map(), settings_, Throttle(settings_), Random(0), now)
     assert alone.wake_at is None
@@ -289,7 +287,7 @@ def test_sizes_grow_with_what_is_in_a_message(message: CompareTrees | FetchHashe
     assert size_of(message) >= 16
 
 
-def test_it_tells_what_it_did() -> None:
+def test_the_scheduler_counts_its_work() -> None:
     cluster = filled(10)
     cluster.fill([N2], {b"new": versions_of(2, 1)})
     cluster.request_exchanges()
@@ -313,7 +311,7 @@ def test_a_tree_that_does_not_count_everything_yet_is_not_compared() -> None:
 
 
 @pytest.mark.parametrize("broken", [N1, N2])
-def test_a_tree_that_is_made_anew_ends_what_is_under_way(broken: NodeId) -> None:
+def test_a_rebuilt_tree_ends_the_exchange_in_progress(broken: NodeId) -> None:
     cluster = filled(10)
     cluster.fill([N2], {b"new": versions_of(2, 1)})
     cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))

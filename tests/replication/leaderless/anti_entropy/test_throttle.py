@@ -1,4 +1,4 @@
-"""Settings that make no sense are refused by name, and work is spread as they say."""
+"""Invalid settings are refused by name, and the throttle spreads work as configured."""
 
 import doctest
 
@@ -19,16 +19,16 @@ BAD = [
 
 
 @pytest.mark.parametrize(("changed", "wrong"), BAD)
-def test_a_setting_that_makes_no_sense_is_named(changed: dict[str, int], wrong: str) -> None:
+def test_an_invalid_setting_is_named(changed: dict[str, int], wrong: str) -> None:
     with pytest.raises(ConfigError, match=wrong):
         ExchangeSettings(**changed)  # type: ignore[arg-type]
 
 
-def test_not_to_wait_at_all_is_allowed() -> None:
+def test_a_delay_of_zero_is_allowed() -> None:
     assert ExchangeSettings(settle_ms=Millis(0)).settle_ms == 0
 
 
-def test_whatever_takes_longer_decides() -> None:
+def test_the_slower_limit_decides() -> None:
     throttle = Throttle(ExchangeSettings(keys_per_s=1_000, bytes_per_s=1_000))
     throttle.charge(Millis(0), keys=10, nbytes=20)
     assert throttle.free_at == 20
@@ -42,5 +42,5 @@ def test_idle_time_is_not_saved_up() -> None:
     assert throttle.free_at == 1_000_010
 
 
-def test_its_examples() -> None:
+def test_examples_in_docstrings_are_true() -> None:
     assert doctest.testmod(pace).failed == 0

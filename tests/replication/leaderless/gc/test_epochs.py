@@ -1,4 +1,4 @@
-"""Rounds: votes are cast once, count when they are on disk, and what is older than a round carried out is dropped."""
+"""Rounds: votes are cast once and count when they are on disk; records older than a completed round are dropped."""
 
 from kvstore.core.ids import Index
 from kvstore.replication.leaderless.tombstone_gc import GcEpochs
@@ -28,7 +28,7 @@ def test_records_pass_as_read_after_a_vote_once_that_is_on_disk() -> None:
     assert rounds.tag == 6
 
 
-def test_what_is_older_than_a_round_carried_out_is_dropped() -> None:
+def test_records_older_than_a_completed_round_are_dropped() -> None:
     rounds = GcEpochs(2, 0, needs_floor=False)
     assert rounds.accepts(0)
     rounds.complete_round(2)
@@ -40,7 +40,7 @@ def test_what_is_older_than_a_round_carried_out_is_dropped() -> None:
     assert (rounds.voted, rounds.collected) == (7, 7)
 
 
-def test_without_its_floor_a_replica_takes_nothing() -> None:
+def test_a_replica_without_its_floor_accepts_nothing() -> None:
     rounds = GcEpochs(0, 0, needs_floor=True)
     assert not rounds.accepts(0) and not rounds.accepts(9)
     rounds.set_floor(5)

@@ -1,4 +1,4 @@
-"""Tombstones are forgotten when all agree, and nothing older comes back after that."""
+"""Tombstones are collected when all replicas agree, and nothing older comes back after that."""
 
 import pytest
 
@@ -18,7 +18,7 @@ AFTER_MS = 2_000
 
 
 def deleted(fallback_nodes: int = 0) -> LeaderlessCluster:
-    """Everybody has the tombstone of KEY."""
+    """All replicas have the tombstone of KEY."""
     cluster = LeaderlessCluster(3, fallback_nodes=fallback_nodes, collect_after_ms=AFTER_MS)
     cluster.write(N1, KEY, b"old")
     cluster.settle()
@@ -44,7 +44,7 @@ def why(cluster: LeaderlessCluster, at: NodeId = N1, key: bytes = KEY) -> Tombst
 # ── what should happen ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_a_tombstone_is_forgotten_by_all_after_its_time() -> None:
+def test_a_tombstone_is_collected_by_all_after_its_time() -> None:
     cluster = deleted()
     cluster.run(AFTER_MS - 500)
     assert who_has_it(cluster) == [N1, N2, N3]
@@ -53,7 +53,7 @@ def test_a_tombstone_is_forgotten_by_all_after_its_time() -> None:
     assert cluster.replicas[N1].tombstone_collector.collected == 1
 
 
-def test_it_stays_forgotten_after_a_restart() -> None:
+def test_a_tombstone_stays_collected_after_a_restart() -> None:
     cluster = deleted()
     cluster.run(AFTER_MS + 500)
     for name in cluster.names:
@@ -64,7 +64,7 @@ def test_it_stays_forgotten_after_a_restart() -> None:
     assert {(replica.gc_epochs.voted, replica.gc_epochs.collected) for replica in cluster.replicas.values()} == {(1, 1)}
 
 
-def test_the_collector_finds_what_died_before_it_started() -> None:
+def test_the_collector_finds_tombstones_from_before_its_start() -> None:
     cluster = deleted()
     for name in cluster.names:
         cluster.crash(name)
@@ -75,7 +75,7 @@ def test_the_collector_finds_what_died_before_it_started() -> None:
 
 
 def test_many_values_that_expire_late_do_not_keep_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There are more than the collector keeps in mind; in the end it finds them all."""
+    """There are more than the collector keeps in memory; in the end it finds them all."""
     monkeypatch.setattr(tombstones, "TOMBSTONES_MAX", 8)
     late, table = WALL + 100_000, MemoryTable()
     found = tombstones.Tombstones(table, Millis(0))
@@ -115,7 +115,7 @@ def test_the_key_can_be_written_again() -> None:
 
 
 @pytest.mark.parametrize("missing", [N2, N3])
-def test_nobody_forgets_while_one_is_down(missing: NodeId) -> None:
+def test_nothing_is_collected_while_a_replica_is_down(missing: NodeId) -> None:
     cluster = deleted()
     cluster.crash(missing)
     cluster.run(AFTER_MS + 8_000)
@@ -125,7 +125,7 @@ def test_nobody_forgets_while_one_is_down(missing: NodeId) -> None:
     assert who_has_it(cluster) == []
 
 
-def test_who_knows_something_else_keeps_the_others_from_forgetting() -> None:
+def test_a_replica_with_another_record_prevents_the_collection() -> None:
     cluster = deleted()
     cluster.write(N3, KEY, b"beside", needed=1)
     cluster.in_flight.clear()  # the others do not hear of it for a while
@@ -140,7 +140,7 @@ def test_who_knows_something_else_keeps_the_others_from_forgetting() -> None:
 # ── nothing comes back ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_an_old_value_that_arrives_late_is_not_taken() -> None:
+def test_an_old_value_that_arrives_late_is_not_accepted() -> None:
     cluster = LeaderlessCluster(3, collect_after_ms=AFTER_MS)
     cluster.write(N1, KEY, b"old")
     late = [each for each in cluster.in_flight if each[1] == N3]
@@ -153,7 +153,7 @@ def test_an_old_value_that_arrives_late_is_not_taken() -> None:
     assert who_has_it(cluster) == []
 
 
-def test_a_vote_that_a_crash_took_back_does_not_make_records_new() -> None:
+def test_a_vote_that_was_lost_in_a_crash_does_not_make_records_new() -> None:
     cluster = deleted()
     replica = cluster.replicas[N2]
     cluster.handle_event(N2, Received(N1, Propose(5, 9, [], [])))
@@ -162,7 +162,7 @@ def test_a_vote_that_a_crash_took_back_does_not_make_records_new() -> None:
     assert replica.gc_epochs.tag == 9
 
 
-def test_a_replica_that_lost_its_disk_takes_nothing_before_it_has_a_floor() -> None:
+def test_a_replica_that_lost_its_disk_accepts_nothing_before_it_has_a_floor() -> None:
     cluster = deleted()
     cluster.run(AFTER_MS + 500)
     cluster.wipe(N3)
@@ -208,7 +208,7 @@ def test_a_round_in_which_a_lost_disk_has_voted_is_not_decided() -> None:
     assert not [each for each in cluster.in_flight if isinstance(each[2], Collect)]
 
 
-def test_what_came_after_the_vote_stays() -> None:
+def test_a_write_after_the_vote_stays() -> None:
     cluster = deleted()
     cluster.now += AFTER_MS
     cluster.handle_event(N1, TimePassed())
@@ -227,8 +227,8 @@ def test_what_came_after_the_vote_stays() -> None:
     assert cluster.found(read).values == [b"new"]
 
 
-def test_a_write_that_waits_is_sent_again_as_it_is_by_then() -> None:
-    """Its first message is lost; when the next one leaves, what it said is deleted and forgotten."""
+def test_a_waiting_write_is_resent_with_the_current_record() -> None:
+    """Its first message is lost; when the next one is sent, its value is deleted and collected."""
     cluster = LeaderlessCluster(3, collect_after_ms=0)
     cluster.write(N1, KEY, b"old", needed=3)
     storing = next(iter(cluster.replicas[N1].write_replicator._open.values()))
@@ -241,7 +241,7 @@ def test_a_write_that_waits_is_sent_again_as_it_is_by_then() -> None:
     assert (storing.tag, storing.records) == (7, [])
 
 
-def test_what_cannot_be_read_anew_is_sent_again_as_old_as_it_is() -> None:
+def test_a_record_that_cannot_be_read_again_is_resent_with_its_old_tag() -> None:
     cluster = LeaderlessCluster(3)
     cluster.write(N1, KEY, b"old", needed=3)
     storing = next(iter(cluster.replicas[N1].write_replicator._open.values()))
@@ -253,14 +253,14 @@ def test_what_cannot_be_read_anew_is_sent_again_as_old_as_it_is() -> None:
 
 
 def pass_on(cluster: LeaderlessCluster, sender: NodeId, to: NodeId, kind: type[Message]) -> None:
-    """Deliver what one told the other, and nothing else."""
+    """Deliver the messages from one replica to another, and no others."""
     cluster.sync(sender)
     cluster.deliver(
         next(i for i, each in enumerate(cluster.in_flight) if each[:2] == (sender, to) and isinstance(each[2], kind))
     )
 
 
-def test_a_read_beside_a_damaged_row_believes_nobody_who_is_older_than_our_vote() -> None:
+def test_a_read_beside_a_damaged_row_ignores_records_older_than_the_own_vote() -> None:
     cluster = LeaderlessCluster(3, collect_after_ms=AFTER_MS)
     cluster.write(N1, KEY, b"old")
     cluster.settle()
@@ -287,8 +287,8 @@ def test_a_read_beside_a_damaged_row_believes_nobody_who_is_older_than_our_vote(
     assert cluster.found(read).values == []
 
 
-def test_a_read_forgets_what_it_heard_before_a_round() -> None:
-    """One that asked before the delete, and concludes after all is forgotten, must not find the old value."""
+def test_a_read_drops_responses_from_before_a_round() -> None:
+    """A read that began before the delete, and ends after the collection, must not find the old value."""
     cluster = LeaderlessCluster(3, collect_after_ms=0)
     cluster.write(N1, KEY, b"old")
     cluster.settle()
@@ -310,7 +310,7 @@ def test_a_read_forgets_what_it_heard_before_a_round() -> None:
 # ── hints ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_nobody_forgets_while_a_stand_in_keeps_hints() -> None:
+def test_nothing_is_collected_while_a_fallback_node_keeps_hints() -> None:
     cluster = LeaderlessCluster(3, fallback_nodes=2, collect_after_ms=AFTER_MS)
     cluster.crash(N3)
     cluster.write(N1, b"other", b"v", needed=3, sloppy=True)
@@ -324,8 +324,8 @@ def test_nobody_forgets_while_a_stand_in_keeps_hints() -> None:
     assert who_has_it(cluster) == []
 
 
-def test_a_stand_in_is_told_nothing_older_than_our_last_vote() -> None:
-    """The owner may have carried that round out, and would drop the hint: nobody would have it but us."""
+def test_a_fallback_node_is_sent_nothing_older_than_the_last_vote() -> None:
+    """The owner may have completed that round, and would drop the hint: only the coordinator would have the write."""
     cluster = LeaderlessCluster(3, fallback_nodes=1)
     early = cluster.write(N2, b"early", b"v", needed=3, sloppy=True)
     cluster.drop(to=N3)
@@ -340,7 +340,7 @@ def test_a_stand_in_is_told_nothing_older_than_our_last_vote() -> None:
     assert [hint.tag for hint in cluster.fallback_nodes[N4]._hints[N3].values()] == [9, 9]
 
 
-def test_who_cannot_return_a_hint_still_owes_it() -> None:
+def test_a_fallback_node_keeps_a_hint_that_it_cannot_return() -> None:
     cluster = LeaderlessCluster(3, fallback_nodes=1)
     cluster.crash(N3)
     cluster.write(N1, KEY, b"v")
@@ -353,7 +353,7 @@ def test_who_cannot_return_a_hint_still_owes_it() -> None:
 # ── asking why ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def test_why_names_who_keeps_the_others_from_forgetting() -> None:
+def test_why_not_gc_names_the_replica_that_prevents_the_collection() -> None:
     cluster = deleted(fallback_nodes=1)
     cluster.crash(N2)
     answer = why(cluster)
@@ -367,7 +367,7 @@ def test_why_names_who_keeps_the_others_from_forgetting() -> None:
     assert answer.objections == {N4: "is down, and may keep hints"}
 
 
-def test_who_asks_why_has_it_forgotten_at_once_if_nothing_speaks_against_it() -> None:
+def test_why_not_gc_collects_at_once_if_nothing_prevents_it() -> None:
     cluster = deleted()
     answer = why(cluster)
     assert answer == TombstoneKept(is_deleted=True, is_known=True, objections={})
@@ -375,7 +375,7 @@ def test_who_asks_why_has_it_forgotten_at_once_if_nothing_speaks_against_it() ->
     assert why(cluster) == TombstoneKept(is_deleted=False, is_known=False, objections={})
 
 
-def test_why_of_a_key_that_is_written_meanwhile() -> None:
+def test_why_not_gc_of_a_key_that_is_written_meanwhile() -> None:
     cluster = deleted()
     cluster.handles += 1
     requested = cluster.handles
@@ -387,14 +387,14 @@ def test_why_of_a_key_that_is_written_meanwhile() -> None:
     assert isinstance(answer, TombstoneKept) and answer.objections
 
 
-def test_why_of_a_key_that_has_a_value() -> None:
+def test_why_not_gc_of_a_key_that_has_a_value() -> None:
     cluster = LeaderlessCluster(3)
     cluster.write(N1, KEY, b"v")
     cluster.settle()
     assert why(cluster) == TombstoneKept(is_deleted=False, is_known=True, objections={})
 
 
-def test_only_the_collector_can_say_why() -> None:
+def test_only_the_collector_answers_why_not_gc() -> None:
     answer = why(deleted(), N2)
     assert isinstance(answer, Refused)
     assert isinstance(answer.error, InvalidRequest)

@@ -1,4 +1,4 @@
-"""Sloppy quorums: whom a coordinator asks to keep hints, what counts, and what happens when they cannot."""
+"""Sloppy quorums: the choice of fallback nodes, which hints count, and what happens when they are refused."""
 
 import pytest
 
@@ -19,7 +19,7 @@ def five(**more: object) -> LeaderlessCluster:
 
 
 def stores(cluster: LeaderlessCluster) -> list[tuple[NodeId, NodeId]]:
-    """Who is asked to keep what for whom."""
+    """Return which fallback node is requested to keep which hints for which replica."""
     return [(to, message.owner) for _, to, message in cluster.in_flight if isinstance(message, Store)]
 
 
@@ -37,7 +37,7 @@ def test_the_order_begins_after_the_last_replica() -> None:
     assert fallback_nodes_of(nodes, [N1, N2, N3, N4, N5]) == ()
 
 
-def test_each_missing_replica_has_one_stand_in_and_nobody_two() -> None:
+def test_each_missing_replica_has_one_fallback_node_and_no_node_stands_for_two() -> None:
     cluster = five()
     cluster.crash(N2)
     cluster.crash(N3)
@@ -64,7 +64,7 @@ def test_replicas_that_are_enough_are_not_sloppy() -> None:
 
 
 @pytest.mark.parametrize("needed", [2, 3])
-def test_a_strict_write_never_counts_a_stand_in(needed: int) -> None:
+def test_a_strict_write_never_counts_a_fallback_node(needed: int) -> None:
     cluster = five()
     cluster.crash(N2)
     cluster.crash(N3)
@@ -74,7 +74,7 @@ def test_a_strict_write_never_counts_a_stand_in(needed: int) -> None:
     assert not cluster.in_flight, "nobody was asked"
 
 
-def test_a_strict_write_under_way_does_not_count_hints_for_those_that_die() -> None:
+def test_a_strict_write_in_flight_does_not_count_hints_for_replicas_that_die() -> None:
     cluster = five()
     handle = cluster.write(N1, b"k", b"v", needed=2)
     cluster.crash(N2)
@@ -86,7 +86,7 @@ def test_a_strict_write_under_way_does_not_count_hints_for_those_that_die() -> N
     assert cluster.replicas[N1].hints.count(N2) == cluster.replicas[N1].hints.count(N3) == 1
 
 
-def test_a_strict_write_that_travels_with_a_sloppy_one_counts_replicas_only() -> None:
+def test_a_strict_write_in_a_message_with_a_sloppy_one_counts_replicas_only() -> None:
     cluster = five()
     strict, sloppy = (
         WriteRequested(
@@ -104,7 +104,7 @@ def test_a_strict_write_that_travels_with_a_sloppy_one_counts_replicas_only() ->
     assert isinstance(error, QuorumNotMet) and (error.facts["got"], error.facts["replicas"]) == (1, "n1")
 
 
-def test_a_sloppy_write_under_way_finds_stand_ins_for_those_that_die() -> None:
+def test_a_sloppy_write_in_flight_finds_fallback_nodes_for_replicas_that_die() -> None:
     cluster = five()
     handle = cluster.write(N1, b"k", b"v", needed=2, sloppy=True)
     cluster.crash(N2)
@@ -113,7 +113,7 @@ def test_a_sloppy_write_under_way_finds_stand_ins_for_those_that_die() -> None:
     assert cluster.wrote(handle).sloppy and cluster.wrote(handle).on_disk >= 2
 
 
-def test_another_one_stands_in_for_a_stand_in_that_dies() -> None:
+def test_a_fallback_node_that_dies_is_replaced() -> None:
     cluster = five()
     cluster.crash(N2)
     cluster.crash(N3)
@@ -127,7 +127,7 @@ def test_another_one_stands_in_for_a_stand_in_that_dies() -> None:
     assert cluster.wrote(handle).sloppy and cluster.fallback_nodes[N5].count(N2) == 1
 
 
-def test_with_too_few_nodes_left_it_is_said_who_is_there() -> None:
+def test_with_too_few_nodes_left_the_reachable_ones_are_named() -> None:
     cluster = five()
     for name in (N2, N3, N4):
         cluster.crash(name)
@@ -147,7 +147,7 @@ def test_a_lost_hint_is_sent_again() -> None:
     assert cluster.wrote(handle).sloppy
 
 
-def test_a_full_stand_in_refuses_and_another_one_is_asked() -> None:
+def test_a_full_fallback_node_refuses_and_another_one_is_used() -> None:
     cluster = five(guest_hints_max=1)
     cluster.crash(N3)
     cluster.write(N1, b"a", b"v", needed=3, sloppy=True)
@@ -164,7 +164,7 @@ def test_a_full_stand_in_refuses_and_another_one_is_asked() -> None:
     assert isinstance(error_of(cluster, fourth), QuorumNotMet)
 
 
-def test_a_replica_keeps_no_hints_for_others_and_says_why() -> None:
+def test_a_replica_refuses_hints_for_others_with_a_reason() -> None:
     cluster = five()
     cluster.write(N1, b"k", b"v")
     (store,) = [message for _, to, message in cluster.in_flight if to == N2 and isinstance(message, Store)]
@@ -176,8 +176,8 @@ def test_a_replica_keeps_no_hints_for_others_and_says_why() -> None:
     assert not cluster.tables[N2].rows
 
 
-def test_hints_are_returned_by_whoever_keeps_them() -> None:
-    """Also when the coordinator that had them in mind is gone."""
+def test_hints_are_returned_by_the_node_that_keeps_them() -> None:
+    """Also when the coordinator is gone, with the hints in its memory."""
     cluster = five()
     cluster.crash(N3)
     for number in range(30):

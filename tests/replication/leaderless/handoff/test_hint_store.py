@@ -1,4 +1,4 @@
-"""A guest keeps hints on its disk, for each owner apart and within its budget, and returns them."""
+"""A fallback node keeps hints on its disk, separately for each owner and within its budget, and returns them."""
 
 from random import Random
 
@@ -28,7 +28,7 @@ def versions_of(actor: int, counter: int, value: bytes = b"v", stamp: int = 0) -
 
 
 class HintStoreHarness:
-    """One guest with a disk that holds what is synced."""
+    """One hint store with a disk that holds what is synced."""
 
     def __init__(self, records_max: int = 1_000, bytes_max: int = 64 << 20, keys_per_s: int = 1_000_000) -> None:
         self.budget = HintBudget(records_max, bytes_max)
@@ -71,12 +71,12 @@ class HintStoreHarness:
         return [key for key, _ in store.records], self.handle_event(Received(owner, Stored(store.id)))
 
 
-def test_a_hint_is_promised_on_the_strength_of_the_log() -> None:
+def test_a_hint_is_acknowledged_when_it_is_in_the_log() -> None:
     out = HintStoreHarness().store(b"k")
     assert len(out.append) == 1 and out.send_after_fsync == [(N1, Stored(77))] and not out.send
 
 
-def test_hints_are_returned_in_parts_one_after_the_other_and_then_the_guest_is_done() -> None:
+def test_hints_are_returned_in_parts_one_after_the_other_and_then_the_store_is_done() -> None:
     harness = HintStoreHarness()
     keys = [b"k%02d" % number for number in range(25)]
     for key in keys:
@@ -104,14 +104,14 @@ def test_records_of_a_key_are_merged_for_each_owner_apart() -> None:
     assert harness.guest.count(N2) == 1
 
 
-def test_the_same_hint_again_is_promised_and_not_logged() -> None:
+def test_a_repeated_hint_is_acknowledged_and_not_logged() -> None:
     harness = HintStoreHarness()
     harness.store(b"k")
     out = harness.store(b"k")
     assert not out.append and out.send_after_fsync == [(N1, Stored(77))]
 
 
-def test_what_changed_on_the_way_is_returned_once_more() -> None:
+def test_a_hint_that_changed_in_flight_is_returned_once_more() -> None:
     harness = HintStoreHarness()
     harness.store(b"k")
     out = harness.handle_event(PeerUp(N3))
@@ -158,7 +158,7 @@ def test_hints_return_no_faster_than_the_throttle_allows() -> None:
     assert harness.now - began_at >= 2_000, "30 hints, 10 a second, in parts of 10"
 
 
-def test_what_does_not_fit_is_refused_and_counted() -> None:
+def test_hints_over_the_limit_are_refused_and_counted() -> None:
     harness = HintStoreHarness(records_max=2)
     harness.store(b"a", b"b")
     out = harness.store(b"c", b"d", b"e")
@@ -197,7 +197,7 @@ def test_damaged_hints_are_refused() -> None:
     assert isinstance(refusal, NotStored) and "damaged" in refusal.why
 
 
-def test_a_guest_answers_no_reads() -> None:
+def test_a_hint_store_answers_no_reads() -> None:
     harness = HintStoreHarness()
     harness.store(b"k")
     out = harness.handle_event(Received(N1, Fetch(5, [b"k"])))
@@ -217,12 +217,12 @@ def test_hints_are_there_after_a_restart_and_no_more_count_than_before() -> None
     assert harness.handle_event(PeerUp(N3)).send
 
 
-def test_a_damaged_log_is_told() -> None:
+def test_a_damaged_log_is_reported() -> None:
     with pytest.raises(Corruption):
         HintStoreHarness().guest.replay(Entry(LOG_TERM, Index(1), b"\x00"))
 
 
-def test_the_log_does_not_grow_with_writes_of_the_same_key_while_others_stay_away() -> None:
+def test_the_log_does_not_grow_with_writes_of_the_same_key_while_others_stay_down() -> None:
     harness = HintStoreHarness()
     harness.store(b"first", owner=N2)
     for number in range(300):
@@ -235,8 +235,8 @@ def test_the_log_does_not_grow_with_writes_of_the_same_key_while_others_stay_awa
     assert harness.guest.count(N2) == harness.guest.count(N3) == 1
 
 
-def test_nothing_is_let_go_that_is_not_elsewhere_on_the_disk() -> None:
-    """Random hints, returns and restarts: what is on the disk is what the guest knows."""
+def test_no_entry_is_compacted_unless_its_hint_is_elsewhere_on_the_disk() -> None:
+    """After random hints, returns and restarts, the disk has the hints that the store has in memory."""
     rng = Random(3)
     harness = HintStoreHarness()
     for step in range(400):
