@@ -439,13 +439,15 @@ def with_level(config: "RunConfig") -> "RunConfig":
     """In one run of two, the nodes read format level 2. This has a separate random stream.
 
     In some of these they do so only from a later time on, so that the partitions migrate. In most runs with a leader,
-    partitions are handed over at random.
+    partitions are handed over at random, and many calls span partitions.
     """
     rng = Random(f"{config.seed}/format level")
     if rng.choice((format_levels.FIRST_LEVEL, GROUPS_LEVEL)) == format_levels.FIRST_LEVEL:
         return replace(config, newest_level=format_levels.FIRST_LEVEL)
     upgrade_ms = rng.choice((0, 0, rng.randrange(1, 10_000)))
     pause_ms = rng.choice((0, 100, 500, 2_000)) if config.keyspace.mode == "leader" else 0
+    if config.keyspace.mode == "leader" and config.keyspace.partitions > 1 and config.load.mix and rng.random() < 0.7:
+        config = replace(config, load=replace(config.load, mix=(*config.load.mix, ("many", 12))))
     return replace(config, newest_level=GROUPS_LEVEL, upgrade_ms=upgrade_ms, hand_over_pause_ms=pause_ms)
 
 
