@@ -309,3 +309,32 @@ def test_every_node_stores_a_part_of_a_keyspace(nodes: int, replicas: int, group
     assert set(load) == set(cluster.names)
     for first, second in zip(cluster.names, cluster.names[3:], strict=False):  # of one zone
         assert abs(load[first] - load[second]) <= 2
+
+
+def test_the_rows_of_an_abandoned_snapshot_are_deleted(cluster: SteppedCluster) -> None:
+    leader = cluster.leader_of(KEYS[0])
+    away = next(name for name in cluster.names if name != leader)
+    group = group_of(cluster).group
+    cluster.crash(away)
+    cluster.run(2_000)
+    for _ in range(3):
+        put_all(cluster, b"value" * 20)
+    cluster.run(1_000)
+    send, chunks = cluster._send, []
+
+    def only_three_chunks(name, peer, messages):
+        found = [message for each, message in messages if each == group and isinstance(message, SnapshotChunk)]
+        chunks.extend(found)
+        if not found or len(chunks) <= 3:
+            send(name, peer, messages)
+
+    def data_ids():
+        return {key[1:5] for key, _ in cluster.engines[away].scan(b"v", b"w")}
+
+    cluster._send, before = only_three_chunks, data_ids()
+    cluster.start(away)
+    cluster.run(2_000)
+    assert data_ids() - before and cluster.nodes[away].groups.get(group).group_metadata.staging
+    cluster.crash(leader)
+    cluster.run(8_000)
+    assert data_ids() <= before and not cluster.nodes[away].groups.get(group).group_metadata.staging

@@ -25,6 +25,7 @@ from kvstore.replication.raft.effects import (
 )
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
+from kvstore.replication.raft.snapshot import drop_if_abandoned
 from kvstore.storage import entry_log, hard_state
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
@@ -275,7 +276,12 @@ class RaftGroup:
             put_metadata(out.batch, self.group, self.group_metadata)
 
     def reclaim(self, out: StepOutput, *, full: bool) -> None:
-        """Free space: on a full disk, cut the log as far as possible. Subclasses also delete outdated rows."""
+        """Free space: delete an abandoned snapshot, and on a full disk cut the log as far as possible. Subclasses also
+        delete outdated rows.
+        """
+        if drop_if_abandoned(self.raft):
+            self._discard_received(out.batch)
+            put_metadata(out.batch, self.group, self.group_metadata)
         if (full or self._is_log_needed) and self.state is not None and not self.state.is_flushing:
             self._compact(out, whole=full)
 
@@ -298,11 +304,16 @@ class RaftGroup:
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         if not chunk.cursor or not self.group_metadata.staging:
-            if self.group_metadata.staging:
-                self._snapshots.schedule_deletion(out.batch, self.group_metadata.staging)
+            self._discard_received(out.batch)
             self.group_metadata = self.group_metadata.with_staging(self._snapshots.new_data_id(), chunk.mark)
             put_metadata(out.batch, self.group, self.group_metadata)
         self._store_rows(out.batch, decode_part(chunk.data))
+
+    def _discard_received(self, batch: Batch) -> None:
+        """Delete the rows of a snapshot that was received in part. The caller has to store `group_metadata`."""
+        if self.group_metadata.staging:
+            self._snapshots.schedule_deletion(batch, self.group_metadata.staging)
+            self.group_metadata = self.group_metadata.with_staging(0)
 
     def _store_rows(self, batch: Batch, rows: list[tuple[bytes, bytes]]) -> None:
         """Store received rows of a snapshot."""

@@ -35,7 +35,6 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import PARTITION_KEY_BYTES
 from kvstore.placement.hand_over import MetadataView, Stage, partition_settings
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.group_metadata import GroupMetadata
@@ -406,13 +405,12 @@ class SharedGroup(PartitionGroup):
 
     # ── snapshots ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
-        if not chunk.cursor or not self.group_metadata.staging:
-            for row in self._received.values():
-                if row.data != NO_DATA:
-                    self._snapshots.schedule_deletion(out.batch, row.data)
-            self._received = {}
-        super()._store_chunk(out, chunk)
+    def _discard_received(self, batch: Batch) -> None:
+        for row in self._received.values():
+            if row.data != NO_DATA:
+                self._snapshots.schedule_deletion(batch, row.data)
+        self._received = {}
+        super()._discard_received(batch)
 
     def _store_rows(self, batch: Batch, rows: list[tuple[bytes, bytes]]) -> None:
         own = [row for row in rows if row[0][:1] != PARTITION]

@@ -136,6 +136,17 @@ class IncomingSnapshot:
         self.cursor = b""  # the next chunk's cursor
 
 
+def drop_if_abandoned(replica: "RaftReplica") -> bool:
+    """Drop a partly received snapshot whose leader is gone, or that the log has overtaken. Return whether it did."""
+    incoming = replica.incoming_snapshot
+    if incoming is None:
+        return False
+    if incoming.term == replica.term and (replica.damaged or replica.commit < incoming.mark.index):
+        return False
+    replica.incoming_snapshot = None
+    return True
+
+
 def snapshot_needed(replica: "RaftReplica") -> Index | None:
     """Return the least index of a snapshot that would repair the state: it must reach this log, or acknowledged
     entries would be lost.
