@@ -39,7 +39,7 @@ def _played(lines: list[str], runner: ScriptRunner) -> Iterator[str]:
             yield from output or ["(nothing happens)"]
             output = []
             for _ in takewhile(bool, rest):
-                pass  # what it said when the script was written
+                pass  # the output when the script was written
             yield ""
             continue
         if line.startswith("> "):

@@ -61,7 +61,7 @@ class Disk:
     voter_status: VoterStatus = VoterStatus.VOTER
     log_start: LogPosition = LOG_START
     entries: list[Entry] = field(default_factory=list)
-    state: Rows = ()  # the durable image of the state machine
+    state: Rows = ()  # the durable state of the state machine
     staging: list[Entry] = field(default_factory=list)
     queue: list[Effects] = field(default_factory=list)  # written, not synced
     synced: list[Effects] = field(default_factory=list)  # on disk, and the replica does not know yet
@@ -89,12 +89,12 @@ class Disk:
             mark = effects.install
             self.entries = [entry for entry in self.entries if entry.index > mark.index]
             self.state, self.log_start, self.staging = tuple(self.staging), mark, []
-            assert len(self.state) == mark.index, "the installed image is not whole"
+            assert len(self.state) == mark.index, "the installed snapshot is not whole"
 
     def _store(self, chunk: SnapshotChunk) -> None:
         if not chunk.cursor:
             self.staging = []
-        assert int(chunk.cursor or b"0") == len(self.staging), "a chunk is missing from the staging image"
+        assert int(chunk.cursor or b"0") == len(self.staging), "a chunk is missing from the staged snapshot"
         self.staging += _decode(chunk.data)
 
     @property
@@ -120,7 +120,7 @@ class Node:
         self.snapshots: dict[NodeId, tuple[LogPosition, Rows]] = {}  # opened for followers
         self.clock_rate = 1.0
         self.clock_offset = 0
-        self.holds_disk = False  # syncs only when told to
+        self.holds_disk = False  # syncs only on request
         self.reads: list[tuple[int, Index]] = []  # ready, waiting for the state machine
         self.answered: list[tuple[int, int]] = []  # (context, applied index at the answer)
         self.failed: list[int] = []
@@ -158,7 +158,7 @@ class RaftCluster:
     def __getitem__(self, name: str) -> RaftReplica:
         return self.nodes[NodeId(name)].alive
 
-    # --- lives ---
+    # --- processes ---
 
     def start(self, name: str) -> None:
         """Start a process from the state on its disk."""
@@ -318,12 +318,12 @@ class RaftCluster:
         self.observer.left(self, sender, to, message)
         self.in_flight.append(Envelope(sender, to, message))
 
-    def deliver(self, letter: Envelope) -> bool:
+    def deliver(self, envelope: Envelope) -> bool:
         """Deliver one message. Return False if it was lost because the link is cut or the node is down."""
-        self.in_flight.remove(letter)
-        if (letter.sender, letter.to) in self.cuts or self.nodes[letter.to].replica is None:
+        self.in_flight.remove(envelope)
+        if (envelope.sender, envelope.to) in self.cuts or self.nodes[envelope.to].replica is None:
             return False
-        self.step(letter.to, Received(letter.sender, letter.message))
+        self.step(envelope.to, Received(envelope.sender, envelope.message))
         return True
 
     def cut(self, *groups: Iterable[str]) -> None:
@@ -356,7 +356,7 @@ class RaftCluster:
     def elect(self, name: str) -> RaftReplica:
         """Make this node the leader; the timers of the others do not fire."""
         node = self.nodes[NodeId(name)]
-        self.run(self.settings.election_timeout_ms_min)  # until nobody is loyal to a leader that is gone
+        self.run(self.settings.election_timeout_ms_min)  # until no follower sticks to a leader that is gone
         replica = node.alive
         assert replica.wake_at is not None, f"{name} has stopped its clock"
         for _ in range(3):

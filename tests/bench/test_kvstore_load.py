@@ -91,7 +91,7 @@ async def test_a_measured_load(op: str) -> None:
     assert (result.errors, result.first_error) == (0, "")
     assert result.ops == result.calls * (BATCH_PUTS if op == "batch" else 1)
     assert result.calls > 0
-    assert db.under_way_max == 5, "as many calls under way as asked for, never more"
+    assert db.under_way_max == 5, "the requested number of calls is in flight, never more"
 
 
 async def test_a_get_that_finds_nothing_is_an_error() -> None:

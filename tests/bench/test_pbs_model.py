@@ -78,7 +78,7 @@ def test_a_read_is_consistent_from_the_predicted_instant(trial: Trial, write: in
 def test_kvstore_coordinators_are_replicas() -> None:
     trial = Trial([1.0] * 3, [1.0] * 3, [1.0] * 3, [1.0] * 3)
     reported = [of_ours(trial, 1, 1, Random(seed)) for seed in range(300)]
-    assert {(one.write_ms, one.read_ms) for one in reported} == {(0.0, 0.0)}, "nobody else is waited for"
+    assert {(one.write_ms, one.read_ms) for one in reported} == {(0.0, 0.0)}, "no other replica is waited for"
     assert {one.visible_ms for one in reported} == {0.0, 1.0}
     at_once = sum(one.visible_ms == 0 for one in reported)
     assert 70 < at_once < 130, "every third reader asks the one that took the write"

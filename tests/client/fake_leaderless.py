@@ -113,7 +113,7 @@ class LeaderlessCluster(FakeCluster):
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
         group = self.groups[call.group]
-        group.leader = node.name  # whoever is asked may answer
+        group.leader = node.name  # any node may answer
         try:
             return super().serve(node, call)
         finally:

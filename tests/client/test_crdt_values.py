@@ -117,7 +117,7 @@ def test_several_siblings_are_one_value() -> None:
         group, lone = cluster.group(KEY), dict(cluster.group(KEY).known)
         await db.set(KEY).add("tea")
         received, group.known = group.known, lone
-        cluster.starts += 1  # somebody who has not heard of the tea
+        cluster.starts += 1  # an actor that has not seen the tea
         await db.set(KEY).add("salt")
         group.known = {KEY: merged(received[KEY], group.known[KEY])}
         assert len(group.known[KEY].siblings) == 2

@@ -483,7 +483,7 @@ def test_the_description_of_a_keyspace() -> None:
     play(scenario)
 
 
-# ── whom to ask ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── the choice of the coordinator ───────────────────────────────────────────────────────────────────────────────────
 
 
 def test_the_preferred_replica_of_a_client_coordinates_all_partitions() -> None:

@@ -127,7 +127,7 @@ class Clients(Replicas):
         after = self.known[at] = after_write(before, Sibling(*dot, dot.counter, b""), context)
         left = {each.dot for each in after.siblings}
         assert {each.dot for each in before.siblings} - left <= may_replace
-        assert last not in left or not covers(before.context, last), "nobody finds a value beside what replaced it"
+        assert last not in left or not covers(before.context, last), "no read finds a value beside what replaced it"
         self.written.append(dot)
         self.tokens.append((context_for_writer(after, dot), self._covered(after) - left | {dot}, dot))
 

@@ -54,6 +54,6 @@ def test_the_loser_of_two_sides_is_in_the_ledger_and_can_be_restored(cluster: Lo
         right.conflicts.restore(lost.id)
         assert right.get(KEYS[0]) == b"left"
         assert wait_until(lambda: left.get(KEYS[0]) == b"left", TIMEOUT_S)
-        assert right.conflicts.count().total == len(KEYS), "what was restored on purpose lost to nobody"
+        assert right.conflicts.count().total == len(KEYS), "a value that was restored on purpose is not lost"
         with pytest.raises(NotFound):
             right.conflicts.restore("7f3a-1c")

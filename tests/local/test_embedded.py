@@ -83,7 +83,7 @@ def test_a_leaderless_keyspace_keeps_siblings_and_contexts(tmp_path: Path) -> No
         carts.put_many({f"many:{i}": b"%d" % i for i in range(300)})
     with kvstore.open(tmp_path / "notes", keyspace="carts") as carts:
         assert carts.get("42") == b"milk" and carts.read("42").version == first
-        carts.put("42", b"tea")  # who wrote this had not seen the milk
+        carts.put("42", b"tea")  # its writer had not seen the milk
         record = carts.read("42")
         assert [sibling.value for sibling in record.siblings] == [b"milk", b"tea"]
         seen = str(record.version)
@@ -103,7 +103,7 @@ def test_an_atomic_batch_is_written_whole_or_not_at_all(mode: str, tmp_path: Pat
             batch.put("42", b"milk")
         assert batch.applied == 2
         for number in range(SIBLINGS_MAX - 1):
-            carts.put("42", b"%d" % number)  # who wrote this had not seen the others
+            carts.put("42", b"%d" % number)  # its writer had not seen the others
         with pytest.raises(SiblingsExceeded) as caught, carts.batch(atomic=True) as batch:
             batch.delete("total")
             batch.put("new", b"2")

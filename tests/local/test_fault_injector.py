@@ -115,7 +115,7 @@ def pause(trial: Trial) -> None:
     assert trial.cluster.state(N2) == "paused"
     trial.inject(words.Resume(N2))
     trial.inject(words.Pause(N1))
-    trial.inject(words.Partition("one way", ((N1, N2),)))  # nobody can tell it now
+    trial.inject(words.Partition("one way", ((N1, N2),)))  # it cannot be reached now
     assert trial.cluster.state(N1) == "paused"
     trial.inject(words.Resume(N1))
     assert trial.sees(lambda: trial.counts(N1, "frames cut"))

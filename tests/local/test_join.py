@@ -85,7 +85,7 @@ async def test_a_tombstone_waits_for_an_absent_offline_leader_until_it_is_forgot
         assert "has not applied it" in found.objections["laptop"]
         await client.forget_leader("laptop")
         async with asyncio.timeout(TIMEOUT_S):
-            while (await client.why_not_gc("1")).state != "absent":  # noqa: ASYNC110 - nobody else tells
+            while (await client.why_not_gc("1")).state != "absent":  # noqa: ASYNC110 - there is no event to wait for
                 await asyncio.sleep(0.05)
         with pytest.raises(WrongMode, match="are removed together with their history"):
             await client.keyspace("carts").why_not_gc("1")

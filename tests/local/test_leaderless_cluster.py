@@ -105,7 +105,7 @@ def test_a_minority_cannot_reach_a_quorum_and_names_the_reachable_replicas(clust
         assert wait_until(is_alone, TIMEOUT_S), "before that it may keep what it cannot pass on"
         cluster.kill("n2")
         cluster.kill("n3")
-        assert wait_until(refused, TIMEOUT_S), "n1 never said so"
+        assert wait_until(refused, TIMEOUT_S), "n1 never reported it"
         for node in ("n2", "n3"):
             cluster.start(node, wait=False)
         cluster.wait_ready(["n2", "n3"])

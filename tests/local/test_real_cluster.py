@@ -142,7 +142,7 @@ def test_a_running_cluster_is_found_by_clients_without_an_address(tmp_path: Path
         kvstore("local", "restart", "n1")
         assert kvstore("get", "hello").strip() == "world"
         (found,) = discover(run / "kvstore")
-        assert found.timeline, "another cluster of that name is told from this one"
+        assert found.timeline, "another cluster of that name is distinguished from this one"
         kvstore("local", "kill", "n1")
         kvstore("local", "start")
         assert kvstore("get", "hello").strip() == "world"

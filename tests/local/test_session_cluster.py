@@ -44,7 +44,7 @@ def test_a_token_that_moves_to_a_node_that_is_behind_finds_what_it_has_seen(clus
         for mode in MODES:
             assert moved.keyspace(mode).get_many(KEYS) == dict.fromkeys(KEYS, b"new"), mode
         alone = there.keyspace("multileader").get_many(KEYS)
-        assert alone == dict.fromkeys(KEYS, b"old"), "the node was behind, and says so to who has no session"
+        assert alone == dict.fromkeys(KEYS, b"old"), "the node was behind, as a client without a session sees"
         cluster.heal()
         for mode in MODES:
             moved.keyspace(mode).put_many(dict.fromkeys(KEYS, b"newer"))

@@ -46,9 +46,9 @@ def test_writes_succeed_with_two_of_three_replicas_killed_and_return_from_fallba
             except KvError:
                 return False
 
-        assert wait_until(is_sloppy, TIMEOUT_S), "no stand-in took a hint"
+        assert wait_until(is_sloppy, TIMEOUT_S), "no fallback node took a hint"
         assert all(carts.write(key, key.encode()).receipt.sloppy for key in KEYS)
-        with pytest.raises((QuorumUnreachable, NotConnected)):  # whoever it tried last, until then
+        with pytest.raises((QuorumUnreachable, NotConnected)):  # the node that it tried last, until then
             carts.put("strict", b"v", sloppy=False, timeout=1.0)
         assert hints(cluster, "kept") >= 2 * len(KEYS)
         cluster.kill(first)  # and with it all that the coordinator had in mind

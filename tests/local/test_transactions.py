@@ -55,7 +55,7 @@ def test_everything_over_partitions_and_keyspaces(db: Client, strategy: str, lev
         keys = [key for key, _ in tx.scan("old:")]
         assert len(keys) == 19 and b"old:3" not in keys and len(list(tx.scan("old:", limit=5))) == 5
         tx.keyspace("orders").put(f"{strategy}:{level}", b"tea")
-        assert space.get("new") is None, "nobody else sees it"
+        assert space.get("new") is None, "no other client sees it"
     assert space.get("new") == b"1" and space.read("new").expires and not space.exists("old:3")
     assert space.counter("visits").value() == 2 and db.keyspace("orders").get(f"{strategy}:{level}") == b"tea"
     assert tx.operation is not None and db.outcome(tx.operation).written

@@ -57,7 +57,7 @@ def test_a_watch_sees_every_write_in_order_whatever_happens_to_leaders(cluster: 
         for seen in reported.values():
             numbers = [int(event.value or b"") for event in seen]
             assert numbers == sorted(numbers) and set(numbers) == set(range(ROUNDS))
-            assert len({event.version for event in seen}) == len(seen), "nothing comes twice to who stays"
+            assert len({event.version for event in seen}) == len(seen), "an uninterrupted watch gets nothing twice"
         middle = reported[KEYS[0].encode()][ROUNDS - 10].cursor
     for node in cluster.nodes:
         cluster.kill(node)
@@ -81,7 +81,7 @@ def test_without_a_leader_the_last_event_of_a_key_has_its_final_value(cluster: L
             cluster.partition(["n1"], ["n2", "n3"])
             for db, value in ((left, b"left"), (right, b"right")):
                 db.with_options(write=1).put_many(dict.fromkeys(KEYS, value))
-            cluster.kill("n1")  # whom this watch asked first
+            cluster.kill("n1")  # the node that this watch polled first
             cluster.heal()
             cluster.start("n1")
             right.delete(KEYS[0])

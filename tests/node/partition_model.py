@@ -82,7 +82,7 @@ class PartitionModel:
         if command.kind == Kind.DELETE and current is None:
             return (Status.NOT_FOUND.value, 0, stamp)
         value = None if command.kind == Kind.DELETE else command.value
-        if command.kind == Kind.UPDATE:  # what it makes of a value is told in tests/core/crdt
+        if command.kind == Kind.UPDATE:  # the effect on a value is tested in tests/core/crdt
             made = value_after(current[1] if current is not None else None, command.value, stamp, VALUE_BYTES_DEFAULT)
             if isinstance(made, Refusal):
                 return (*made, stamp)

@@ -101,7 +101,7 @@ def test_expired_rows_and_their_index_leave_every_disk(cluster: SteppedCluster) 
     for name in cluster.names:
         cluster.crash(name)
         cluster.start(name)
-    cluster.run(10_000)  # the new leader finds in the index what it has to tell the time for
+    cluster.run(10_000)  # the new leader finds in the index which values need a log entry to expire
     assert not any(list(engine.scan(EXPIRY, b"f")) for engine in engines)
     data = {state.data for state in states(cluster)}
     rows = [key for engine in engines for key, _ in engine.scan(VALUE, b"w") if int.from_bytes(key[1:5], "big") in data]
@@ -118,7 +118,7 @@ def test_a_linearizable_read_never_returns_a_value_that_expired_by_the_clock_of_
     cluster.run(900)
     cluster.now += 200  # the leader has slept
     handle, loose = request(cluster), request(cluster, ReadLevel.LEADER)
-    assert handle not in cluster.answers, "its entry is under way"
+    assert handle not in cluster.answers, "its entry is in flight"
     assert found(cluster.answers[loose])[0] is not None
     assert cluster.leader_of(KEY, "brief") == leader
     cluster.settle()

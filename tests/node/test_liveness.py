@@ -56,7 +56,7 @@ def test_a_founded_peer_without_a_record_of_this_node_proves_nothing_about_its_d
     node.on_heartbeat(N2, heartbeat(22, formed=True, recorded=0), at(0))
     assert node.founding() is None
     node.on_heartbeat(N3, heartbeat(33), at(0))
-    assert node.founding() is None, "an early word of N3, which must have heard us when it founded N2"
+    assert node.founding() is None, "an early heartbeat of N3, which must have had ours when it founded N2"
     node.on_heartbeat(N3, heartbeat(33, formed=True, recorded=11), at(0))
     assert node.founding() == ClusterFormation({"n2": 22, "n3": 33, "n1": 11}) and not node.identity.wiped
 
@@ -114,7 +114,7 @@ def test_a_heartbeat_has_the_identity_of_the_sender_and_its_record_of_the_receiv
     assert node.heartbeat_for(N3, at(7)).recorded == 0
 
 
-# ── who is there ──
+# ── peers that are up ──
 
 
 def test_a_peer_is_up_after_a_heartbeat_and_down_after_a_timeout() -> None:

@@ -63,7 +63,7 @@ def test_readers_get_one_value_and_replace_all_of_it() -> None:
     carts = Merged()
     for name in carts.names:
         receipt = carts.write(name, b"k", name.encode()).receipt
-        assert receipt.siblings == 1, "what nobody has to resolve is not told as siblings"
+        assert receipt.siblings == 1, "what needs no resolution is not returned as siblings"
     found = carts.read(N2, b"k")
     assert found.values == [b"n1\nn2\nn3\n"] and len(found.siblings) == 1
     answer = carts.try_to_read(N2, b"k")
@@ -170,7 +170,7 @@ def test_a_retry_beside_merged_siblings_gets_the_first_answer() -> None:
     assert len(known(cluster, N1, group).siblings) == 1
 
 
-# ── who lacks it ─────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── nodes without the function ───────────────────────────────────────────────────────────────────────────────────────
 
 
 def test_a_keyspace_is_not_created_where_its_function_is_unknown() -> None:

@@ -256,7 +256,7 @@ def test_a_node_that_lost_its_disk_recovers_before_it_votes(cluster: SteppedClus
     assert [(host.group, host.raft.voter_status) for host in node.groups.all()] == [
         (METADATA_GROUP, VoterStatus.RECOVERING)
     ]
-    for _ in range(20):  # with perfect links that one recovers at once, and then tells of the others
+    for _ in range(20):  # with perfect links that one recovers at once, and then opens the others
         if len(list(node.groups.all())) == 1:
             cluster.run(10)
     partitions = [host for host in node.groups.all() if host.group != METADATA_GROUP]

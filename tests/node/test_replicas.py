@@ -59,7 +59,7 @@ def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_after
 
     step_until(cluster, disk_knows_the_ring)
     known = [group for group, _ in group_metadata.load_all_metadata(cluster.engines[name])]
-    assert known == [METADATA_GROUP], "the image is on disk, and no place of another group"
+    assert known == [METADATA_GROUP], "the snapshot is on disk, and no metadata of another group"
     cluster.crash(name)
     cluster.start(name)
     opened = {host.group for host in cluster.nodes[name].groups.all()}

@@ -48,7 +48,7 @@ def test_reads_are_routed_around_a_slow_node_before_it_is_declared_dead(slow: st
     carts.run(500)
     carts.slow = slow_one
     carts.run(400)
-    assert carts.nodes[n1].liveness.is_up(slow_one), "nobody has given it up"
+    assert carts.nodes[n1].liveness.is_up(slow_one), "it is not considered down"
     assert carts.suspicion(n1, slow_one) >= SLOW_PHI > 1 > carts.suspicion(n1, other_than(n1, slow_one, carts))
     carts.asked.clear()
     before = carts.now
@@ -120,7 +120,7 @@ def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estima
     carts.slow = host.replica.peers[0]
     before = carts.now
     assert carts.read(n1, b"k").values == [b"v"]
-    assert carts.now - before <= 20, "nobody waited until it was suspected"
+    assert carts.now - before <= 20, "no read waited until it was suspected"
     status = node_status(carts.nodes[n1], carts.instant())
     assert (status.hedged.asked, status.hedged.won, status.hedged.refused) == (1, 1, 0)
     assert status.peers[carts.slow].patience_ms >= 5

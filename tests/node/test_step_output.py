@@ -54,7 +54,7 @@ class Journaled(SteppedCluster):
         if effects.rows is not None:
             self.tables[Destination.BOTH].add(frozenset(key[:1] for key, _, _ in effects.rows.operations))
             self.slices += 1
-            self._check_restart(name, effects.rows)  # before the batch, and before the batches that are under way
+            self._check_restart(name, effects.rows)  # before the batch, and before the batches in flight
         if effects.batch is not None:
             effects.batch = self._route(name, effects.batch)
         if effects.rows is not None:
@@ -122,7 +122,7 @@ def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_bat
     cluster.run(2_000)
     for key in keys * 3:
         cluster.answer(cluster.leader_of(key), cluster.put(key, b"w" * 40))
-    cluster.start(cluster.names[1])  # needs images
+    cluster.start(cluster.names[1])  # needs snapshots
     cluster.run(5_000)
     assert cluster.answer(cluster.names[0], DropKeyspaceRequest("brief")) == AdminResult()
     cluster.wipe(cluster.names[2])

@@ -196,10 +196,10 @@ class TransactionMachine(RuleBasedStateMachine):
     def _on_result(self, me: TransactionId, result: Result) -> None:
         if result.status == Status.WRITTEN:
             assert self.happened.setdefault(me, result.stamp) == result.stamp, "it happened twice"
-            assert me not in self.refused, "it was told that it did not happen"
+            assert me not in self.refused, "it was reported as aborted"
         else:
             self.refused.add(me)
-            assert me not in self.happened, "it was told that it happened"
+            assert me not in self.happened, "it was reported as committed"
 
     def _look_at(self, coordinator: Coordinator) -> None:
         if coordinator.is_decided:

@@ -177,7 +177,7 @@ def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_
     assert bank.result(cluster.answers[reported]).stamp > ahead and bank.open()
     keys = [bank.b if first == "the same" else near]
     read = cluster.request(other, ReadRequest(GroupId(group), keys, SNAPSHOT))
-    assert read not in cluster.answers, "the participant has not heard of it"
+    assert read not in cluster.answers, "the participant has not received it"
     cluster.run(1_000)
     found = cluster.answers[read]
     assert isinstance(found, Found) and bank.read(bank.b, found.receipt.stamp)[1] == b"2"
@@ -220,7 +220,7 @@ def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
         assert isinstance(answer, OutcomeFound), answer
         outcomes.append(msgspec.msgpack.decode(answer.outcome))
         cluster.run(DECISION_TIMEOUT_MS + 3_000)
-    assert outcomes[0] is None and outcomes[1][0] == Status.ABORTED, "nobody ever told its anchor"
+    assert outcomes[0] is None and outcomes[1][0] == Status.ABORTED, "its anchor never received it"
 
 
 def test_stamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:

@@ -119,7 +119,7 @@ def test_3_4_a_follower_without_messages_begins_an_election() -> None:
     """If a follower receives no communication over a period of time, then it begins an election."""
     replicas = cluster()
     replicas.pass_time(replicas.settings.election_timeout_ms_max)
-    assert any(isinstance(letter.message, VoteRequest) for letter in replicas.in_flight)
+    assert any(isinstance(envelope.message, VoteRequest) for envelope in replicas.in_flight)
 
 
 def test_3_4_heartbeats_maintain_authority() -> None:
@@ -133,14 +133,14 @@ def test_3_4_a_candidate_increments_its_term_votes_for_itself_and_asks_all() -> 
     """To begin an election, a follower increments its current term, votes for itself and asks all others."""
     replicas = cluster(5)
     alarm(replicas, "n1")
-    for letter in list(replicas.in_flight):  # the pre-vote (§9.6) comes first
-        replicas.deliver(letter)
-    for letter in list(replicas.in_flight):
-        replicas.deliver(letter)
+    for envelope in list(replicas.in_flight):  # the pre-vote (§9.6) comes first
+        replicas.deliver(envelope)
+    for envelope in list(replicas.in_flight):
+        replicas.deliver(envelope)
         if replicas["n1"].role is Role.CANDIDATE:
             break
     assert replicas["n1"].hard_state == replicas.nodes[N1].disk.hard_state == HardState(Term(1), N1)
-    requested = [letter.to for letter in replicas.in_flight if letter.message == vote_request(1)]
+    requested = [envelope.to for envelope in replicas.in_flight if envelope.message == vote_request(1)]
     assert requested == ["n2", "n3", "n4", "n5"]
 
 
@@ -151,7 +151,7 @@ def test_3_4_at_most_one_vote_a_term_first_come_first_served() -> None:
     receive(replicas, "n1", "n2", vote_request(3))
     receive(replicas, "n1", "n3", vote_request(3))
     receive(replicas, "n1", "n2", vote_request(3))  # the same again: the request or the answer was repeated on the way
-    answers = [(letter.to, letter.message) for letter in replicas.in_flight]
+    answers = [(envelope.to, envelope.message) for envelope in replicas.in_flight]
     yes, no = VoteReply(Term(3), granted=True), VoteReply(Term(3), granted=False)
     assert answers == [(N2, yes), (N3, no), (N2, yes)]
 
@@ -353,7 +353,7 @@ def test_3_6_1_the_voter_denies_its_vote_if_its_own_log_is_more_up_to_date(
     replicas.in_flight.clear()
     for pre in (True, False):
         receive(replicas, "n1", "n3", vote_request(3, candidate, pre=pre))
-    answers = [letter.message.granted for letter in replicas.in_flight if isinstance(letter.message, VoteReply)]
+    answers = [envelope.message.granted for envelope in replicas.in_flight if isinstance(envelope.message, VoteReply)]
     assert answers == [granted, granted]
 
 
@@ -382,7 +382,7 @@ def test_3_8_what_a_vote_and_a_reply_rest_on_is_on_disk_first() -> None:
     receive(replicas, "n1", "n2", append(1, LOG_START, 1))
     assert not replicas.in_flight
     replicas.sync("n1")
-    assert [type(letter.message) for letter in replicas.in_flight] == [VoteReply, AppendReply]
+    assert [type(envelope.message) for envelope in replicas.in_flight] == [VoteReply, AppendReply]
 
 
 # --- 3.10 leadership transfer -----------------------------------------------------------------------------------------
@@ -413,7 +413,7 @@ def test_3_10_the_target_campaigns_without_waiting() -> None:
         True,
     ]
     replicas.settle()
-    assert replicas["n2"].is_leader, "n1 and n3 have just heard n1, and vote nevertheless"
+    assert replicas["n2"].is_leader, "n1 and n3 have just had a message from n1, and vote nevertheless"
 
 
 def test_3_10_it_is_aborted_after_an_election_timeout() -> None:
@@ -493,11 +493,11 @@ def test_6_4_a_read_confirms_the_leadership_with_a_majority() -> None:
 def test_6_4_a_round_that_began_before_the_read_proves_nothing() -> None:
     replicas = led_by_n1()
     replicas.read("n1", 1)
-    for letter in list(replicas.in_flight):  # the heartbeats of round 1 are answered …
-        replicas.deliver(letter)
+    for envelope in list(replicas.in_flight):  # the heartbeats of round 1 are answered …
+        replicas.deliver(envelope)
     replicas.read("n1", 2)  # … before this read comes
-    for letter in list(replicas.in_flight):
-        replicas.deliver(letter)
+    for envelope in list(replicas.in_flight):
+        replicas.deliver(envelope)
     assert replicas.nodes[N1].answered == [(1, 1)]
     replicas.settle()
     assert replicas.nodes[N1].answered == [(1, 1), (2, 1)]
@@ -507,7 +507,7 @@ def test_6_4_1_the_lease_lasts_for_less_than_an_election_timeout_from_when_the_h
     """The lease would extend to start + election timeout / clock drift bound."""
     replicas = led_by_n1()
     replicas.pass_time(100)
-    (left,) = {letter.message.sent_at for letter in replicas.in_flight if isinstance(letter.message, Heartbeat)}
+    (left,) = {envelope.message.sent_at for envelope in replicas.in_flight if isinstance(envelope.message, Heartbeat)}
     replicas.pass_time(20)  # the answers take their time
     replicas.settle()
     assert replicas["n1"].has_lease(Millis(left + 449))

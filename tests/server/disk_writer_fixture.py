@@ -82,7 +82,7 @@ async def harness_on(
     try:
         harness.writer.submit(Batch(), -1)
         await harness.completed(1)
-        harness.reports.clear()  # from here on the writer is idle, and a batch is under way as soon as it is submitted
+        harness.reports.clear()  # from here on the writer is idle, and a batch is written as soon as it is submitted
         yield harness
     finally:
         harness.writer.close()

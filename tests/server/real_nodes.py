@@ -53,7 +53,7 @@ def config_of(member: MemberConfig, members: tuple[MemberConfig, ...], data: Pat
 async def until(holds: Callable[[], bool], what: str) -> None:
     """Wait until the condition holds; fail with the message if it never does."""
     async with asyncio.timeout(TIMEOUT_S):
-        while not holds():  # noqa: ASYNC110 - the node tells nobody but its clients
+        while not holds():  # noqa: ASYNC110 - the node notifies only its clients
             await asyncio.sleep(0.01)
     assert holds(), what
 
@@ -78,7 +78,7 @@ class InProcessCluster:
 
     async def start(self, name: str, config: NodeConfig | None = None) -> NodeRuntime:
         config = config or self.config(name)
-        assert config.listen is not None, "every node of the stage has doors"
+        assert config.listen is not None, "every node of this cluster has listeners"
         runtime = self.runtimes[name] = open_runtime(config)
         self.listeners[name] = Listeners(runtime, config.listen)
         await self.listeners[name].open()
@@ -176,7 +176,7 @@ class RawSession:
         if message is grpc.aio.EOF:
             return False
         if message.HasField("welcome"):
-            assert self.welcome is None, "welcome is said once"
+            assert self.welcome is None, "the welcome is sent once"
             self.welcome = message.welcome
         if message.HasField("ring"):
             self.rings.append(message.ring)

@@ -126,7 +126,7 @@ async def test_a_client_gets_the_value_even_if_the_leader_has_a_damaged_one(clus
                 seen.append(await db.get("key"))
             except errors.Corruption:
                 seen.append(None)
-        assert set(seen) <= {b"precious", None}, "what is rotten was returned"
+        assert set(seen) <= {b"precious", None}, "a damaged value was returned"
         await until(lambda: state_of(cluster, name) is not None and not damaged(cluster, name), "it was never mended")
         assert await db.get("key") == b"precious"
         assert [key async for key, _ in db.scan("good")] == sorted(f"good{i}".encode() for i in range(20))
@@ -157,7 +157,7 @@ async def test_damage_is_not_sent_in_a_snapshot(tmp_path: Path) -> None:
         for name in cluster.runtimes:
             request = pb.GetRequest(key=b"key", level=pb.READ_LEVEL_FOLLOWER)
             assert (await cluster.kv(name).Get(request)).record.value == b"precious"
-        assert any("checksum" in line for line in cluster.runtimes[leader].node.damage), "who sent it did not notice"
+        assert any("checksum" in line for line in cluster.runtimes[leader].node.damage), "the sender did not detect it"
 
 
 def has_it(cluster: InProcessCluster, name: str) -> bool:
@@ -171,7 +171,7 @@ def has_it(cluster: InProcessCluster, name: str) -> bool:
         return False
 
 
-# ── what a replica promised, and what the cluster is ──
+# ── hard state and metadata ──
 
 
 @pytest.mark.parametrize("what", ["its log", "its ballot"])

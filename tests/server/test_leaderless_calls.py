@@ -221,7 +221,7 @@ async def test_the_outcome_of_a_write(kv: Any) -> None:
     operation = pb.OperationId(client=7, sequence=1)
     request = pb.PutRequest(keyspace="carts", key=b"42", value=b"1", operation=operation)
     first, again = await kv.Put(request), await kv.Put(request)
-    assert len((await get(kv, b"42")).siblings) == 0 and first.found and again.found, "the same write, told twice"
+    assert len((await get(kv, b"42")).siblings) == 0 and first.found and again.found, "the same write, returned twice"
     reported = await kv.Outcome(pb.OutcomeRequest(keyspace="carts", operation=operation))
     assert reported.outcome == pb.OutcomeReply.OUTCOME_WRITTEN
 

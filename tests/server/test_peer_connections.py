@@ -146,7 +146,7 @@ async def test_a_cluster_works_while_unknown_peers_flood_it(tmp_path: Path) -> N
         peers = cluster.runtimes["n1"].node.liveness.peers.values()
         await until(lambda: all(peer.up for peer in peers), "a stranger's end was taken for a peer's, for ever")
         written = await cluster.kv().Put(kv_pb2.PutRequest(key=b"key", value=b"v"))
-        assert written.receipt.term < 10**9, "a stranger had a say in an election"
+        assert written.receipt.term < 10**9, "an unknown node took part in an election"
         assert (await cluster.kv("n3").Get(kv_pb2.GetRequest(key=b"key"))).record.value == b"v"
 
 
@@ -204,7 +204,7 @@ async def test_a_peer_that_swallows_what_it_is_sent_is_dialled_anew(monkeypatch:
     async with server, dialling("{}:{}".format(*server.sockets[0].getsockname())) as link:
 
         def is_dialled_anew() -> bool:
-            link.write([bytes(1 << 20)])  # nobody reads it
+            link.write([bytes(1 << 20)])  # it is never read
             return len(taken) > 1
 
         await until(is_dialled_anew, "it waits for an acknowledgement for ever")

@@ -114,7 +114,7 @@ def test_a_killed_process_loses_nothing_it_acknowledged(folder: Path, open_engin
         engine = open_engine()
         latest = int(engine.get(b"latest") or b"0")
         rows = [int(key[3:]) for key, _ in engine.scan(b"row", b"rox")]
-        assert latest in (acknowledged, acknowledged + 1), "at most the one batch that was under way"
+        assert latest in (acknowledged, acknowledged + 1), "at most the one batch that was in progress"
         assert rows == list(range(1, latest + 1)), "a batch is there whole or not at all"
         engine.close()
 

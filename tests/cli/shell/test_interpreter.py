@@ -150,7 +150,7 @@ def test_keys_seen_are_remembered_newest_last(shell: ShellDriver, monkeypatch: p
     assert list(shell.shell.recent_keys) == [b"c", b"d", b"b"]
     shell.run_line("scan")
     assert list(shell.shell.recent_keys) == [b"b", b"c", b"d"]
-    shell.run_line("get zz --key-format hex")  # no key: not remembered, and said
+    shell.run_line("get zz --key-format hex")  # no key: it is not recorded, and that is reported
     assert shell.code == 2
 
 

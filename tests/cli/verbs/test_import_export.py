@@ -134,7 +134,7 @@ def test_a_file_of_a_wrong_kind(kvstore: CommandLine, tmp_path: Path) -> None:
 def test_a_progress_bar_is_drawn_only_on_a_terminal(
     kvstore: CommandLine, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("FORCE_COLOR", "1")  # rich shall believe that somebody looks
+    monkeypatch.setenv("FORCE_COLOR", "1")  # rich must assume a terminal
     file = tmp_path / "pairs.jsonl"
     file.write_bytes(b'{"key":"a","value":"1"}\n' * 10)
     terminal = kvstore.terminal()

@@ -182,7 +182,7 @@ def test_a_put_in_the_shell_replaces_what_was_shown_last(line: Line) -> None:
     shell.run_line("put user:1 Eve")
     shell.run_line("put user:1 Grace")
     assert shell.run_line("get user:1") == "Grace\n"
-    db.put("user:1", b"Ada again")  # by somebody who has not seen that
+    db.put("user:1", b"Ada again")  # by a client that has not seen that
     shell.run_line("put user:1 Joan")
     assert shell.run_line("get user:1 -o json").count('"value"') == 2, "nothing is lost that was not shown"
 

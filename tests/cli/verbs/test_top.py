@@ -92,7 +92,7 @@ def test_rates_are_differences() -> None:
         parse_metrics(metrics([0.0005] * 3 + [0.0015] * 10), at=3.0),
     )
     found = rates(before, now)
-    assert found.operations == {"read": 5.0}  # calls, as long as nobody counts operations
+    assert found.operations == {"read": 5.0}  # calls, as long as the node counts no operations
     assert found.p50_ms["read"] == pytest.approx(1.5)
     assert found.total == 5.0
 

@@ -149,7 +149,7 @@ def test_a_consumer_that_cannot_renew_its_leases_stops_before_others_take_over()
             await asyncio.sleep(1)
             assert not waiting.done()
             leader.always = None
-            cluster.publish()  # it is heard again
+            cluster.publish()  # it responds again
             assert (await waiting).value == b"1", "that it was handled could not be written down"
             assert (await anext(events)).value == b"2"
 
@@ -176,6 +176,6 @@ def test_a_group_needs_a_name_and_takes_no_snapshot() -> None:
             with pytest.raises(InvalidRequest):
                 db.watch(**wrong)  # type: ignore[arg-type]
         with pytest.raises(InvalidRequest, match="with"):
-            await anext(db.watch(group="mailer"))  # who would leave it?
+            await anext(db.watch(group="mailer"))  # a block could not be left
 
     play(scenario)

@@ -311,7 +311,7 @@ def test_the_client_waits_for_a_single_unresponsive_node() -> None:
         node = cluster.leader_of(b"a")
         node.latency_s = 1.7
         await db.put("a", b"1")
-        assert len(node.requests) == 2, "it was not asked again: there is nobody else"
+        assert len(node.requests) == 2, "it was not sent again: there is no other node"
 
     play(scenario, FakeCluster(nodes=1))
 
@@ -855,7 +855,7 @@ def test_a_call_that_breaks_every_session_is_not_retried_for_ever() -> None:
         bystander = asyncio.create_task(db.get("a"))
         with pytest.raises(OutcomeUnknown, match="odd"):
             await db.put("a", b"1")
-        assert await bystander == b"0", "who was in the same session is asked for again"
+        assert await bystander == b"0", "other calls of the same session are sent again"
         began = now()
         assert await db.get("a") == b"0" and now() - began < 1, "the node is not shunned for it"
         assert settled(db)
@@ -960,7 +960,7 @@ def test_an_outdated_ring_is_fetched_again() -> None:
         carts = db.keyspace("carts")
         with pytest.raises(UnknownKeyspace, match="known: default"):
             await carts.put("a", b"1")
-        cluster.add_keyspace("carts")  # and nobody publishes it
+        cluster.add_keyspace("carts")  # and no ring is published
         await carts.put("a", b"1")
         cluster.drop_keyspace("carts")
         with pytest.raises((WrongPartition, UnknownKeyspace)):

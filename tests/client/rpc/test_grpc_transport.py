@@ -129,7 +129,7 @@ async def test_the_messages_of_a_session() -> None:
         assert (await transport.get_ring(5)).cluster == cluster.cluster
         await transport.close()
         await transport.close()
-        assert not transport.writable and not received.lost.done(), "who closes hears nothing more"
+        assert not transport.writable and not received.lost.done(), "a closed transport reports nothing more"
         with pytest.raises(NotConnected):
             await transport.get_ring(5)
         assert repr(transport).endswith("(closed)>")

@@ -84,7 +84,7 @@ def test_capacity_granted_to_a_cancelled_waiter_is_released() -> None:
         late = asyncio.create_task(queue(limit))
         await turns()
         limit.release(1, 1)  # it is late's turn …
-        late.cancel()  # … who is gone before it notices
+        late.cancel()  # … which is cancelled before it resumes
         await turns()
         assert late.cancelled() and limit.operations_free == 1 and limit.bytes_free == 100
 

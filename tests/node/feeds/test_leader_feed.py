@@ -80,7 +80,7 @@ def test_a_prepared_share_has_no_changes_until_its_decision() -> None:
     assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST, b"b": FIRST + 1}) == WHOLE
     assert reported(Decision(CLIENT, 5, 0, PAIR)) == [], "it was aborted"
     assert reported(Decision(CLIENT, 5, FIRST - 50, PAIR), newest={b"a": FIRST - 9, b"b": FIRST - 8}) == [], (
-        "told before"
+        "delivered before"
     )
 
 

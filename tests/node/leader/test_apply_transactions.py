@@ -206,4 +206,4 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     replica.flush()
     replica.state.collect(batch := Batch())
     replica.engine.commit(batch)
-    assert replica.state.row_stamp(key) == 0, "now nobody needs to know it"
+    assert replica.state.row_stamp(key) == 0, "it is no longer needed"

@@ -13,7 +13,7 @@ def test_one_entry_closes_the_requested_stamp_and_a_little_more() -> None:
     assert not snapshots.can_serve(as_of, 0, NOW) and snapshots.needs_entry
     allowed = snapshots.next_to_close(NOW)
     assert allowed > as_of
-    assert not snapshots.can_serve(as_of, 0, NOW) and not snapshots.needs_entry, "it is under way"
+    assert not snapshots.can_serve(as_of, 0, NOW) and not snapshots.needs_entry, "it is in flight"
     assert snapshots.can_serve(as_of, allowed, NOW)
     assert snapshots.next_to_close(Millis(NOW + IN_USE_MS)) == 0, "no client has read a snapshot for a while"
 

@@ -63,7 +63,7 @@ def test_a_retry_that_meets_the_first_try_in_the_log_gets_its_stamp(
     cluster.run(FOUNDED_MS)
     assert results(cluster.answers[begun]) == results(cluster.answers[retried])
     outcome = cluster.answer(leader, put(cluster, [500], Acks.MAJORITY))
-    assert results(outcome) == results(cluster.answers[retried]), "the stamp that was told is the one that stands"
+    assert results(outcome) == results(cluster.answers[retried]), "the reported stamp is the final one"
 
 
 def test_a_retry_beside_new_operations_waits_for_its_answer_and_the_others_do_not(cluster: SteppedCluster) -> None:

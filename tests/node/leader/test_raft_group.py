@@ -74,7 +74,7 @@ def test_a_damaged_row_is_not_sent_in_a_snapshot(cluster: SteppedCluster, table:
     cluster.start(follower)
     cluster.run(15_000)
     assert not has_row(cluster, follower, damaged), "the damage went on to a replica that had none"
-    assert not has_row(cluster, leader, damaged), "the damage was not mended"
+    assert not has_row(cluster, leader, damaged), "the damage was not repaired"
     assert any("checksum" in line for line in cluster.nodes[leader].damage) and not cluster.failures
     for name in cluster.names:
         assert [served(cluster, name, key) for key in keys] == [[b"precious"], *[[b"v" * 50]] * 60]

@@ -156,7 +156,7 @@ def test_a_full_fallback_node_refuses_and_a_write_that_has_its_quorum_succeeds()
     for number in range(10):
         assert isinstance(five.try_to_write(five.a, b"k%d" % number, b"v"), Written)
     five.run(300)
-    assert five.kept(five.c) == 6, "three on each of two guests"
+    assert five.kept(five.c) == 6, "three on each of two fallback nodes"
     reported = [hints_status(five.nodes[name]) for name in five.others]
     assert [(each.kept, each.dropped) for each in reported] == [({five.c: 3}, 7), ({five.c: 3}, 4)]
     assert hints_status(five.nodes[five.a]).waiting == {five.c: 10}

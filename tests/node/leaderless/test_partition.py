@@ -227,7 +227,7 @@ def test_a_comparison_that_takes_too_long_is_reported_in_time() -> None:
     carts = Carts()
     carts.write(N1, b"k", b"v")
     carts.run(3_000)
-    carts.cut = {N3}  # nobody has noticed yet
+    carts.cut = {N3}  # no node has detected it yet
     handle = carts.request(N1, RepairRequest(carts.group(), N1, [N3]), 800)
     carts.run(700)
     answer = carts.answers[handle]

@@ -42,7 +42,7 @@ def test_a_ring_that_never_comes_is_waited_for_until_the_deadline() -> None:
     assert handle not in cluster.answers
     cluster.run(300)
     assert isinstance(cluster.answers[handle], Failure)
-    assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(Settings("carts"))), AdminResult), "and nobody minds"
+    assert isinstance(cluster.answer(N1, CreateKeyspaceRequest(Settings("carts"))), AdminResult), "and that is no error"
 
 
 def test_a_node_that_is_down_is_not_waited_for() -> None:

@@ -156,7 +156,7 @@ def test_a_leader_on_an_older_copy_of_its_disk_uses_no_number_twice(notes: tuple
     cluster.run(200)
     cluster.crash(N1)
     cluster.engines[N1], cluster.places[N1], cluster.cut = copy, "there", {N1}
-    for number in range(2):  # the second time nothing but the log tells who it is now
+    for number in range(2):  # the second time only the log has its actor
         cluster.start(N1)
         cluster.run(1_000)
         assert isinstance(cluster.answer(N1, put(cluster, group, b"alone", b"alone %d" % number)), Written)

@@ -188,7 +188,7 @@ def test_a_keyspace_dropped_during_its_flush_stops_no_other_flushes() -> None:
         nodes.run(10)
     assert nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")) == AdminResult()
     nodes.run(100)
-    assert nodes.nodes[N1].groups.get(host.group) is None, "n1 heard of it while its own disk was silent"
+    assert nodes.nodes[N1].groups.get(host.group) is None, "n1 received it while its own disk was stalled"
     nodes.release()
     nodes.run(100)
     assert isinstance(nodes.answer(N1, nodes.put(b"key", b"v")), Written)
@@ -237,7 +237,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
     doomed, batch = host.group_metadata.data, Batch()
-    nodes.nodes[N1].groups.snapshots.schedule_deletion(batch, doomed)  # as when an image takes its place
+    nodes.nodes[N1].groups.snapshots.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
     nodes.engines[N1].commit(batch)
     host.carrier._drop_state()
     nodes.now += 1_000  # a heartbeat, with which doomed states are removed

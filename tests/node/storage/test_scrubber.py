@@ -105,7 +105,7 @@ def test_rows_that_describe_a_leaderless_state_are_read_too() -> None:
     assert scrubbed(carts, N3).damaged == 0 and carts.engines[N3].get(key) is not None
     flip(carts, N3, carts.group(), OUTCOME)
     found = scrubbed(carts, N3)
-    assert (found.damaged, found.mending) == (1, 0)  # nobody else remembers what this node does
+    assert (found.damaged, found.mending) == (1, 0)  # no other node has the outcomes of this one
     assert sum("checksum" in what for what in carts.nodes[N3].damage) >= 1
 
 
@@ -117,7 +117,7 @@ def test_a_single_node_reports_damage_that_it_cannot_repair() -> None:
     for _ in range(3):
         found = scrubbed(carts, N1)
         assert (found.damaged, found.mending) == (1, 0)
-    assert len(carts.nodes[N1].damage) == 1, "it is said once"
+    assert len(carts.nodes[N1].damage) == 1, "it is reported once"
 
 
 def test_a_pass_limits_its_rate() -> None:

@@ -188,7 +188,7 @@ def test_a_damaged_row_is_never_sent(source: Source, table: bytes, which: int, c
         for part in parts_of(sender):
             left.append(part)
     assert not any(damaged in part.data for part in left)
-    assert source.views == 0, "the image is closed"
+    assert source.views == 0, "the snapshot is closed"
 
 
 @pytest.mark.parametrize("row", [b"", b"\0", b"\0\0\xff\xffkey"])

@@ -148,7 +148,7 @@ class LeaderlessCluster:
     def alive(self) -> list[NodeId]:
         return [*self.replicas, *self.fallback_nodes]
 
-    # ── lives ──
+    # ── processes ──
 
     def start(self, name: NodeId, *, recovering: bool = False) -> None:
         self.starts += 1

@@ -69,7 +69,7 @@ class CausalRun:
             self.now += 1
             self.cluster.run(300)
             self.handle_event()
-            if self.collects:  # hints are lost in crashes; what they would have told is found by reads
+            if self.collects:  # hints are lost in crashes; reads find those writes
                 self.cluster.read(N1, KEY, N)
 
     def clear_up(self) -> None:

@@ -177,7 +177,7 @@ def test_a_random_run_ends_with_the_sum_of_its_updates(seed: int) -> None:
         if name not in cluster.replicas:
             cluster.start(name)
     cluster.run(12_000)
-    read = cluster.read(N1, KEY, needed=3)  # which mends what nobody remembers to owe
+    read = cluster.read(N1, KEY, needed=3)  # which repairs writes whose hints were lost
     cluster.run(2_000)
     value = value_of(merge_states(cluster.found(read)))
     assert cluster.values() == [value] * 3

@@ -42,7 +42,7 @@ def test_one_more_replica_is_queried_when_a_response_is_late_and_the_first_ones_
     assert isinstance(answer, ReadDone) and answer.answered == 2
     counts = cluster.replicas[N1].hedging.counts
     assert (counts.reads, counts.asked, counts.won, counts.refused) == (1, 1, 1, 0)
-    cluster.settle()  # what comes late is nobody's
+    cluster.settle()  # a late response belongs to no read
 
 
 def test_the_same_replica_never_counts_twice() -> None:

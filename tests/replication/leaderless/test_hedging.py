@@ -53,7 +53,7 @@ def test_a_missing_response_counts_as_soon_as_it_is_late() -> None:
     assert hedging.delay_ms(N2, Millis(100)) == 5, "it may yet answer in time"
     for _ in range(20):
         hedging.on_no_response(N2, Millis(100), Millis(10))
-    assert hedging.delay_ms(N2, Millis(100)) == 11, "a stop of 10 ms tells of no longer times than that"
+    assert hedging.delay_ms(N2, Millis(100)) == 11, "a stop of 10 ms gives no longer samples than that"
 
 
 def test_a_slow_replica_counts_as_late_until_that_expires() -> None:

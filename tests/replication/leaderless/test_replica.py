@@ -28,7 +28,7 @@ def test_a_write_is_answered_when_enough_disks_have_it() -> None:
     write = cluster.write(N1, KEY, b"v")
     assert [(to, type(message)) for _, to, message in cluster.in_flight] == [(N2, Store), (N3, Store)]
     cluster.deliver(0)
-    assert write not in cluster.answers and len(cluster.in_flight) == 1, "n2 promises nothing before its disk has it"
+    assert write not in cluster.answers and len(cluster.in_flight) == 1, "n2 acknowledges nothing before its disk has it"
     cluster.sync(N2)
     cluster.deliver(1)
     assert write not in cluster.answers, "n2 is one disk; two are needed"
@@ -351,7 +351,7 @@ def test_a_replica_returns_only_what_its_disk_has() -> None:
     cluster.drop()
     cluster.read(N3, KEY)
     cluster.deliver()
-    assert not cluster.in_flight, "a crash of n1 would take back what n3 had told its client"
+    assert not cluster.in_flight, "a crash of n1 would undo what n3 had returned to its client"
     cluster.sync(N1)
     assert isinstance(cluster.in_flight[-1][2], Fetched)
 

@@ -101,7 +101,7 @@ class MultileaderCluster:
         for name in self.names:
             self.start(name)
 
-    # ── lives ──
+    # ── processes ──
 
     def start(self, name: NodeId) -> None:
         self.starts += 1
@@ -129,7 +129,7 @@ class MultileaderCluster:
         for other in list(self.replicas):
             if other != name and self.is_connected(name, other):
                 self.handle_event(other, PeerUp(name))
-                if other in self.offline_relations_of(name):  # it is down until it is heard
+                if other in self.offline_relations_of(name):  # it is down until a message of it arrives
                     self.handle_event(name, PeerUp(other))
         self.handle_event(name, TimePassed())
 

@@ -1,18 +1,18 @@
-"""The stage for golden scripts of leaders: words go in, and what they say to each other and know comes out.
+"""Runs the golden scripts of multileader replication: their commands, and the messages and records that result.
 
-    leaders 3 [topology=…]         n1 … n3, who have said hello to each other, and settings
-    write n1 KEY=VALUE [seen]      a client of n1; `seen`: it replaces what is known there
+    leaders 3 [topology=…]         connected leaders n1 … n3, and settings
+    write n1 KEY=VALUE [seen]      a client of n1; `seen`: with the context of the record there
     delete n1 KEY
     read n1 KEY
-    sync n1                        its disk has everything; what was promised leaves
-    deliver [n1] n2                everything under way to n2 (from n1) arrives
-    lose n2                        … or is lost
-    wait 200                       so many milliseconds pass
-    settle 1000                    the same, and all that is under way arrives
+    sync n1                        sync its disk, and send the messages that waited for that
+    deliver [n1] n2                deliver the messages in flight to n2 (from n1)
+    lose n2                        drop them
+    wait 200                       this number of milliseconds passes
+    settle 1000                    the same, and all messages are delivered
     cut n1, heal, crash n1, start n1, wipe n1, flush n1
-    show                           what everybody knows
+    show                           the records of all leaders
 
-Actors, who are random numbers, are shown by the name of their leader.
+Actors, which are random numbers, are shown by the name of their leader.
 """
 
 from kvstore.core.causality import Context, decode_context

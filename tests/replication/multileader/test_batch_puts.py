@@ -80,7 +80,7 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     assert taken([b"a"], [], 3) is None, "it has not seen what is there, and is refused"
     assert taken([b"c", b"c"], [], 3) is None, "the second has not seen the first"
     assert taken([b"c"], [], 2) is None, "it may be a retry"
-    assert taken([b"c"], [], 3, needed=2) is None, "there are not so many leaders"
+    assert taken([b"c"], [], 3, needed=2) is None, "there are fewer leaders"
     assert taken([b"a"], [b"nonsense"], 3) is None
     assert taken([b"a"], [first[0].contexts[0]], 3) is not None
     cluster.tables[n1].damaged.add(b"b")

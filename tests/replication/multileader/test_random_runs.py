@@ -138,7 +138,7 @@ class RandomRun:
             and not any(self.cluster.disks[name].is_recovering for name in others)
         ):
             self.cluster.heal()
-            self.cluster.run(6_000)  # nobody else lacks what is lost with the disk
+            self.cluster.run(6_000)  # no other leader lacks what is lost with the disk
             self.cluster.wipe(at)
         else:
             self.cluster.crash(at)
@@ -158,7 +158,7 @@ class RandomRun:
         if self.rng.random() < 0.5:
             self.cluster.cut_off(one)
         else:
-            self.cluster.cut_off_pair(one, other)  # the third one hears both
+            self.cluster.cut_off_pair(one, other)  # the third one is connected to both
 
     def heal(self) -> None:
         self.cluster.heal()

@@ -184,9 +184,9 @@ def test_a_slow_leader_needs_no_state_transfer_if_it_has_what_the_log_dropped() 
     cluster.deliver()
     cluster.sync(N3)
     answers, cluster.in_flight = cluster.in_flight, []
-    cluster.run(500)  # they tell each other how far they are; the answer itself comes later
+    cluster.run(500)  # they exchange their vectors; the answer itself comes later
     cluster.flush(N1)
-    assert cluster.disks[N1].begins > 5, "nobody lacks anything"
+    assert cluster.disks[N1].begins > 5, "no leader lacks anything"
     for _ in range(5):
         cluster.write(N1, b"a", b"3", cluster.tables[N1].known(b"a").context)
         cluster.sync(N1)
@@ -379,4 +379,4 @@ def test_of_two_leaders_one_recovers_although_the_other_has_a_damaged_row() -> N
     cluster.start(N2)
     cluster.run(20_000)
     assert not cluster.replicas[N2].is_recovering and values(cluster, N2, b"a") == [b"v"]
-    assert isinstance(refusal(cluster, cluster.read(N2, b"b")), Corruption), "nobody knows it, but it was there"
+    assert isinstance(refusal(cluster, cluster.read(N2, b"b")), Corruption), "no leader has it, but it was written"

@@ -87,11 +87,11 @@ def test_other_leaders_relay_for_one_that_is_down(topology: str, gone: NodeId) -
     for writer in cluster.replicas:
         cluster.write(writer, b"k", writer.encode())
     cluster.run(1_000)
-    assert len(known(cluster)) == 1, "they wait for who is gone"
+    assert len(known(cluster)) == 1, "they wait for the leader that is down"
     cluster.start(gone)
     cluster.write(gone, b"k", b"again")
     cluster.run(1_000)
-    assert len(known(cluster)) == 1, "who was away lacks something"
+    assert len(known(cluster)) == 1, "the leader that was down lacks something"
     assert len(cluster.tables[gone].known(b"k").siblings) == 4
 
 
@@ -103,7 +103,7 @@ def test_a_leader_that_is_cut_off_from_some_others_gets_their_writes_later(topol
     cluster.write(N1, b"k", b"1")
     cluster.write(N2, b"k", b"2")
     cluster.run(5_000)
-    assert len(known(cluster)) == 1, "n3 hears both, and passes on what they lack"
+    assert len(known(cluster)) == 1, "n3 is connected to both, and relays what they lack"
 
 
 def test_leaders_in_all_to_all_pass_nothing_on() -> None:

@@ -41,7 +41,7 @@ class RandomRun:
 
     def __init__(self, seed: int, rng: Random | None = None) -> None:
         self.rng = rng = rng or Random(f"storm {seed}")
-        restless = rng.random() < 0.25  # leaders come and go before their entries have reached everybody
+        restless = rng.random() < 0.25  # leaders change before their entries have reached all replicas
         self.settings = RaftSettings(
             append_bytes_max=1 if restless else rng.choice((1, 40, 1 << 20)),
             inflight_appends_max=rng.choice((1, 3, 64)),
@@ -82,7 +82,7 @@ class RandomRun:
         for verb in self.rng.choices(self.verbs, weights, k=steps):
             getattr(self, verb)()
 
-    # --- who ---
+    # --- choice of nodes ---
 
     def _nodes(self, alive: bool = True) -> list[Node]:
         return [
@@ -106,9 +106,9 @@ class RandomRun:
         mail = self.cluster.in_flight
         reach = len(mail) if self.rng.random() < 0.3 else min(len(mail), 3)  # mostly in order, sometimes not at all
         if mail:
-            letter = mail[self.rng.randrange(reach)]
-            if self.paused.get(letter.to, 0) <= self.cluster.now:
-                self.cluster.deliver(letter)
+            envelope = mail[self.rng.randrange(reach)]
+            if self.paused.get(envelope.to, 0) <= self.cluster.now:
+                self.cluster.deliver(envelope)
 
     def deliver_all(self) -> None:
         for _ in range(self.rng.randrange(1, 40)):
@@ -187,10 +187,10 @@ class RandomRun:
         leaders = [node for node in self._nodes() if node.alive.is_leader]
         if leaders:
             node = max(leaders, key=lambda node: node.alive.term)
-            output = [letter for letter in self.cluster.in_flight if letter.sender == node.name]
+            output = [envelope for envelope in self.cluster.in_flight if envelope.sender == node.name]
             lost = output[self.rng.randrange(len(output) + 1) :]
             self.cluster.in_flight = [
-                letter for letter in self.cluster.in_flight if not any(letter is other for other in lost)
+                envelope for envelope in self.cluster.in_flight if not any(envelope is other for other in lost)
             ]
             if self.rng.random() < 0.5:
                 self.cluster.crash(node.name)

@@ -1,17 +1,17 @@
-"""The stage of the Raft scripts: the laboratory with a vocabulary, and a narrator who tells what each step decided.
+"""Runs the golden scripts of Raft: their commands, and a transcript of what each step decided.
 
 cluster 3 [SETTING=VALUE …]   nodes n1 n2 n3 (must come first); preferred=n1 is possible too
-campaign n1                   nobody has heard a leader for a while, and n1 loses its patience
-elect n1                      … and wins, told in one line
-deliver [n1 …]                what is under way now (to these nodes); settle: until nobody has more to say
-drop [n1 …]   repeat          lose what is under way (to these nodes); repeat: deliver it, and keep it to come again
-mail                          what is under way
+campaign n1                   no leader has sent anything for a while, and the election timer of n1 fires
+elect n1                      the same, and n1 wins; one line of output
+deliver [n1 …]                deliver the messages in flight (to these nodes); settle: until there are none
+drop [n1 …]   repeat          drop the messages in flight (to these nodes); repeat: deliver them and keep copies
+mail                          list the messages in flight
 propose n1 a b   read n1 7    transfer n1 [n2]   compact n1 [INDEX]   damage n1
 cut n1 | n2 n3   cut n1 > n2  heal               both ways, or one way only
-crash n1   restart n1         wipe n1            wipe: the disk is lost, n1 comes back as a stranger
-hold n1   sync n1 [COUNT]     release n1         keep its disk from syncing; let it; let it again as it likes
-down n1 n2   up n1 n2 [restarted]                n1 is told that node n2 is down, or up
-alarm n1   pass 100   run 500                    its clock goes off; time passes; … and mail flows (told briefly)
+crash n1   restart n1         wipe n1            wipe: n1 restarts with an empty disk
+hold n1   sync n1 [COUNT]     release n1         stop the syncs of its disk; sync once; sync by itself again
+down n1 n2   up n1 n2 [restarted]                n1 gets the event that node n2 is down, or up
+alarm n1   pass 100   run 500                    its timer fires; time passes; the same with deliveries (brief output)
 status   followers n1   log n1
 """
 
@@ -54,7 +54,7 @@ def words(*pairs: tuple[bool, str]) -> str:
     return "".join(f" {word}" for holds, word in pairs if holds)
 
 
-def tell(message: Message) -> str:
+def format_message(message: Message) -> str:
     """Return a message as text. Instants are left out, because they do not matter here."""
     match message:
         case VoteRequest(term=term, log_end=end, pre=pre, transfer=transfer):
@@ -73,32 +73,32 @@ def tell(message: Message) -> str:
         case AppendReply():
             return f"rejects: lacks {message.rejected}, try {message.hint}, term {message.term}" + _condition(message)
         case Heartbeat(term=term, commit=commit, sent=sent, context=context, quiesce=quiesce, echo=echo):
-            output = words((context > 0, f"round {context}"), (quiesce, "be quiet?"), (echo is not None, "fresh"))
+            output = words((context > 0, f"round {context}"), (quiesce, "quiesce?"), (echo is not None, "fresh"))
             return f"leads term {term}, commit {commit} sent {sent}{output}"
         case HeartbeatReply(term=term, received=received, persisted=persisted, context=context):
             output = words(
-                (context > 0, f"round {context}"), (message.missing, "missing some"), (message.quiesced, "quiet")
+                (context > 0, f"round {context}"), (message.missing, "missing some"), (message.quiesced, "quiesced")
             )
             return f"follows term {term}, has {received} on disk {persisted}{output}" + _condition(message)
         case TimeoutNow(term=term):
             return f"hands over, term {term}"
         case SnapshotChunk(mark=mark, cursor=cursor, next_cursor=next_cursor, done=done):
             part = f"{cursor.decode() or 0} to {next_cursor.decode()}"
-            return f"sends image {mark} part {part}" + words((done, "the last"))
+            return f"sends snapshot {mark} part {part}" + words((done, "the last"))
         case SnapshotReply(mark=mark, cursor=cursor, done=done):
-            return f"image {mark}: " + ("has it all" if done else f"go on at {cursor.decode() or 0}")
+            return f"snapshot {mark}: " + ("has it all" if done else f"continue at {cursor.decode() or 0}")
         case TermQuery():
             return "asks for the term"
         case TermReply(term=term):
             return f"is in term {term}"
         case RecoveryQuery(term=term):
-            return f"asks how far it must be, term {term}"
+            return f"asks for the index to reach, term {term}"
         case RecoveryReply(term=term, commit=commit):
-            return f"says up to {commit}, term {term}"
+            return f"must reach {commit}, term {term}"
 
 
 def _condition(reply: AppendReply | HeartbeatReply) -> str:
-    return words((reply.recovering, "recovering"), (reply.needs_snapshot is not None, "needs an image"))
+    return words((reply.recovering, "recovering"), (reply.needs_snapshot is not None, "needs a snapshot"))
 
 
 class Transcript(Invariants):
@@ -116,7 +116,7 @@ class Transcript(Invariants):
         role = f"{replica.role.value} in term {replica.term}"
         if replica.leader is not None and not replica.is_leader:
             role += f", follows {replica.leader}"
-        role += words((replica.quiesced, "(quiet)"), (replica.recovery is not None, "(recovering)"))
+        role += words((replica.quiesced, "(quiesced)"), (replica.recovery is not None, "(recovering)"))
         if self.known.get(node.name) != role:
             self.known[node.name] = role
             self.lines.append(f"  {node.name} is {role}")
@@ -129,14 +129,14 @@ class Transcript(Invariants):
         if not self.brief:
             if effects.hard_state is not None:
                 output.append(
-                    f"votes {effects.hard_state.voted_for or 'for nobody yet'} in term {effects.hard_state.term}"
+                    f"votes {effects.hard_state.voted_for or 'for no candidate yet'} in term {effects.hard_state.term}"
                 )
             if effects.truncate_from is not None:
                 output.append(f"deletes from {effects.truncate_from} on")
             if effects.append:
                 output.append(f"writes {span(effects.append)}")
         if effects.install is not None:
-            output.append(f"installs the image {effects.install}")
+            output.append(f"installs the snapshot {effects.install}")
         if effects.committed:
             output.append(f"commits {span(effects.committed)}")
         if effects.refused:
@@ -151,13 +151,13 @@ class ScriptRunner:
 
     def __init__(self) -> None:
         self.transcript = Transcript()
-        self._lab: RaftCluster | None = None
+        self._cluster: RaftCluster | None = None
         self.delayed: list[Envelope] = []
 
     @property
     def cluster(self) -> RaftCluster:
-        assert self._lab is not None, "a script begins with `cluster`"
-        return self._lab
+        assert self._cluster is not None, "a script begins with `cluster`"
+        return self._cluster
 
     def remedy(self, command: str) -> list[str]:
         verb, *arguments = command.split()
@@ -176,7 +176,7 @@ class ScriptRunner:
         preferred = chosen.pop("preferred", None)
         settings = RaftSettings(**{name: Millis(int(value)) for name, value in chosen.items()})  # type: ignore[arg-type]
         names = [f"n{number}" for number in range(1, int(count) + 1)]
-        self._lab = RaftCluster(names, settings=settings, preferred=preferred, watch=self.transcript)
+        self._cluster = RaftCluster(names, settings=settings, preferred=preferred, watch=self.transcript)
         if len(names) > 1:
             self.transcript.lines.clear()  # they are followers, of course
 
@@ -224,29 +224,29 @@ class ScriptRunner:
     # --- mail ---
 
     def _chosen(self, names: tuple[str, ...]) -> list[Envelope]:
-        return [letter for letter in self.cluster.in_flight if not names or letter.to in names]
+        return [envelope for envelope in self.cluster.in_flight if not names or envelope.to in names]
 
     def do_deliver(self, *names: str) -> None:
-        for letter in self._chosen(names):
-            self._deliver(letter)
+        for envelope in self._chosen(names):
+            self._deliver(envelope)
 
-    def _deliver(self, letter: Envelope) -> None:
-        line = f"{letter.sender} → {letter.to}: {tell(letter.message)}"
-        lost = (letter.sender, letter.to) in self.cluster.cuts or self.cluster.nodes[letter.to].replica is None
+    def _deliver(self, envelope: Envelope) -> None:
+        line = f"{envelope.sender} → {envelope.to}: {format_message(envelope.message)}"
+        lost = (envelope.sender, envelope.to) in self.cluster.cuts or self.cluster.nodes[envelope.to].replica is None
         self.write_line(f"{line}  (lost)" if lost else line)
-        self.cluster.deliver(letter)
+        self.cluster.deliver(envelope)
 
     def do_settle(self) -> None:
         while self.cluster.in_flight:
             self._deliver(self.cluster.in_flight[0])
 
     def do_drop(self, *names: str) -> None:
-        for letter in self._chosen(names):
-            self.write_line(f"{letter.sender} → {letter.to}: {tell(letter.message)}  (lost)")
-            self.cluster.in_flight.remove(letter)
+        for envelope in self._chosen(names):
+            self.write_line(f"{envelope.sender} → {envelope.to}: {format_message(envelope.message)}  (lost)")
+            self.cluster.in_flight.remove(envelope)
 
     def do_repeat(self) -> None:
-        copies = [Envelope(letter.sender, letter.to, letter.message) for letter in self.cluster.in_flight]
+        copies = [Envelope(envelope.sender, envelope.to, envelope.message) for envelope in self.cluster.in_flight]
         self.do_deliver()
         self.cluster.in_flight += copies
 
@@ -259,8 +259,8 @@ class ScriptRunner:
         self.delayed.clear()
 
     def do_mail(self) -> None:
-        for letter in self.cluster.in_flight:
-            self.write_line(f"{letter.sender} → {letter.to}: {tell(letter.message)}")
+        for envelope in self.cluster.in_flight:
+            self.write_line(f"{envelope.sender} → {envelope.to}: {format_message(envelope.message)}")
 
     def do_cut(self, *sides: str) -> None:
         if ">" in sides:

@@ -55,7 +55,7 @@ def test_entries_that_waited_share_a_message() -> None:
     cluster = led_by_n1(inflight_appends_max=1)
     for _ in range(5):
         cluster.propose("n1", "a")
-    cluster.in_flight.sort(key=lambda letter: letter.to)
+    cluster.in_flight.sort(key=lambda envelope: envelope.to)
     for _ in range(3):
         cluster.deliver(cluster.in_flight[0])
     assert max(len(request.entries) for request in appends(cluster, "n2") + appends(cluster, "n3")) == 4
@@ -152,9 +152,9 @@ def test_a_long_divergence_is_found_with_few_probes() -> None:
     for _ in range(400):
         cluster.pass_time(5)
         while cluster.in_flight:
-            letter = cluster.in_flight[0]
-            requested += isinstance(letter.message, AppendReply) and letter.message.rejected > 1
-            cluster.deliver(letter)
+            envelope = cluster.in_flight[0]
+            requested += isinstance(envelope.message, AppendReply) and envelope.message.rejected > 1
+            cluster.deliver(envelope)
     assert cluster["n1"].last == cluster["n2"].last and cluster["n3"].is_leader
     assert 1 <= requested <= 2
 
@@ -178,7 +178,7 @@ def test_one_reply_acknowledges_all_earlier_entries() -> None:
         cluster.propose("n1", "a")
     cluster.settle()
     cluster.sync("n2")
-    replies = [letter for letter in cluster.in_flight if isinstance(letter.message, AppendReply)]
+    replies = [envelope for envelope in cluster.in_flight if isinstance(envelope.message, AppendReply)]
     cluster.deliver(replies[-1])
     assert cluster["n1"].commit == 4
     cluster.settle()
@@ -195,8 +195,8 @@ def test_a_follower_that_is_down_is_not_flooded() -> None:
     """Nothing but heartbeats goes to one that does not answer a probe."""
     cluster = led_by_n1()
     cluster.cut(["n1", "n2"], ["n3"])
-    for letter in list(cluster.in_flight):
-        cluster.deliver(letter)
+    for envelope in list(cluster.in_flight):
+        cluster.deliver(envelope)
     cluster.step("n1", Received(N3, AppendReply(Term(1), Index(1), Millis(1), Millis(1), Index(9), LOG_START)))
     for _ in range(200):
         cluster.propose("n1", "a")

@@ -17,7 +17,7 @@ def led_by_n1() -> RaftCluster:
 
 def test_a_follower_knows_how_fresh_it_is_by_its_own_clock() -> None:
     cluster = led_by_n1()
-    cluster.nodes[N2].clock_offset += 1_000_000  # its clock says nothing to anybody else
+    cluster.nodes[N2].clock_offset += 1_000_000  # its clock is unrelated to those of others
     cluster.run(400)
     fresh = cluster["n2"].fresh
     assert fresh is not None
@@ -40,7 +40,7 @@ def test_a_leader_without_a_lease_confirms_no_freshness() -> None:
     """n1 is cut off from n3 and its clock stands still. n2 still gets its heartbeats, whose commit index may be old."""
     cluster = led_by_n1()
     cluster.run(300)
-    cluster.cuts |= {(N2, N1), (NodeId("n3"), N1)}  # it is heard, and hears nobody
+    cluster.cuts |= {(N2, N1), (NodeId("n3"), N1)}  # it can send, and receives nothing
     cluster.run(500)
     assert not cluster["n1"].has_lease(cluster.clock(cluster.nodes[N1]))
     before = cluster["n2"].fresh

@@ -65,8 +65,8 @@ def test_lost_appends_are_sent_again_after_the_next_heartbeat() -> None:
 def test_a_lost_acknowledgement_is_replaced_by_a_heartbeat_reply() -> None:
     cluster = led_by_n1()
     cluster.propose("n1", "a")
-    for letter in list(cluster.in_flight):
-        cluster.deliver(letter)
+    for envelope in list(cluster.in_flight):
+        cluster.deliver(envelope)
     cluster.in_flight.clear()  # both acknowledgements
     assert cluster["n1"].commit == 1
     cluster.run(120)

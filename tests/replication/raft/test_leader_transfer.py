@@ -21,7 +21,7 @@ def led_by_n1(count: int = 3, preferred: str | None = None, **settings: int) -> 
 
 
 def handed_to(cluster: RaftCluster) -> list[NodeId]:
-    return [letter.to for letter in cluster.in_flight if isinstance(letter.message, TimeoutNow)]
+    return [envelope.to for envelope in cluster.in_flight if isinstance(envelope.message, TimeoutNow)]
 
 
 @pytest.mark.parametrize("to", ["n1", "n9"])
@@ -79,13 +79,13 @@ def test_an_election_by_a_late_timeout_now_finds_no_lease() -> None:
     """n2 gets it long after the transfer was given up, and is elected while n1 still considers itself leader."""
     cluster = led_by_n1()
     cluster.step("n1", TransferLeadership(N2))
-    (letter,) = cluster.in_flight
+    (envelope,) = cluster.in_flight
     cluster.in_flight.clear()
     cluster.cuts.add((N1, N2))
     cluster.run(1_500)
     assert cluster["n1"].is_leader and cluster["n1"].term == 1
     cluster.cut(["n1"], ["n2", "n3"])
-    cluster.in_flight.append(letter)
+    cluster.in_flight.append(envelope)
     cluster.cuts.discard((N1, N2))
     cluster.settle()
     assert cluster["n2"].is_leader
@@ -147,8 +147,8 @@ def test_the_preferred_leader_keeps_up_under_load() -> None:
     for _ in range(300):
         cluster.propose("n1", "a") if cluster["n1"].is_leader else cluster.propose("n2", "a")
         cluster.pass_time(5)
-        for letter in list(cluster.in_flight):
-            cluster.deliver(letter)
+        for envelope in list(cluster.in_flight):
+            cluster.deliver(envelope)
     assert cluster["n2"].is_leader
 
 
@@ -170,7 +170,7 @@ def test_a_preferred_leader_that_does_not_take_over_is_tried_once_a_term() -> No
     cluster.observer = watch = Handovers()
     for _ in range(100):
         cluster.run(100)
-        cluster.in_flight = [letter for letter in cluster.in_flight if not isinstance(letter.message, TimeoutNow)]
+        cluster.in_flight = [envelope for envelope in cluster.in_flight if not isinstance(envelope.message, TimeoutNow)]
         cluster["n2"].damaged = True  # it ignores TimeoutNow
     assert len(watch.at) >= 1
     assert max(watch.at) - min(watch.at) < 1_000, "repeated within one handover, and never tried again"
@@ -190,7 +190,7 @@ class Handovers(Observer):
 def test_a_slow_disk_hands_over_only_to_one_that_is_ahead() -> None:
     cluster = led_by_n1(slow_disk_ms=500)
     for node in cluster.nodes.values():
-        node.holds_disk = True  # everybody's is slow
+        node.holds_disk = True  # all disks are slow
     cluster.propose("n1", "a")
     cluster.run(2_000)
     assert cluster["n1"].is_leader and cluster["n1"].term == 1

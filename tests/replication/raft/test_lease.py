@@ -60,7 +60,7 @@ def test_replies_from_before_the_loss_do_not_count_afterwards() -> None:
     acknowledge(cluster, "n2", 0, now + 10, recovering=True)
     acknowledge(cluster, "n2", 2, now)  # from before the loss, late
     assert cluster["n1"].commit == 1
-    acknowledge(cluster, "n2", 2, now + 10)  # the same instant: cannot be told apart, so no
+    acknowledge(cluster, "n2", 2, now + 10)  # the same instant: the order is unknown, so no
     assert cluster["n1"].commit == 1
     acknowledge(cluster, "n2", 2, now + 11)
     assert cluster["n1"].commit == 2
@@ -122,6 +122,6 @@ def test_a_lease_ends_before_any_voter_can_vote_for_another() -> None:
 def test_a_pause_ends_the_lease() -> None:
     cluster = led_by_n1()
     cluster.run(200)
-    cluster.now += 10_000  # nobody ran, and the next thing it hears is a read
+    cluster.now += 10_000  # no step ran, and the next event is a read
     cluster.read("n1", 1)
     assert cluster.nodes[N1].answered == []

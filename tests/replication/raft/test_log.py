@@ -56,7 +56,7 @@ def test_completions_of_the_disk_count_in_their_order() -> None:
     some.extend(entries(3, 1))
     assert some.persisted == 1
     assert some.on_persisted(end(2, 1)) and some.persisted == 2
-    assert not some.on_persisted(end(2, 1)), "that write was heard of already"
+    assert not some.on_persisted(end(2, 1)), "that write was reported already"
     assert some.on_persisted(end(3, 1)) and some.persisted == 3
 
 

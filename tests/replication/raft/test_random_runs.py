@@ -1,4 +1,4 @@
-"""Random events in a random order under the eyes of the laws, and afterwards everything heals.
+"""Random events in a random order with the invariants checked; afterwards the group must recover.
 
 python -m tests.replication.raft.test_random_runs 0 1000 5000     seeds from, to; steps
 """

@@ -100,7 +100,7 @@ def test_a_lease_needs_a_majority() -> None:
     cluster.run(600)
     cluster.observer = (
         Observer()
-    )  # the others have elected somebody else meanwhile: what they answer from here on is made up
+    )  # the others have elected another leader meanwhile: the test writes their replies from here on
     now = cluster.clock(cluster.nodes[N1])
     answer(cluster, "n2", 0, sent_at=now)
     assert not cluster["n1"].has_lease(now)

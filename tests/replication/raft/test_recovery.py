@@ -103,9 +103,9 @@ def test_a_recovering_replica_does_not_vote() -> None:
 
 def test_a_recovering_replica_does_not_campaign() -> None:
     cluster = wiped()
-    for letter in (TimePassed(), Received(N1, TimeoutNow(Term(0)))):
+    for envelope in (TimePassed(), Received(N1, TimeoutNow(Term(0)))):
         cluster.now += 5_000
-        effects = cluster.step("n3", letter)
+        effects = cluster.step("n3", envelope)
         assert not any(isinstance(m, VoteRequest) for _, m in effects.send + effects.send_after_fsync)
 
 
@@ -119,12 +119,12 @@ def test_every_reply_shows_that_the_replica_is_recovering() -> None:
 
 def test_a_recovering_replica_queries_all_terms_repeatedly() -> None:
     cluster = wiped()
-    requested = [letter.to for letter in cluster.in_flight if isinstance(letter.message, TermQuery)]
+    requested = [envelope.to for envelope in cluster.in_flight if isinstance(envelope.message, TermQuery)]
     assert requested == ["n1", "n2"]
     receive(cluster, "n1", TermReply(Term(1), nonce(cluster)))
     cluster.in_flight.clear()
     cluster.pass_time(250)
-    assert [letter.to for letter in cluster.in_flight if isinstance(letter.message, TermQuery)] == ["n2"]
+    assert [envelope.to for envelope in cluster.in_flight if isinstance(envelope.message, TermQuery)] == ["n2"]
 
 
 def test_the_largest_term_is_taken_over_with_its_vote_used_up() -> None:
@@ -262,7 +262,7 @@ def test_replies_as_a_voter_wait_until_the_voter_status_is_on_disk() -> None:
         and cluster.nodes[N3].disk.voter_status is VoterStatus.RECOVERING
     )
     before = [m.message for m in cluster.in_flight if isinstance(m.message, AppendReply)]
-    assert before and all(reply.recovering for reply in before), "promised while it was recovering"
+    assert before and all(reply.recovering for reply in before), "acknowledged while it was recovering"
     cluster.settle()
     cluster.now += 1  # later than what the leader distrusts
     cluster.propose("n1", "b")

@@ -82,16 +82,16 @@ def test_a_follower_gets_the_state_and_continues_with_entries() -> None:
     cluster.run(300)
     assert cluster["n3"].log_start == (1, 6) and cluster.nodes[N3].applied == cluster.nodes[N1].applied
     assert cluster["n1"].followers()[1].pace == "stream"
-    assert not cluster.nodes[N1].snapshots, "the image was closed"
+    assert not cluster.nodes[N1].snapshots, "the snapshot was closed"
 
 
 def test_a_chunk_is_acknowledged_from_the_disk() -> None:
     cluster = behind()
     cluster.nodes[N3].holds_disk = True
     cluster.settle()
-    assert not any(isinstance(letter.message, SnapshotReply) for letter in cluster.in_flight)
+    assert not any(isinstance(envelope.message, SnapshotReply) for envelope in cluster.in_flight)
     cluster.sync("n3")
-    assert [letter.message.cursor for letter in cluster.in_flight if isinstance(letter.message, SnapshotReply)] == [
+    assert [envelope.message.cursor for envelope in cluster.in_flight if isinstance(envelope.message, SnapshotReply)] == [
         b"2"
     ]
 
@@ -134,7 +134,7 @@ def test_a_transfer_is_given_up_and_restarted_when_the_follower_responds() -> No
     cluster.run(1_200)
     assert cluster["n1"].followers()[1].pace == "probe" and not cluster.nodes[N1].snapshots
     cluster.propose("n1", "a")
-    assert cluster["n1"].followers()[1].pace == "probe", "nobody is there: no image is opened for it"
+    assert cluster["n1"].followers()[1].pace == "probe", "the follower is down: no snapshot is opened for it"
     cluster.heal()
     cluster.run(3_000)
     assert cluster.nodes[N3].applied == cluster.nodes[N1].applied

@@ -60,7 +60,7 @@ async def test_why_a_tombstone_is_kept_and_that_it_is_collected_by_all(tmp_path:
         ring = cluster.runtimes["n1"].node.ring
         assert ring is not None
         collector, other, asker = ring.keyspace("carts").partitions[0].replicas
-        for name, state in ((other, "kept"), (collector, "unknown")):  # without the collector nobody knows
+        for name, state in ((other, "kept"), (collector, "unknown")):  # only the collector can answer
             await cluster.stop(name)
             kept = await cluster.admin(asker).WhyNotGc(requested, timeout=20)
             assert kept.state == state and [objection.node for objection in kept.objections] == [name]

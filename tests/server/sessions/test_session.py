@@ -257,7 +257,7 @@ async def test_a_client_that_does_not_read_gets_no_more_values_and_the_memory_of
     assert 8 <= codes.count("") < 40 and set(codes) == {"", "Overloaded"}
     refusals = [reply.failure for reply in raw_session.replies.values() if reply.failure.code]
     assert all(failure.definite and failure.retryable for failure in refusals)
-    assert (await raw_session.answers(200))[0].WhichOneof("body") == "results", "what a write did is always told"
+    assert (await raw_session.answers(200))[0].WhichOneof("body") == "results", "the result of a write is always sent"
     await raw_session.send(calls=[get(300, group, b"large")])
     assert values_of((await raw_session.answers(300))[0]) == [b"v" * MIB]
     await raw_session.end()

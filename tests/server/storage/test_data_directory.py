@@ -40,7 +40,7 @@ def test_a_new_directory_gets_a_manifest_of_its_own(tmp_path: Path) -> None:
     with open_it(tmp_path / "deep" / "one") as one, open_it(tmp_path / "two") as two:
         assert one.manifest.incarnation != two.manifest.incarnation
         assert (one.manifest.cluster, one.manifest.node, one.manifest.is_founded) == (CLUSTER, NODE, False)
-        assert one.path.stat().st_mode & 0o077 == 0, "nobody else may read it"
+        assert one.path.stat().st_mode & 0o077 == 0, "no other user may read it"
 
 
 def test_the_next_start_finds_everything(tmp_path: Path) -> None:

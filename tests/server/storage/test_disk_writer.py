@@ -40,7 +40,7 @@ async def test_a_batch_is_committed_and_readable_when_it_is_reported(harness: Wr
 async def test_what_waits_shares_one_commit_and_tickets_keep_their_order(harness: WriterHarness) -> None:
     for ticket in range(200):
         harness.writer.submit(batch_of((b"k%03d" % ticket, b"v", None), (b"latest", b"%d" % ticket, None)), ticket)
-    assert harness.writer.waiting == 199, "one is under way"
+    assert harness.writer.waiting == 199, "one is in progress"
     assert harness.writer.waiting_bytes > 199
     done = await harness.completed(200)
     assert [each.ticket for each in done] == list(range(200))
@@ -155,7 +155,7 @@ async def test_a_log_gets_no_hole_from_batches_that_were_submitted_too_early(tmp
     async with harness_on(tmp_path, map_bytes_max=2 * MIB) as harness:
         rows = await fill(harness)
         harness.writer.submit(put(b"entry 1", b"v" * 64 * KIB), 1_001)
-        assert harness.writer.waiting == 0, "it is under way"
+        assert harness.writer.waiting == 0, "it is in progress"
         harness.writer.submit(put(b"entry 2", b"v"), 1_002)
         harness.writer.submit(batch_of((b"row000000", None, None)), 1_003)
         assert harness.writer.waiting == 2, "these wait for the next commit"

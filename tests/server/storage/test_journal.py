@@ -41,7 +41,7 @@ def test_a_fresh_journal_has_its_length_and_its_mark(data_folder: DataFolder) ->
 def test_what_was_appended_is_there_at_the_next_start(data_folder: DataFolder) -> None:
     with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
-        assert rows_in(engine) == {}, "the data file hears of it later"
+        assert rows_in(engine) == {}, "the data file gets it later"
         assert journal.pending.size_bytes == 3 * (13 + 5)
     assert data_folder.entries() == [1, 2, 3]
     with data_folder.opened() as (engine, journal):
@@ -347,7 +347,7 @@ def test_no_room_for_the_file(data_folder: DataFolder, monkeypatch: pytest.Monke
         patch.setattr(os, "posix_fallocate", failing(ENOSPC))
         with pytest.raises(StorageFull, match=rf"no space for .*journal, {SIZE} bytes \(storage\.journal_bytes\)"):
             data_folder.entries()
-        assert data_folder.file.stat().st_size == 0, "on a full disk nobody needs half of it"
+        assert data_folder.file.stat().st_size == 0, "on a full disk half a file is of no use"
     with data_folder.opened() as (_, journal):
         append_all(journal, 1)
     with monkeypatch.context() as patch:

@@ -234,9 +234,9 @@ def test_messages_have_the_configured_size(monkeypatch: pytest.MonkeyPatch) -> N
     assert max(len(each.hashes) for each in cluster.message_counts if isinstance(each, HashesFetched)) <= 256
     listings = [place for place, each in enumerate(cluster.message_counts) if isinstance(each, ListLeaves)]
     pulls = [place for place, each in enumerate(cluster.message_counts) if isinstance(each, Pull)]
-    assert pulls[0] < listings[-1], "mended before everything is listed"
+    assert pulls[0] < listings[-1], "repaired before everything is listed"
     named = [each.leaves for each in cluster.message_counts if isinstance(each, ListLeaves)]
-    assert named == [[]] * len(listings), "all leaves, for so many need not be named"
+    assert named == [[]] * len(listings), "all leaves, because that many need not be named"
 
 
 def test_few_leaves_are_named() -> None:

@@ -107,7 +107,7 @@ def test_a_read_of_one_replica_does_not_repair_a_damaged_row() -> None:
     assert cluster.wrote(write).on_disk == 2 and not cluster.tables[N2].rows
     cluster.tables[N1].damaged.add(KEY)
     cluster.read(N1, KEY, 1)
-    while with_n2 := [i for i, each in enumerate(cluster.in_flight) if N2 in each[:2]]:  # N3 is heard later
+    while with_n2 := [i for i, each in enumerate(cluster.in_flight) if N2 in each[:2]]:  # N3 responds later
         cluster.deliver(with_n2[0])
         cluster.sync(N1)
     cluster.run(1_000)

@@ -128,7 +128,7 @@ def test_nothing_is_collected_while_a_replica_is_down(missing: NodeId) -> None:
 def test_a_replica_with_another_record_prevents_the_collection() -> None:
     cluster = deleted()
     cluster.write(N3, KEY, b"beside", needed=1)
-    cluster.in_flight.clear()  # the others do not hear of it for a while
+    cluster.in_flight.clear()  # the others do not receive it for a while
     cluster.sync(N3)
     cluster.now += AFTER_MS
     cluster.handle_event(N1, TimePassed())
@@ -381,7 +381,7 @@ def test_why_not_gc_of_a_key_that_is_written_meanwhile() -> None:
     requested = cluster.handles
     cluster.handle_event(N1, WhyNotGcRequested(requested, KEY, Millis(cluster.now + 5_000)))
     cluster.write(N1, KEY, b"v")
-    cluster.in_flight.clear()  # the others have not heard of it when they vote
+    cluster.in_flight.clear()  # the others have not received it when they vote
     cluster.settle()
     answer = cluster.answers[requested]
     assert isinstance(answer, TombstoneKept) and answer.objections

@@ -71,7 +71,7 @@ def test_a_strict_write_never_counts_a_fallback_node(needed: int) -> None:
     refused = cluster.write(N1, b"k", b"v", needed=needed)
     error = error_of(cluster, refused)
     assert isinstance(error, QuorumUnreachable) and error.definite
-    assert not cluster.in_flight, "nobody was asked"
+    assert not cluster.in_flight, "no fallback node was used"
 
 
 def test_a_strict_write_in_flight_does_not_count_hints_for_replicas_that_die() -> None:
