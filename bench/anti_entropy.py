@@ -184,7 +184,7 @@ class Pair:
                     self._apply_effects(to, self._exchangers[to].on_message(_instant(), sender, message))
             return
         wake_at = self._exchangers[ONE].wake_at
-        assert wake_at is not None, "an exchange is under way"
+        assert wake_at is not None, "an exchange is in progress"
         time.sleep(max(0.0, wake_at / 1_000 - time.monotonic()))
         self._apply_effects(ONE, self._exchangers[ONE].on_time_passed(_instant()))
 

@@ -1,9 +1,9 @@
-"""Metadata of a group on this node: its current state image, the start of its log, and a snapshot being received.
+"""Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
     row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
-at it; the former image is marked in the `d` table and deleted in slices. An incomplete snapshot is resumed from its
+at it; the former state is marked in the `d` table and deleted in slices. An incomplete snapshot is resumed from its
 cursor if the sender still has the same one (the same mark), and dropped otherwise.
 """
 

@@ -75,7 +75,7 @@ class LeaderState:
 
 
 class LeaderTransfer:
-    """A leader transfer under way (thesis §3.10)."""
+    """A leader transfer in progress (thesis §3.10)."""
 
     __slots__ = ("deadline", "target")
 
@@ -112,7 +112,7 @@ class ProgressEvent(Enum):
     REJECTED = "it lacks what we thought it had"
     LOST = "messages were lost on the way, or it restarted"
     BEHIND = "it needs entries that we compacted"
-    INSTALLED = "it has the image"
+    INSTALLED = "it has the snapshot"
     GIVEN_UP = "it does not answer"
 
 

@@ -146,7 +146,7 @@ async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest
         return pb.WhyNotGcReply(state="unknown", objections=[pb.Objection(node=collector, why=why)])
     if isinstance(answer, Failure):
         raise answer.error()
-    assert isinstance(answer, AdminResult), "a node answers this request with Told"
+    assert isinstance(answer, AdminResult), "a node answers this request with AdminResult"
     found = msgspec.json.decode(answer.json, type=WhyNotGc)
     objections = [pb.Objection(node=node, why=why) for node, why in sorted(found.objections.items())]
     return pb.WhyNotGcReply(state=found.state, objections=objections)

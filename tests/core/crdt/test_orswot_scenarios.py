@@ -30,7 +30,7 @@ def played(steps: list[list[Any]]) -> dict[str, State]:
             case ["remove", result, before, actor, element]:
                 made[result] = updated(made[before], Verb.REMOVE, actor, element)
             case ["remove_with_context", result, before, actor, element, held]:
-                # A node that lacks what the client has seen merges it first: here no node removes what it does not have.
+                # A node that lacks what the client has seen merges it first: it removes only what it has.
                 known = merged(made[before], made[held])
                 made[result] = updated(known, Verb.REMOVE, actor, element, made[held])
             case _:

@@ -28,7 +28,7 @@ def test_a_write_is_answered_when_enough_disks_have_it() -> None:
     write = cluster.write(N1, KEY, b"v")
     assert [(to, type(message)) for _, to, message in cluster.in_flight] == [(N2, Store), (N3, Store)]
     cluster.deliver(0)
-    assert write not in cluster.answers and len(cluster.in_flight) == 1, "n2 acknowledges nothing before its disk has it"
+    assert write not in cluster.answers and len(cluster.in_flight) == 1, "n2 acknowledges only after its fsync"
     cluster.sync(N2)
     cluster.deliver(1)
     assert write not in cluster.answers, "n2 is one disk; two are needed"

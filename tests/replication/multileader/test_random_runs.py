@@ -165,8 +165,7 @@ class RandomRun:
 
 
 def check_end(cluster: MultileaderCluster) -> None:
-    """All leaders are equal; `MultileaderCluster.check` has verified that they have the writes that were not replaced.
-    """
+    """All leaders are equal; `MultileaderCluster.check` has verified that they have the writes that were not replaced."""
     assert not any(replica.is_recovering or replica.wake_at for replica in cluster.replicas.values()), (
         "they do not come to rest"
     )

@@ -91,9 +91,9 @@ def test_a_chunk_is_acknowledged_from_the_disk() -> None:
     cluster.settle()
     assert not any(isinstance(envelope.message, SnapshotReply) for envelope in cluster.in_flight)
     cluster.sync("n3")
-    assert [envelope.message.cursor for envelope in cluster.in_flight if isinstance(envelope.message, SnapshotReply)] == [
-        b"2"
-    ]
+    assert [
+        envelope.message.cursor for envelope in cluster.in_flight if isinstance(envelope.message, SnapshotReply)
+    ] == [b"2"]
 
 
 def test_a_lost_chunk_is_sent_again_after_a_timeout() -> None:
