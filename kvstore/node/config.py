@@ -141,6 +141,10 @@ class RaftConfig(Section):
     snapshot.
     """
     log_entries_max: Annotated[int, Meta(ge=16, le=10_000_000)] = 10_000
+    auto_spread: bool = True
+    """Spread a keyspace over several leaders if its leader is busy and other cores are idle. If it is off at one node,
+    that holds for all keyspaces with a replica there.
+    """
 
     def check_section(self) -> None:
         low, high, heartbeat = self.election_timeout_ms_min, self.election_timeout_ms_max, self.heartbeat_ms

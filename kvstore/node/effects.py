@@ -151,8 +151,17 @@ class Stopping(msgspec.Struct, frozen=True, gc=False):
     """The process is about to end: transfer leaderships and refuse new requests."""
 
 
+class CpuMeasured(msgspec.Struct, frozen=True, gc=False):
+    """The mean number of cores that the process used since the previous such event, and of idle ones beside it."""
+
+    duration_ms: int
+    used_cores: float
+    idle_cores: float
+
+
 Event = (
     TimePassed
+    | CpuMeasured
     | FrameArrived
     | LinkLost
     | OfflineLeaderConnected

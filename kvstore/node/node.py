@@ -7,6 +7,7 @@ from kvstore.core.errors import (
     Corruption,
     KvError,
 )
+from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
@@ -16,6 +17,7 @@ from kvstore.node.conflict_ledger import ClockRefusals, ConflictLedger
 from kvstore.node.effects import (
     NODE_LEVEL,
     ClientRequest,
+    CpuMeasured,
     Effects,
     Event,
     Forward,
@@ -54,12 +56,14 @@ from kvstore.node.requests import (
     Failure,
     HandOverReport,
     Request,
+    UsageReport,
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber
+from kvstore.node.usage import UsageCounter
 from kvstore.placement.ring import Ring
 from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import Batch, Engine
@@ -105,7 +109,7 @@ class Node:
         self._lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self.hand_over_coordinator = HandOverCoordinator(self.liveness)
-        self._hand_over_member = HandOverMember(self, self._report_hand_over)
+        self._hand_over_member = HandOverMember(self, self._report)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.clock_rejections = ClockRefusals()
@@ -114,6 +118,7 @@ class Node:
         """Peers whose connections were refused, and the reasons."""
         self.operations = {"write": 0, "read": 0, "page": 0, "outcome": 0}
         """Operations that this node served itself, by kind."""
+        self.usage = UsageCounter()
         self.feeds = Feeds(self.me, self.liveness)
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites()
@@ -198,6 +203,10 @@ class Node:
                 self.groups.transfer_leaderships(out)
                 if self.identity.founded:
                     self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
+            case CpuMeasured():
+                usage = self.usage.take(event)
+                if self.config.raft.auto_spread and self.groups.metadata.level >= GROUPS_LEVEL:
+                    self._report(out, UsageReport(self.me, usage))
             case TimePassed():
                 pass
 
@@ -258,7 +267,7 @@ class Node:
         self._try_to_serve(out, handle, request, forwarded=False)
         return handle
 
-    def _report_hand_over(self, out: StepOutput, report: HandOverReport) -> None:
+    def _report(self, out: StepOutput, report: HandOverReport | UsageReport) -> None:
         """Send a report to the leader of group 0. No request waits for the answer: the report is repeated."""
         group = self.groups.metadata_group
         if group.raft.is_leader:

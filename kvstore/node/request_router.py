@@ -43,6 +43,7 @@ from kvstore.node.requests import (
     ScrubRequest,
     StatusRequest,
     TransferRequest,
+    UsageReport,
     WhyNotGcRequest,
     WriteRequest,
     Written,
@@ -123,6 +124,7 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         return
     batch = node.open_requests.check_write(request, place)
     if isinstance(batch, (Commit, Release)):
+        node.usage.operations[place.keyspace.id] += 1
         _on_transaction(node, out, handle, host, batch)
         return
     try:
@@ -144,6 +146,7 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
     count = len(batch)
     node.groups.gathering.commands += count
     node.operations["write"] += count
+    node.usage.operations[place.keyspace.id] += count
     node.groups.touch_partition(request.group)
 
 
@@ -200,6 +203,7 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
     match request:
         case ReadRequest():
             node.operations["read"] += len(request.keys)
+            node.usage.operations[place.keyspace.id] += len(request.keys)
         case PageRequest() | HistoryRequest():
             node.operations["page"] += 1
         case OutcomeRequest():
@@ -279,7 +283,7 @@ def _change(
     node: "Node",
     out: StepOutput,
     handle: int,
-    request: ChangeRequest | TransferRequest | HandOverRequest | HandOverReport,
+    request: ChangeRequest | TransferRequest | HandOverRequest | HandOverReport | UsageReport,
     forwarded: bool,
 ) -> None:
     if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
@@ -302,7 +306,7 @@ def _change(
         assert isinstance(host, MetadataGroup), "changes of the cluster go to group 0"
         if isinstance(request, HandOverRequest):
             node.hand_over_coordinator.on_request(out, handle, host, request)
-        elif isinstance(request, HandOverReport):
+        elif isinstance(request, HandOverReport | UsageReport):
             node.hand_over_coordinator.on_report(out, host, request)
             out.reply(handle, AdminResult())
         else:

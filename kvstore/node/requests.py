@@ -15,6 +15,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.text_format import shortened
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.offline_leaders import Home, OfflineLeader
+from kvstore.placement.spreading import NodeUsage
 
 MESSAGE_BYTES_MAX: Final = 800
 """Size of an error's message. Errors of unary calls travel in gRPC's metadata, of which many clients take 8 KiB in
@@ -224,6 +225,14 @@ class HandOverReport(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class UsageReport(msgspec.Struct, frozen=True, gc=False):
+    """The load of `node`, for the leader of group 0 (`placement/spreading.py`). It ignores the answer."""
+
+    node: str
+    usage: NodeUsage
+    group: GroupId = METADATA_GROUP
+
+
 class RepairRequest(msgspec.Struct, frozen=True, gc=False):
     """Leaderless: compare the replica of a group on `node` with those of `peers` now.
 
@@ -308,6 +317,7 @@ AdminRequest = (
     | TransferRequest
     | HandOverRequest
     | HandOverReport
+    | UsageReport
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest

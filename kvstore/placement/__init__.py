@@ -29,6 +29,7 @@ changes.
     balancing.py         quotas, the planner's table, and the choice of preferred leaders
     shared_groups.py     Raft groups that carry many partitions, and which ones get a keyspace
     hand_over.py         the stages in which a partition moves to another group
+    spreading.py         when a busy keyspace spreads over several groups
     guarantees.py        what a keyspace's settings guarantee, for `kvstore explain`
     phi_accrual.py       failure detector
 

@@ -38,6 +38,7 @@ from kvstore.node.readiness import can_serve
 from kvstore.node.requests import Answer, Request
 from kvstore.node.storage.rollback import recover_if_older
 from kvstore.server.clock import Clock
+from kvstore.server.cpu_load import CpuMeter
 from kvstore.server.event_log import ClusterEventLog
 from kvstore.server.metrics.node_metrics import Metrics
 from kvstore.server.offline_sync.service import SyncStreams
@@ -52,7 +53,7 @@ from kvstore.storage.lmdb_engine import LmdbEngine
 log = logging.getLogger("kvstore.server")
 
 TRANSFER_MS_MAX = 3_000
-READER_SWEEP_S = 5.0
+PERIODIC_WORK_S = 5.0
 QUICK_WRITE_S = 0.002
 """Seconds for which the event loop of an embedded database may wait for the disk."""
 
@@ -120,10 +121,11 @@ class NodeRuntime:
         self.metrics.journal_bytes.set_function(lambda: engine.deferred_bytes)
         self.draining = False
         """Whether the process was asked to stop: running calls finish, and new ones are refused."""
-        self._sweeper: asyncio.TimerHandle | None = None
+        self._periodic_timer: asyncio.TimerHandle | None = None
         self._event_log = ClusterEventLog()
+        self._cpu_meter = CpuMeter()
         self.submit(TimePassed())
-        self._sweep_readers()
+        self._run_periodic_work()
 
     # ── event loop ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -328,7 +330,7 @@ class NodeRuntime:
         """Stop stepping, then close connections, disk and directory. Acknowledged writes are on disk already."""
         if not self.ended.done():
             self.ended.set_result("stopped")
-        for timer in (self._timer, self._sweeper):
+        for timer in (self._timer, self._periodic_timer):
             if timer is not None:
                 timer.cancel()
         await self.peer_connections.close()
@@ -340,11 +342,13 @@ class NodeRuntime:
             self.engine.close()
         self.directory.close()
 
-    def _sweep_readers(self) -> None:
-        """Close old snapshots periodically, as they pin old pages of the data file, and log changes of the cluster."""
+    def _run_periodic_work(self) -> None:
+        """Close old snapshots, as they pin old pages of the data file, log changes of the cluster, and measure CPU."""
+        if self.config.peers and (measured := self._cpu_meter.measure()) is not None:
+            self.submit(measured)
         self._event_log.log_peers(self.node)
         self._event_log.log_leaderships(self.node)
         self._event_log.log_siblings(self.node)
         self._event_log.log_disk(self.node)
         self.engine.close_old_snapshots()
-        self._sweeper = self.loop.call_later(READER_SWEEP_S, self._sweep_readers)
+        self._periodic_timer = self.loop.call_later(PERIODIC_WORK_S, self._run_periodic_work)

@@ -16,6 +16,7 @@ from kvstore.node.effects import (
     Addressed,
     ClientRequest,
     ClusterFormation,
+    CpuMeasured,
     Effects,
     Event,
     FrameArrived,
@@ -337,9 +338,15 @@ class Machine:
     # --- events -------------------------------------------------------------------------------------------------------
 
     def receive(
-        self, what: FrameArrived | LinkLost | OfflineLeaderConnected | OfflineLeaderMessages | OfflineLeaderDisconnected
+        self,
+        what: FrameArrived
+        | LinkLost
+        | CpuMeasured
+        | OfflineLeaderConnected
+        | OfflineLeaderMessages
+        | OfflineLeaderDisconnected,
     ) -> None:
-        """Accept a frame from the network, or the notice that a connection broke."""
+        """Accept a frame from the network, the notice that a connection broke, or a measurement."""
         if self.node is not None and len(self._inbox) < INBOX_MAX:
             self._enqueue(what)
 

@@ -38,6 +38,7 @@ from kvstore.node.requests import (
     ScrubRequest,
     StatusRequest,
     TransferRequest,
+    UsageReport,
     WhyNotGcRequest,
     WriteRequest,
 )
@@ -62,6 +63,7 @@ _ADMIN: tuple[type[AdminRequest], ...] = (
     HoldLevelRequest,
     HandOverRequest,
     HandOverReport,
+    UsageReport,
 )
 _DATA = (WriteRequest, ReadRequest, PageRequest, HistoryRequest, OutcomeRequest, FeedRequest)
 _UINT32_LIMIT = 1 << 32

@@ -13,6 +13,7 @@ from kvstore.node.requests import Acks, ReadLevel, Sloppy
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.offline_leaders import Home
+from kvstore.placement.spreading import NodeUsage
 from kvstore.replication.leaderless import messages as leaderless
 from kvstore.replication.multileader import messages as multileader
 from kvstore.replication.raft import messages as raft
@@ -91,6 +92,7 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.RepairRequest),
     drawn(requests.ScrubRequest),
     drawn(requests.HoldLevelRequest),
+    st.just(requests.UsageReport("n1", NodeUsage(5_000, 0.9, 1.5, {1: 7}))),
     drawn(requests.WhyNotGcRequest),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),

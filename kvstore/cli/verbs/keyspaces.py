@@ -186,6 +186,8 @@ def _leaderless_facts(info: Any) -> dict[str, str]:
 
 
 def spread(context: Context, parsed: Parsed) -> Result:
+    from kvstore.placement.spreading import plan_moves
+
     name = str(parsed.word("name"))
     if context.client.describe_keyspace(name).is_leaderless:
         raise Refused(f"{name} has no single leader: each of its replicas accepts writes")
@@ -200,16 +202,11 @@ def spread(context: Context, parsed: Parsed) -> Result:
     if count is not None and not 1 <= count <= len(nodes):
         raise Refused(f"--leaders {count}: expected 1 to {len(nodes)}, the replicas of {name}")
     leaders = nodes[: min(count or len(nodes), len(partitions))]
-    share, rest = divmod(len(partitions), len(leaders))
-    free = Counter({node: share + (place < rest) for place, node in enumerate(leaders)})
-    moving = []
-    for partition in partitions:
-        if free[partition.replicas[0]]:
-            free[partition.replicas[0]] -= 1
-        else:
-            moving.append(partition.group)
-    for group, node in zip(moving, free.elements(), strict=True):
-        context.client.hand_over(group, node)
+    moving = plan_moves([partition.replicas[0] for partition in partitions], leaders)
+    for done, (number, node) in enumerate(moving, 1):
+        if context.terminal.stderr_is_terminal:
+            context.terminal.print_note(f"{done}/{len(moving)}: p{number:02d} to {node}")
+        context.client.hand_over(partitions[number].group, node)
     message = (
         f"OK  keyspace {name} is led by {' '.join(sorted(leaders))}; {format_count(len(moving), 'partition')} moved"
     )

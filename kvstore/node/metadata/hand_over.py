@@ -1,8 +1,8 @@
 """The part of group 0's leader in a hand-over (`placement/hand_over.py`): begins, advances and cancels it.
 
 It also empties the groups of single partitions that a cluster has from format level 1: it hands their partitions over
-to groups that carry many, one after the other. Reports and times are in memory only; a new leader gets the reports
-again with the next heartbeats.
+to groups that carry many, one after the other. When none is left, it spreads busy keyspaces
+(`placement/spreading.py`). Reports and times are in memory only; a new leader gets the reports again.
 """
 
 from typing import Final
@@ -12,11 +12,21 @@ from kvstore.core.group_entries import GROUPS_LEVEL, Seal
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.state import AdvanceHandOver, BeginHandOver, CancelHandOver, Change, CreateGroups, Metadata
-from kvstore.node.requests import HandOverReport, HandOverRequest
+from kvstore.node.metadata.state import (
+    AdvanceHandOver,
+    BeginHandOver,
+    CancelHandOver,
+    Change,
+    CreateGroups,
+    Metadata,
+    SetTrial,
+)
+from kvstore.node.requests import HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
+from kvstore.placement.keyspaces import Partition
 from kvstore.placement.shared_groups import choose_target, groups_on, plan_groups, single_partitions
+from kvstore.placement.spreading import Move, SpreadPolicy
 
 STAGE_MS_MAX: Final = {Stage.PREPARING: 60_000, Stage.SEALING: 2_000}
 """A hand-over is cancelled if a stage takes longer. After the decision it waits for every replica."""
@@ -33,6 +43,7 @@ class HandOverCoordinator:
         self._stage_since = Millis(0)
         self._reports: dict[str, Seal | None] = {}
         self._rests_until: dict[GroupId, Millis] = {}
+        self._spreading = SpreadPolicy()
         self._finished_epoch = 0
         """An epoch in which no partition was left to migrate."""
 
@@ -55,7 +66,10 @@ class HandOverCoordinator:
             raise Unavailable(f"a hand-over needs all replicas, and {', '.join(down)} is down")
         group.propose(out, handle, BeginHandOver(request.partition, target.id))
 
-    def on_report(self, out: StepOutput, group: MetadataGroup, report: HandOverReport) -> None:
+    def on_report(self, out: StepOutput, group: MetadataGroup, report: HandOverReport | UsageReport) -> None:
+        if isinstance(report, UsageReport):
+            self._spreading.on_usage(out.now.monotonic, report.node, report.usage)
+            return
         hand_over = group.metadata.hand_over
         if hand_over is not None and (hand_over.number, hand_over.stage) == (report.hand_over, report.stage):
             self._follow(out, hand_over)
@@ -69,7 +83,10 @@ class HandOverCoordinator:
         if metadata.level < GROUPS_LEVEL or not group.can_propose:
             return False
         hand_over = metadata.hand_over
-        change = self._next_migration(out, metadata) if hand_over is None else self._cancellation(out, hand_over)
+        if hand_over is not None:
+            change = self._cancellation(out, hand_over)
+        else:
+            change = self._next_migration(out, metadata) or self._next_spreading(out, metadata)
         if change is not None:
             group.propose(out, 0, change)
         return change is not None
@@ -99,11 +116,22 @@ class HandOverCoordinator:
             target = choose_target(metadata.groups, keyspace, partition)
             if target is None:
                 continue
-            if not self._down(replicas) and self._rests_until.get(partition.group, 0) <= out.now.monotonic:
+            if self._may_begin(out, partition):
                 return BeginHandOver(partition.group, target.id)
             is_finished = False
         self._finished_epoch = metadata.epoch if is_finished else 0
         return None
+
+    def _next_spreading(self, out: StepOutput, metadata: Metadata) -> Change | None:
+        if metadata.trial is None and not self._spreading.has_news:
+            return None
+        step = self._spreading.next_step(out.now.monotonic, metadata.ring(), metadata.trial)
+        if not isinstance(step, Move):
+            return None if step == metadata.trial else SetTrial(step)
+        return BeginHandOver(step.partition.group, step.target) if self._may_begin(out, step.partition) else None
+
+    def _may_begin(self, out: StepOutput, partition: Partition) -> bool:
+        return not self._down(partition.replicas) and self._rests_until.get(partition.group, 0) <= out.now.monotonic
 
     def _down(self, nodes: tuple[NodeId, ...]) -> list[NodeId]:
         return [node for node in nodes if node != self._liveness.identity.me and not self._liveness.is_up(node)]

@@ -24,6 +24,7 @@ from kvstore.placement.offline_leaders import JOIN_FROM_EMPTY_FOLDER, REJOIN, Ho
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import NodeLoad, plan_rows
 from kvstore.placement.shared_groups import CarrierGroup, choose_groups, plan_groups
+from kvstore.placement.spreading import Trial
 
 DEFAULT_KEYSPACE = "default"
 
@@ -44,6 +45,10 @@ class Metadata(msgspec.Struct, frozen=True):
     """The groups that carry many partitions. A partition in none of them has a group with its own number."""
     hand_over: HandOver | None = None
     next_hand_over: int = 1
+    trial: Trial | None = None
+    """The keyspace that spreads under load."""
+    spreads_kept: int = 0
+    spreads_undone: int = 0
 
     def view(self) -> MetadataView:
         return MetadataView(self.hand_over, self.next_hand_over, self.next_group, self.keyspaces)
@@ -117,6 +122,12 @@ class CancelHandOver(msgspec.Struct, frozen=True, tag="cancel"):
     number: int
 
 
+class SetTrial(msgspec.Struct, frozen=True, tag="trial"):
+    """Begin to spread a keyspace, or to bring it back. None ends the trial."""
+
+    trial: Trial | None
+
+
 class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
     """Drop a keyspace with all its data."""
 
@@ -150,7 +161,7 @@ class RaiseLevel(msgspec.Struct, frozen=True, tag="raise"):
     level: int
 
 
-GroupChange = CreateGroups | CreateInGroups | BeginHandOver | AdvanceHandOver | CancelHandOver
+GroupChange = CreateGroups | CreateInGroups | BeginHandOver | AdvanceHandOver | CancelHandOver | SetTrial
 """Changes that need format level 2."""
 Change = (
     FormCluster | CreateKeyspace | DropKeyspace | AdmitLeader | ForgetLeader | ChangeHome | RaiseLevel | GroupChange
@@ -262,6 +273,8 @@ def apply_change(state: Metadata, change: Change) -> Metadata:
             if present is None or present.number != number or present.stage == Stage.ADOPTING:
                 return state
             return msgspec.structs.replace(state, epoch=state.epoch + 1, hand_over=None)
+        case SetTrial(trial=trial):
+            return _with_trial(state, trial)
         case DropKeyspace():
             return _without_keyspace(state, change)
         case AdmitLeader():
@@ -369,6 +382,17 @@ def _with_partition_in(state: Metadata, partition: GroupId, target: GroupId) -> 
     partitions[place.number] = Partition(partition, nodes, target)
     state = _replace_keyspace(state, msgspec.structs.replace(place.keyspace, partitions=tuple(partitions)))
     return msgspec.structs.replace(state, groups=_resized(state, [partitions[place.number]], [place.partition]))
+
+
+def _with_trial(state: Metadata, trial: Trial | None) -> Metadata:
+    ended = state.trial if trial is None and state.trial and state.keyspaces.by_id(state.trial.keyspace) else None
+    return msgspec.structs.replace(
+        state,
+        epoch=state.epoch + 1,
+        trial=trial,
+        spreads_kept=state.spreads_kept + (ended is not None and not ended.goes_back),
+        spreads_undone=state.spreads_undone + (ended is not None and ended.goes_back),
+    )
 
 
 def _resized(state: Metadata, added: Iterable[Partition], removed: Iterable[Partition]) -> tuple[CarrierGroup, ...]:

@@ -174,3 +174,12 @@ def group_metrics(replicas: Replicas) -> Iterator[Metric]:
         "Stage of the present hand-over: 0 none, 1 preparing, 2 sealing, 3 adopting.",
         value=0 if metadata.hand_over is None else metadata.hand_over.stage,
     )
+    yield GaugeMetricFamily(
+        "kvstore_spread_stage",
+        "Automatic spreading of a keyspace: 0 none, 1 it spreads or is measured, 2 it goes back.",
+        value=0 if metadata.trial is None else 1 + metadata.trial.goes_back,
+    )
+    spreads = CounterMetricFamily("kvstore_spreads", "Keyspaces that spread by themselves.", labels=["result"])
+    spreads.add_metric(["kept"], metadata.spreads_kept)
+    spreads.add_metric(["undone"], metadata.spreads_undone)
+    yield spreads

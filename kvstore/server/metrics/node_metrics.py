@@ -95,6 +95,7 @@ class NodeCollector(Collector):
             "kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", node.open_requests.free_bytes
         )
         yield _gauge("kvstore_storage_bytes_max", "The configured limit.", node.config.storage.map_bytes_max)
+        yield _gauge("kvstore_idle_cores", "Cores that the node could use and that are idle.", node.usage.idle_cores)
         yield _gauge("kvstore_ready", "1 if the node can serve.", int(node.is_ready))
         yield _gauge(
             "kvstore_older_disk_recovering",

@@ -20,11 +20,23 @@ from kvstore.placement.nodes import NodeInfo
 
 NODES = tuple(NodeInfo(NodeId(f"n{number}"), f"z{number}") for number in (1, 2, 3))
 NAMES = tuple(node.id for node in NODES)
+FORM = FormCluster(ClusterId("demo"), TimelineId(7), NODES)
+
+
+def _next_stage(state):
+    return AdvanceHandOver(state.hand_over.number, state.hand_over.stage, Seal(state.hand_over.number, 1, 1, 1))
+
+
+def handed_over(state, partition, target):
+    state = apply_change(state, BeginHandOver(partition, target))
+    while state.hand_over is not None:
+        state = apply_change(state, _next_stage(state))
+    return state
 
 
 def history(seed, length=400):
     """Return the changes, and the states before the first one and after each."""
-    rng, changes = Random(seed), [FormCluster(ClusterId("demo"), TimelineId(7), NODES)]
+    rng, changes = Random(seed), [FORM]
     states = [Metadata(), apply_change(Metadata(), changes[0])]
     names = [f"k{number}" for number in range(rng.choice([3, 30, 300]))]
     while len(changes) < length:
@@ -37,7 +49,7 @@ def _next_change(rng, state, name):
     if state.level == 1 and rng.random() < 0.05:
         return RaiseLevel(2)
     if state.hand_over is not None and rng.random() < 0.8:
-        return AdvanceHandOver(state.hand_over.number, state.hand_over.stage, Seal(state.hand_over.number, 1, 1, 1))
+        return _next_stage(state)
     keyspace = state.keyspaces.get(name)
     if keyspace is None:
         settings = Settings(name, rng.choice(["leader"] * 5 + ["leaderless"]), partitions=rng.choice([1, 2, 8]))

@@ -1,0 +1,194 @@
+"""Decides when a keyspace spreads from one group to several, and whether it stays there (pure).
+
+Several leaders need more CPU for each write than one. So spreading helps only if the leader's core limits the
+throughput, and other cores are idle. Nodes report their load every few seconds, and the policy looks at the last
+`WINDOW_MS` of these reports:
+
+1. A leader was busy all the time, mostly with one keyspace, and other replicas had idle cores all the time: a `Trial`
+   begins. It has the throughput until then.
+2. The partitions are handed over to the groups of those replicas, in equal parts.
+3. After another window, the keyspace stays spread, unless its throughput has fallen. Then it goes back, as it does if
+   the trial takes too long. It rests afterwards, each time twice as long.
+
+The metadata has the trial, so a new leader of group 0 continues it. Reports and rests are in memory only.
+"""
+
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple, TypeVar
+
+import msgspec
+
+from kvstore.core.ids import GroupId, KeyspaceId, Millis
+from kvstore.placement.keyspaces import Keyspace, Partition
+from kvstore.placement.ring import Ring
+from kvstore.placement.shared_groups import divide, groups_on
+
+WINDOW_MS: Final = 30_000
+REPORT_GAP_MS_MAX: Final = 12_000
+"""A node whose reports are further apart has no window."""
+BUSY_CORES: Final = 0.8
+"""A node that uses this much CPU is at its limit: one thread does most of its work."""
+HELPER_CORES_MAX: Final = 0.6
+IDLE_CORES_MIN: Final = 1.25
+"""What a node may use, and what its machine must leave idle, for the node to get partitions. A busy leader leaves
+less than that of two cores: nodes that share two cores never spread a keyspace.
+"""
+THROUGHPUT_SHARE_MIN: Final = 0.95
+"""A keyspace goes back if it keeps less of its throughput."""
+PARTITIONS_MAX: Final = 256
+"""Keyspaces with more partitions need too many hand-overs for a trial."""
+TRIAL_MS_MAX: Final = 600_000
+REST_MS_FIRST: Final = 3_600_000
+REST_MS_MAX: Final = 7 * 24 * REST_MS_FIRST
+
+T = TypeVar("T")
+
+
+class NodeUsage(msgspec.Struct, frozen=True, array_like=True):
+    """The load of a node since its previous report."""
+
+    duration_ms: int
+    used_cores: float
+    idle_cores: float
+    """Of those that the node may use."""
+    operations: dict[KeyspaceId, int]
+    """Keys that it read or wrote, for its busiest keyspaces."""
+
+
+class Trial(msgspec.Struct, frozen=True, array_like=True):
+    """A keyspace that is being spread and measured, or that goes back."""
+
+    keyspace: KeyspaceId
+    groups: tuple[GroupId, ...]
+    """The groups that are to carry it. The first one had all of it."""
+    throughput: float
+    """Operations per second in that group."""
+
+    @property
+    def goes_back(self) -> bool:
+        return len(self.groups) == 1
+
+
+class Move(NamedTuple):
+    """A hand-over that a trial needs."""
+
+    partition: Partition
+    target: GroupId
+
+
+def plan_moves(present: Sequence[T], owners: Sequence[T]) -> list[tuple[int, T]]:
+    """Return the fewest moves that divide items evenly among owners: the index of an item, and its new owner.
+
+    >>> plan_moves("aaaab", "abc")
+    [(2, 'b'), (3, 'c')]
+    """
+    free = Counter(dict(zip(owners, divide(len(present), len(owners)), strict=True)))
+    moving = []
+    for index, owner in enumerate(present):
+        if free[owner]:
+            free[owner] -= 1
+        else:
+            moving.append(index)
+    return list(zip(moving, free.elements(), strict=True))
+
+
+class SpreadPolicy:
+    """Collects the reports of nodes, and returns the next step."""
+
+    def __init__(self) -> None:
+        self._reports: dict[str, deque[tuple[Millis, NodeUsage]]] = {}
+        self.has_news = False
+        """Whether a report has arrived since the last `next_step`. Without one, no trial begins."""
+        self._trial: Trial | None = None
+        self._trial_since = self._moved_at = Millis(0)
+        self._rests: dict[KeyspaceId, tuple[int, int]] = {}
+        """The end and the length of the last rest of keyspaces that went back."""
+
+    def on_usage(self, now: Millis, node: str, usage: NodeUsage) -> None:
+        reports = self._reports.setdefault(node, deque())
+        if reports and now - reports[-1][0] > REPORT_GAP_MS_MAX:
+            reports.clear()
+        reports.append((now, usage))
+        self.has_news = True
+        while len(reports) > 1 and now - reports[1][0] + reports[1][1].duration_ms >= WINDOW_MS:
+            reports.popleft()
+
+    def _window(self, now: Millis, node: str) -> list[NodeUsage]:
+        """Return a node's reports for a whole window after the last move; none if they are incomplete."""
+        reports = self._reports.get(node)
+        if not reports or now - reports[-1][0] > REPORT_GAP_MS_MAX:
+            return []
+        begin = reports[0][0] - reports[0][1].duration_ms
+        is_complete = begin >= self._moved_at and reports[-1][0] - begin >= WINDOW_MS
+        return [usage for _, usage in reports] if is_complete else []
+
+    def _throughput(self, now: Millis, keyspace: Keyspace) -> float | None:
+        """Return the operations per second of a keyspace; None unless all its replicas have a window."""
+        windows = [self._window(now, node) for node in keyspace.partitions[0].replicas]
+        if not all(windows):
+            return None
+        return sum(
+            1_000 * _operations(window)[keyspace.id] / sum(usage.duration_ms for usage in window) for window in windows
+        )
+
+    def next_step(self, now: Millis, ring: Ring, trial: Trial | None) -> Trial | Move | None:
+        """Return a move, or what the trial in the metadata should be. Called while no hand-over is in progress."""
+        self.has_news = False
+        if trial != self._trial:
+            self._trial, self._trial_since, self._moved_at = trial, now, now
+        if trial is None:
+            return next(filter(None, (self._new_trial(now, ring, node) for node in sorted(self._reports))), None)
+        keyspace = ring.keyspace_by_id(trial.keyspace)
+        if keyspace is None:
+            return None
+        if not trial.goes_back and now - self._trial_since > TRIAL_MS_MAX:
+            return Trial(trial.keyspace, trial.groups[:1], trial.throughput)
+        if moves := plan_moves([each.carrier for each in keyspace.partitions], trial.groups):
+            self._moved_at = now
+            return Move(keyspace.partitions[moves[0][0]], moves[0][1])
+        if trial.goes_back:
+            self._rest(now, keyspace.id)
+            return None
+        throughput = self._throughput(now, keyspace)
+        if throughput is None:
+            return trial
+        has_fallen = throughput < THROUGHPUT_SHARE_MIN * trial.throughput
+        return Trial(trial.keyspace, trial.groups[:1], trial.throughput) if has_fallen else None
+
+    def _rest(self, now: Millis, keyspace: KeyspaceId) -> None:
+        end, length = self._rests.get(keyspace, (0, REST_MS_FIRST // 2))
+        if end <= now:
+            length = min(REST_MS_MAX, 2 * length)
+            self._rests[keyspace] = (now + length, length)
+
+    def _new_trial(self, now: Millis, ring: Ring, leader: str) -> Trial | None:
+        keyspace = self._busy_keyspace(now, ring, leader)
+        if keyspace is None or self._rests.get(keyspace.id, (0, 0))[0] > now:
+            return None
+        first = keyspace.partitions[0]
+        if first.replicas[0] != leader or not first.carrier or len(keyspace.partitions) > PARTITIONS_MAX:
+            return None
+        throughput = self._throughput(now, keyspace)
+        if throughput is None or any(each.carrier != first.carrier for each in keyspace.partitions):
+            return None
+        helpers = [each.id for each in groups_on(ring.groups, first.replicas) if self._can_help(now, each.replicas[0])]
+        groups = (first.carrier, *helpers)[: len(keyspace.partitions)]
+        return Trial(keyspace.id, groups, throughput) if len(groups) > 1 else None
+
+    def _busy_keyspace(self, now: Millis, ring: Ring, node: str) -> Keyspace | None:
+        """Return the keyspace that has most of the operations of a node, if that node is busy."""
+        window = self._window(now, node)
+        if not window or any(usage.used_cores < BUSY_CORES for usage in window):
+            return None
+        operations = _operations(window)
+        busiest = [keyspace for keyspace, count in operations.most_common(1) if 2 * count > operations.total()]
+        return ring.keyspace_by_id(busiest[0]) if busiest else None
+
+    def _can_help(self, now: Millis, node: str) -> bool:
+        window = self._window(now, node)
+        return all(usage.used_cores <= HELPER_CORES_MAX and usage.idle_cores >= IDLE_CORES_MIN for usage in window)
+
+
+def _operations(window: Iterable[NodeUsage]) -> Counter[KeyspaceId]:
+    return sum((Counter(usage.operations) for usage in window), Counter())
