@@ -38,7 +38,7 @@ class FakeStore(SimpleNamespace):
 
 @pytest.fixture
 def requested(monkeypatch: pytest.MonkeyPatch) -> list[LoadPlan]:
-    """Return the plans given to the generators. Transfers have half the throughput of puts, between partitions a fifth."""
+    """The plans of the generators. Transfers have half the throughput of puts, between partitions a fifth."""
     plans: list[LoadPlan] = []
     ops = {"transfer": 500, "transfer-apart": 200}
 

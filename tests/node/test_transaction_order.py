@@ -175,7 +175,7 @@ class TransactionMachine(RuleBasedStateMachine):
         fault_drawn=st.sampled_from(["heard", "heard", "heard", "heard", "unheard", "given up"]),
     )
     def deliver(self, which: int, fault_drawn: str) -> None:
-        """`unheard`: it is applied, and will be sent again. `given up`: the same, and its coordinator no longer waits."""
+        """`unheard`: it is applied, and will be sent again. `given up`: the same, but no coordinator waits."""
         if not self.messages:
             return
         message = self.messages.pop(which % len(self.messages))

@@ -44,7 +44,7 @@ STEPS = st.lists(
 def test_a_transaction_behaves_like_a_private_dict_or_fails(
     before: dict[bytes, bytes], steps: list[Any], other: bytes | None
 ) -> None:
-    """Another client writes `other` after the first read. That write is never seen, and conflicts if the key was read."""
+    """Another client writes `other` after the first read. That is never seen, and conflicts if the key was read."""
 
     async def scenario(cluster: TransactionalCluster, db: AsyncClient) -> None:
         for key, value in before.items():

@@ -1,4 +1,4 @@
-"""Unresponsive nodes: requests go to others long before the deadline, are applied once, and do not flood the cluster."""
+"""Unresponsive nodes: requests go to others long before the deadline, are applied once, and cause no flood."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

@@ -89,7 +89,7 @@ def replicas(draw: st.DrawFn, types: dict[tuple[str, ...], Type] = TYPES) -> Rep
 
 
 def removes(later: Event, earlier: Event, element: Any) -> bool:
-    """Return whether `later`, which has seen `earlier`, removed what that put under its path (in a set: this element)."""
+    """Whether `later`, which has seen `earlier`, removed what that put under its path (in a set: this element)."""
     if later.update is None:
         return True
     removal, added = later.update, earlier.update

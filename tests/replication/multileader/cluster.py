@@ -305,7 +305,7 @@ class MultileaderCluster:
             self.writes[write.dot] = write
 
     def check(self, name: NodeId) -> None:
-        """Check that no write is applied without its causes, and that the records are the result of the applied writes."""
+        """Check that no write is applied without its causes, and that the records result from the applied writes."""
         replica, table = self.replicas[name], self.tables[name]
         if replica.is_recovering or table.damaged or len(replica.row_repair):
             return

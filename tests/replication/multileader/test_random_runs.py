@@ -165,7 +165,7 @@ class RandomRun:
 
 
 def check_end(cluster: MultileaderCluster) -> None:
-    """All leaders are equal; `MultileaderCluster.check` has verified that they have the writes that were not replaced."""
+    """All leaders are equal; `MultileaderCluster.check` has verified that they have all unreplaced writes."""
     assert not any(replica.is_recovering or replica.wake_at for replica in cluster.replicas.values()), (
         "they do not come to rest"
     )
@@ -205,7 +205,7 @@ def test_leaders_converge_with_last_writer_wins_and_with_crdts(policy: Policy, s
 
 
 def check_lost(cluster: MultileaderCluster) -> None:
-    """With last writer wins, a value stays, was overwritten by a write that had seen it, or is reported as lost."""
+    """With last writer wins, a value stays, was replaced by a write that saw it, or is reported as lost."""
     known = {key: cluster.tables[cluster.names[0]].known(key) for key in KEYS}
     changes = [write.change for write in cluster.writes.values()]
     for change in changes:

@@ -105,7 +105,7 @@ def test_after_a_snapshot_an_equal_log_stays() -> None:
 
 
 def test_a_snapshot_behind_the_log_confirms_the_entries_written_before_it() -> None:
-    """Both are in one transaction: the disk reports the last write, which is the snapshot, and has the entries as well."""
+    """Both are in one transaction: the disk reports the last write, the snapshot, and has the entries too."""
     some = log(1, 1)
     some.extend(entries(3, 1, 1))
     some.install(end(2, 1))
