@@ -81,10 +81,10 @@ _kvstore_python_works() {
     "$kvstore_bin/python" -c 'import sys, pip._internal.cli.main; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
 }
 
-# Python 3.11 first, because it is what the project is tested with; else any later one that can make environments.
+# The newest Python that the project is tested with, which is the fastest; else any other that can make environments.
 _kvstore_find_python() {
     local name seen=""
-    for name in python3.11 python3 python3.12 python3.13 python3.14 python3.15 python; do
+    for name in python3.14 python3.13 python3.12 python3.11 python3 python3.15 python; do
         command -v "$name" >/dev/null 2>&1 || continue
         seen="$seen $name"
         if "$name" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then

@@ -37,7 +37,7 @@ class Checkout:
         shutil.copy(ROOT / "cluster" / "venv.sh", self.root / "cluster")
         self.pyproject = self.root / "pyproject.toml"
         self.pyproject.write_text("version = 1\n")
-        self.python = self.programs / "python3.11"
+        self.python = self.programs / "python3.14"
         self.python.write_text(FAKE_PYTHON)
         self.python.chmod(0o755)
 
