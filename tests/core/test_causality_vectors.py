@@ -29,7 +29,7 @@ class Clock(NamedTuple):
     def values(self) -> list[Any]:
         return [json.loads(value) for value in self.versions.values] + self.new
 
-    def told(self) -> list[Any]:
+    def as_vector(self) -> list[Any]:
         """In the form of the vectors."""
         entries = []
         for node, counter in sorted(self.versions.context.items()):
@@ -104,7 +104,7 @@ def holds(check: str, expected: dict[str, Any], clocks: dict[str, Clock]) -> boo
         case "join":
             return [[chr(node), counter] for node, counter in sorted(context.items())] == wanted
         case "clock":
-            return clock.told() == wanted
+            return clock.as_vector() == wanted
         case "size":
             return len(clock.values) == wanted
         case "ids":
@@ -115,7 +115,7 @@ def holds(check: str, expected: dict[str, Any], clocks: dict[str, Clock]) -> boo
             return bool(max(clock.values) == wanted)
     # Values in a client's hands take no part in the server's choice; where one would, it is the smaller one.
     assert check == "lww_max" and not any(new > max(clock.values) for new in clock.new)
-    return Clock(newest_only(clock.versions), []).told() == wanted
+    return Clock(newest_only(clock.versions), []).as_vector() == wanted
 
 
 @pytest.mark.skipif(not PRESENT, reason="the shared test vectors are not beside this checkout")

@@ -201,9 +201,9 @@ def test_a_snapshot_begins_again_when_outcomes_after_its_mark_may_be_gone(cluste
     put_all(cluster, b"old" * 10)
     cluster.run(1_000)
     group, engine = group_of(cluster), cluster.engines[cluster.leader_of(KEYS[0])]
-    images, views, take_view = SnapshotStore(engine, 1_024, 1_000), [], engine.snapshot
+    store, views, take_view = SnapshotStore(engine, 1_024, 1_000), [], engine.snapshot
     engine.snapshot = lambda: views.append(take_view()) or views[-1]
-    part = images.read(
+    part = store.read(
         group.group, SnapshotChunkRequest("n9", None, b"", 0), group.group_metadata.data, with_partitions=True
     )
     for minutes, continues in ((1, True), (16, False)):
@@ -212,7 +212,7 @@ def test_a_snapshot_begins_again_when_outcomes_after_its_mark_may_be_gone(cluste
         cluster.run(1_000)
         views[-1].close()
         wanted = SnapshotChunkRequest("n9", part.mark, part.next_cursor, 0)
-        part = images.read(group.group, wanted, group.group_metadata.data, with_partitions=True)
+        part = store.read(group.group, wanted, group.group_metadata.data, with_partitions=True)
         assert (part.mark == wanted.mark and bool(part.cursor)) == continues
 
 

@@ -94,7 +94,7 @@ class Bank:
         parts = [(int(group), encode(share)) for group, share in zip(groups, shares, strict=True)]
         return WriteRequest(groups[0], encode(Commit(CLIENT, 0, shares[0].sequence, parts)))
 
-    def tell(self, share: PrepareRequest) -> None:
+    def send_share(self, share: PrepareRequest) -> None:
         """As another node would."""
         cluster, request = self.cluster, self.request(share)
         leader = cluster.leader_of(share.keys[0])
@@ -213,7 +213,7 @@ def test_a_participant_whose_coordinator_is_lost_queries_the_anchor(bank: Bank) 
 def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
     cluster, group = bank.cluster, GroupId(bank.cluster.group_of(bank.a))
     share = replace(bank.share({}, {bank.a: b"1"}), anchor=cluster.group_of(bank.b))
-    bank.tell(share)
+    bank.send_share(share)
     outcomes = []
     for _ in range(2):
         answer = cluster.answer(cluster.names[0], OutcomeRequest(group, CLIENT, share.sequence))
@@ -225,7 +225,7 @@ def test_the_outcome_of_what_is_only_prepared_is_not_known(bank: Bank) -> None:
 
 def test_stamps_ahead_of_the_clock_cause_no_longer_waits(bank: Bank) -> None:
     cluster, ahead = bank.cluster, bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
-    bank.tell(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=cluster.group_of(bank.a)))
+    bank.send_share(replace(bank.share({}, {bank.b: b"2"}, ahead), anchor=cluster.group_of(bank.a)))
     assert bank.open()
     cluster.run(2 * DECISION_TIMEOUT_MS)
     assert bank.open() == []
@@ -236,7 +236,7 @@ def test_a_retry_gets_the_decision_at_once_while_participants_are_still_being_no
 ) -> None:
     bank, unknown_client = Bank(cluster), 1 << 40
     debit, credit = bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})
-    bank.tell(replace(debit, participants=[unknown_client]))  # decided, and its coordinator is gone
+    bank.send_share(replace(debit, participants=[unknown_client]))  # decided, and its coordinator is gone
     cluster.run(DECISION_TIMEOUT_MS + 500)
     assert bank.open()
     answer = cluster.answer(cluster.leader_of(bank.a), bank.request(debit, credit), ms=100)
@@ -250,7 +250,7 @@ def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anc
     cluster.run(1_000)
     other = cluster.group_of(b"x", "brief")
     share = bank.share({}, {bank.a: b"1"})
-    bank.tell(replace(share, anchor=other) if is_anchor else replace(share, participants=[other]))
+    bank.send_share(replace(share, anchor=other) if is_anchor else replace(share, participants=[other]))
     assert bank.open()
     assert not isinstance(cluster.answer(node, DropKeyspaceRequest("brief")), Failure)
     cluster.run(DECISION_TIMEOUT_MS + 3_000)

@@ -38,7 +38,7 @@ LEADERLESS = [  # n, r, w, sloppy: freshness, going back, staying up
 
 @pytest.mark.parametrize(("n", "r", "w", "sloppy", "fresh", "back", "up"), LEADERLESS)
 def test_quorums_in_words(n: int, r: int, w: int, sloppy: bool, fresh: str, back: str, up: str) -> None:
-    output = {promise.about: promise for promise in guarantees_of(made(n, r, w, sloppy=sloppy))}
+    output = {guarantee.about: guarantee for guarantee in guarantees_of(made(n, r, w, sloppy=sloppy))}
     assert fresh in output["freshness"].text and output["freshness"].holds == (fresh == FRESH)
     assert back in output["going back"].text and output["going back"].holds == (back != BACK)
     assert up in output["staying up"].text
@@ -56,7 +56,7 @@ LED = [  # n, acks: durability, does it hold, staying up
 
 @pytest.mark.parametrize(("n", "acks", "durable", "holds", "up"), LED)
 def test_leader_mode_in_words(n: int, acks: str, durable: str, holds: bool, up: str) -> None:
-    output = {promise.about: promise for promise in guarantees_of(Settings("k", replicas=n, acks=acks))}
+    output = {guarantee.about: guarantee for guarantee in guarantees_of(Settings("k", replicas=n, acks=acks))}
     assert durable in output["durability"].text and output["durability"].holds == holds
     assert up in output["staying up"].text
     assert "linearizable" in output["freshness"].text and output["freshness"].holds
@@ -74,7 +74,7 @@ def test_all_valid_settings_are_explained() -> None:
         except InvalidRequest:
             assert r > n or w > n or (sloppy and n == 1)
             continue
-        output = {promise.about: promise for promise in guarantees_of(settings)}
+        output = {guarantee.about: guarantee for guarantee in guarantees_of(settings)}
         assert output["freshness"].holds == (settings.r + settings.w > n and not (sloppy and n > 1))
         assert output["going back"].holds == (2 * settings.r > n)
         assert output["durability"].holds == (settings.w > 1)
@@ -86,10 +86,10 @@ def test_all_valid_settings_are_explained() -> None:
 
 
 def test_crdts_in_words() -> None:
-    output = {promise.about: promise.text for promise in guarantees_of(made(conflicts="crdt:set"))}
+    output = {guarantee.about: guarantee.text for guarantee in guarantees_of(made(conflicts="crdt:set"))}
     assert output["conflicts"].startswith("Every value is a set: updates at the same time merge")
     assert "happens once" in output["retries"] and "context" not in output["conditions"]
-    counters = {promise.about: promise for promise in guarantees_of(made(conflicts="crdt:counter"))}
+    counters = {guarantee.about: guarantee for guarantee in guarantees_of(made(conflicts="crdt:counter"))}
     assert not counters["retries"].holds and "count it twice" in counters["retries"].text
 
 
@@ -113,7 +113,7 @@ MULTILEADER = [  # n, w: freshness, durability
 
 @pytest.mark.parametrize(("n", "w", "is_fresh", "is_durable"), MULTILEADER)
 def test_multileader_mode_in_words(n: int, w: int, is_fresh: bool, is_durable: bool) -> None:
-    output = {promise.about: promise for promise in guarantees_of(Settings("k", "multileader", n, write_quorum=w))}
+    output = {guarantee.about: guarantee for guarantee in guarantees_of(Settings("k", "multileader", n, write_quorum=w))}
     assert (output["freshness"].holds, output["durability"].holds) == (is_fresh, is_durable)
     assert output["causes"].holds and not output["conditions"].holds
     assert "topology" not in output

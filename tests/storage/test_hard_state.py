@@ -16,14 +16,14 @@ from kvstore.storage.keys import HARD_STATE, hard_state_key
 from kvstore.storage.memory_engine import MemoryEngine
 
 GROUP = GroupId(3)
-BALLOTS = st.builds(HardState, st.integers(0, (1 << 64) - 1), st.none() | st.text(max_size=64))
+HARD_STATES = st.builds(HardState, st.integers(0, (1 << 64) - 1), st.none() | st.text(max_size=64))
 
 
-def engine_with(*ballots: HardState) -> MemoryEngine:
+def engine_with(*hard_states: HardState) -> MemoryEngine:
     engine = MemoryEngine()
-    for ballot in ballots:
+    for state in hard_states:
         batch = Batch()
-        put_hard_state(batch, GROUP, ballot)
+        put_hard_state(batch, GROUP, state)
         engine.commit(batch)
     return engine
 
@@ -33,7 +33,7 @@ def test_a_group_that_never_voted() -> None:
     assert load_hard_state(engine_with(HardState(Term(1), NodeId("n1"))), GroupId(4)) == INITIAL_HARD_STATE
 
 
-@given(BALLOTS, BALLOTS)
+@given(HARD_STATES, HARD_STATES)
 def test_the_last_hard_state_counts(first: HardState, second: HardState) -> None:
     assert load_hard_state(engine_with(first, second), GROUP) == second
 

@@ -37,12 +37,12 @@ class Watched(FakeClient):
 
     def watch(self, *key: bytes, **requested: Any) -> Self:
         self.requested = {"key": key, **requested}
-        self.told = 0
+        self.delivered = 0
         return self
 
     @property
     def cursor(self) -> str:
-        return str(cursor(self.told))
+        return str(cursor(self.delivered))
 
     def __enter__(self) -> Self:
         return self
@@ -52,7 +52,7 @@ class Watched(FakeClient):
 
     def __iter__(self) -> Iterator[Event[bytes]]:
         for each in EVENTS:
-            self.told += 1
+            self.delivered += 1
             yield each
         raise KeyboardInterrupt
 

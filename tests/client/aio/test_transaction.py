@@ -85,7 +85,7 @@ def test_a_transaction_behaves_like_a_private_dict_or_fails(
     play(scenario, cluster)  # type: ignore[arg-type]
 
 
-def scene_of(scenario: Any, partitions: int = 4) -> Any:
+def run_scenario(scenario: Any, partitions: int = 4) -> Any:
     return play(scenario, TransactionalCluster(partitions))
 
 
@@ -103,7 +103,7 @@ def test_keyspaces_prefixes_and_codecs_in_one_transaction() -> None:
         (end,) = cluster.ended
         assert isinstance(end, Commit) and len(end.shares) == len(dict(end.shares))
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_one_partition_is_one_share_and_nothing_is_sent_if_the_block_raises() -> None:
@@ -125,7 +125,7 @@ def test_one_partition_is_one_share_and_nothing_is_sent_if_the_block_raises() ->
         with pytest.raises(InvalidRequest, match="was rolled back: begin another one"):
             await tx.get("a")
 
-    scene_of(scenario, partitions=1)
+    run_scenario(scenario, partitions=1)
 
 
 def test_write_skew_passes_only_at_snapshot_isolation() -> None:
@@ -146,7 +146,7 @@ def test_write_skew_passes_only_at_snapshot_isolation() -> None:
                 await other.commit()
             assert caught.value.key == b"ada" and not caught.value.maybe_applied
 
-    scene_of(scenario, partitions=1)
+    run_scenario(scenario, partitions=1)
 
 
 def test_at_snapshot_the_first_committer_wins_and_for_update_holds_what_was_read() -> None:
@@ -164,7 +164,7 @@ def test_at_snapshot_the_first_committer_wins_and_for_update_holds_what_was_read
         with pytest.raises(TransactionConflict):
             await tx.commit()
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_a_read_only_transaction_sends_no_commit_unless_it_is_serializable_over_partitions() -> None:
@@ -190,7 +190,7 @@ def test_a_read_only_transaction_sends_no_commit_unless_it_is_serializable_over_
                 await tx.commit()
         assert not cluster.ended
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_a_key_created_and_deleted_during_validation_is_a_conflict() -> None:
@@ -214,7 +214,7 @@ def test_a_key_created_and_deleted_during_validation_is_a_conflict() -> None:
         with pytest.raises(TransactionConflict):
             await tx.commit()
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_counters() -> None:
@@ -240,7 +240,7 @@ def test_counters() -> None:
             async with db.transaction() as tx:
                 await tx.counter("plain").add()
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_an_expired_snapshot_is_a_conflict() -> None:
@@ -256,7 +256,7 @@ def test_an_expired_snapshot_is_a_conflict() -> None:
                 await tx.get("a")
             await tx.rollback()
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_limits_are_reported_and_enforced(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -285,7 +285,7 @@ def test_limits_are_reported_and_enforced(monkeypatch: pytest.MonkeyPatch) -> No
         with pytest.raises(InvalidRequest, match="cannot be used in a session"):
             db.session().transaction()
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_other_modes_are_refused_with_an_alternative() -> None:
@@ -295,7 +295,7 @@ def test_other_modes_are_refused_with_an_alternative() -> None:
             async with db.transaction() as tx:
                 await tx.keyspace("carts").put("42", b"tea")
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_a_commit_whose_answer_is_lost_is_applied_once_and_has_an_outcome() -> None:
@@ -318,7 +318,7 @@ def test_a_commit_whose_answer_is_lost_is_applied_once_and_has_an_outcome() -> N
         assert (await db.outcome(caught.value)).verdict == "written" == (await db.outcome(tx.operation)).verdict
         assert await db.counter("a").value() == 1
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_only_conflicts_are_retried() -> None:
@@ -352,7 +352,7 @@ def test_only_conflicts_are_retried() -> None:
             await fail()
         assert tries == 5
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_pessimistic_transactions_lock_their_keys_and_release_them() -> None:
@@ -370,7 +370,7 @@ def test_pessimistic_transactions_lock_their_keys_and_release_them() -> None:
             await asyncio.sleep(1)
             assert not cluster.locks.held
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_the_older_of_two_transactions_gets_a_contended_key() -> None:
@@ -385,7 +385,7 @@ def test_the_older_of_two_transactions_gets_a_contended_key() -> None:
         await old.commit()
         assert await db.get("a") == b"old"
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_an_abandoned_transaction_releases_its_locks() -> None:
@@ -397,7 +397,7 @@ def test_an_abandoned_transaction_releases_its_locks() -> None:
         await db.put("b", b"1")
         assert cluster.group_of(b"b").batches[-1][0] > 1, "its number does not keep others from being forgotten"
 
-    scene_of(scenario)
+    run_scenario(scenario)
 
 
 def test_a_closed_client_releases_the_locks_of_its_transactions() -> None:
@@ -411,4 +411,4 @@ def test_a_closed_client_releases_the_locks_of_its_transactions() -> None:
         with pytest.raises(ClientClosed):
             await forgotten.commit()
 
-    scene_of(scenario)
+    run_scenario(scenario)

@@ -122,8 +122,8 @@ def test_routes_live_until_their_keyspace_is_dropped_or_made_anew() -> None:
     carts, default = directory.route("carts"), directory.route("default")
     cluster.drop_keyspace("carts")
     cluster.add_keyspace("carts")
-    news = directory.update(cluster.ring())
-    assert news.dropped == [carts] and directory.route("carts") is not carts
+    change = directory.update(cluster.ring())
+    assert change.dropped == [carts] and directory.route("carts") is not carts
     assert directory.route("default") is default
 
 

@@ -97,7 +97,7 @@ class Replica:
         self.counter = self.known.context[self.actor]
         return seen
 
-    def told(self) -> list[bytes]:
+    def values_read(self) -> list[bytes]:
         return decode(self.merger.merge_for_reader(encode(self.known), NOW)).values
 
 
@@ -106,7 +106,7 @@ def test_blind_writes_do_not_pile_up_and_none_is_lost() -> None:
     for number in range(200):
         replica.put(b"%03d" % number, {})
         assert len(replica.known.siblings) <= SURPLUS_SIBLINGS
-    assert replica.told() == [b"".join(b"%03d\n" % number for number in range(200))]
+    assert replica.values_read() == [b"".join(b"%03d\n" % number for number in range(200))]
 
 
 def test_a_write_beside_merged_siblings_replaces_only_its_own_value() -> None:
@@ -119,7 +119,7 @@ def test_a_write_beside_merged_siblings_replaces_only_its_own_value() -> None:
         seen, Dot(1, SURPLUS_SIBLINGS + 1)
     )
     replica.put(b"better", seen)
-    assert replica.told() == [b"".join(b"%d\n" % number for number in range(SURPLUS_SIBLINGS)) + b"better\n"]
+    assert replica.values_read() == [b"".join(b"%d\n" % number for number in range(SURPLUS_SIBLINGS)) + b"better\n"]
 
 
 def test_values_that_expire_are_not_merged() -> None:
@@ -155,14 +155,14 @@ def test_replicas_that_merge_siblings_independently_converge(seed: int) -> None:
             written.add(number)
         else:
             context = dict(replica.known.context)
-            (before,) = replica.told() or [b""]
+            (before,) = replica.values_read() or [b""]
             replica.put(b"%s%03d\n" % (before, number), context)
             written.add(number)
     everything = merged(merged(replicas[0].known, replicas[1].known), replicas[2].known)
     for replica in replicas:
         replica.known = merged(replica.known, everything)
     assert len({encode(replica.known) for replica in replicas}) == 1
-    assert replicas[0].told() == [b"".join(b"%03d\n" % number for number in sorted(written))]
+    assert replicas[0].values_read() == [b"".join(b"%03d\n" % number for number in sorted(written))]
 
 
 # ── functions that go on for ever ────────────────────────────────────────────────────────────────────────────────────

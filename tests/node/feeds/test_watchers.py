@@ -54,9 +54,9 @@ class Watched:
         assert isinstance(answer, FeedFound), answer
         return answer
 
-    def news(self, prefix: bytes = b"", **wish: bool) -> list[tuple[bytes, bytes | None]]:
+    def poll_changes(self, prefix: bytes = b"", **options: bool) -> list[tuple[bytes, bytes | None]]:
         """Keys and values written since the last time."""
-        found = self.request(self.position, prefix, **wish)
+        found = self.request(self.position, prefix, **options)
         self.position = found.position
         return [(change.key, change.value) for change in changes(found)]
 
@@ -80,8 +80,8 @@ def watched(cluster: SteppedCluster) -> Watched:
 def test_writes_are_delivered_in_order(watched: Watched) -> None:
     for number in range(5):
         watched.put(b"k%d" % (number % 2), b"%d" % number)
-    assert watched.news() == [(b"k%d" % (number % 2), b"%d" % number) for number in range(5)]
-    assert watched.news() == [], "nothing comes twice"
+    assert watched.poll_changes() == [(b"k%d" % (number % 2), b"%d" % number) for number in range(5)]
+    assert watched.poll_changes() == [], "nothing comes twice"
 
 
 def test_a_waiting_poll_is_answered_at_once_and_only_for_its_keys(watched: Watched) -> None:
@@ -89,9 +89,9 @@ def test_a_waiting_poll_is_answered_at_once_and_only_for_its_keys(watched: Watch
     wishes = {"all": (b"", False), "users": (b"user:", False), "one": (b"user:1", True), "other": (b"u", True)}
     waiting = {
         name: cluster.request(
-            watched.leader, FeedRequest(watched.group, after, *wish, wait_ms=60_000), deadline_ms=90_000
+            watched.leader, FeedRequest(watched.group, after, *options, wait_ms=60_000), deadline_ms=90_000
         )
-        for name, wish in wishes.items()
+        for name, options in wishes.items()
     }
     watched.put(b"cart:1", b"milk")
     assert [name for name, handle in waiting.items() if handle in cluster.answers] == ["all"]
@@ -109,7 +109,7 @@ def test_a_long_poll_ends_with_the_current_position(watched: Watched) -> None:
     assert (changes(found), found.behind_ms) == ([], 0)
     assert found.position != watched.position
     watched.position = found.position
-    assert watched.news() == [], "the cart was looked at, though it did not matter"
+    assert watched.poll_changes() == [], "the cart was looked at, though it did not matter"
 
 
 def test_only_applied_writes_are_delivered_and_only_once(watched: Watched) -> None:
@@ -119,7 +119,7 @@ def test_only_applied_writes_are_delivered_and_only_once(watched: Watched) -> No
     watched.write(Command(502, DELETE, b"absent"))
     watched.write(Command(503, PUT, b"a", b"2", Condition.STAMP.value, 7), Command(504, DELETE, b"a"))
     watched.write(first)  # a retry
-    assert watched.news() == [(b"a", b"1"), (b"a", None)]
+    assert watched.poll_changes() == [(b"a", b"1"), (b"a", None)]
 
 
 def test_an_atomic_batch_arrives_whole_or_not_at_all(watched: Watched) -> None:
@@ -151,7 +151,7 @@ def test_crdts_are_delivered_with_their_new_state(watched: Watched) -> None:
 def test_a_new_leader_continues_where_the_old_one_stopped(watched: Watched) -> None:
     watched.put(b"a", b"1")
     old, cluster = watched.leader, watched.cluster
-    assert watched.news() == [(b"a", b"1")]
+    assert watched.poll_changes() == [(b"a", b"1")]
     waiting = cluster.request(old, FeedRequest(watched.group, watched.position, wait_ms=60_000), deadline_ms=90_000)
     cluster.cut.add(old)
     cluster.run(FOUNDED_MS)
@@ -159,7 +159,7 @@ def test_a_new_leader_continues_where_the_old_one_stopped(watched: Watched) -> N
     watched.put(b"a", b"2")
     cluster.cut.clear()
     cluster.run(500)
-    assert watched.news() == [(b"a", b"2")]
+    assert watched.poll_changes() == [(b"a", b"2")]
 
 
 def test_a_leader_with_a_damaged_state_delivers_nothing(watched: Watched) -> None:
@@ -194,7 +194,7 @@ def test_a_restart_changes_nothing(watched: Watched) -> None:
     for name in cluster.names:
         cluster.start(name)
     cluster.run(FOUNDED_MS)
-    assert watched.news() == [(b"a", b"1"), (b"a", b"2")]
+    assert watched.poll_changes() == [(b"a", b"1"), (b"a", b"2")]
 
 
 def test_a_compacted_log_is_reported() -> None:

@@ -47,7 +47,7 @@ class RandomLog:
         self.history = self.rng.choice([(1, 0), (3, 1), (16, 60), (255, 600)])
         self.first = Replica(self.history)
         self.log: list[Entry] = []
-        self.told: list[list[object]] = []
+        self.results_so_far: list[list[object]] = []
         self.stamp = 20 * WINDOW_STAMPS
         self.sequences = dict.fromkeys(CLIENTS, 0)
         self.batches: list[LogBatch] = []
@@ -60,7 +60,7 @@ class RandomLog:
         self.stamp += sum(map(len, batches)) + self.rng.choice([1, 1 << COUNTER_BITS, SECOND, 3 * SECOND])
         self.batches += batches
         self.log.append(entry)
-        self.told.append(plain(self.first.state.apply(entry)))
+        self.results_so_far.append(plain(self.first.state.apply(entry)))
 
     def _number(self, client: int) -> int:
         self.sequences[client] += 1
@@ -118,7 +118,7 @@ class RandomLog:
         elif replica.state.applied.index < len(self.log):
             entry = self.log[replica.state.applied.index]
             answers = plain(replica.state.apply(entry))
-            assert replica.state.is_redoing or answers == self.told[entry.index - 1]
+            assert replica.state.is_redoing or answers == self.results_so_far[entry.index - 1]
         if replica.state.applied.index == len(self.log) and replica.state.is_consistent:
             assert seen(replica) == seen(self.first)
 

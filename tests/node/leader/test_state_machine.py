@@ -64,7 +64,7 @@ class PartitionMachine(RuleBasedStateMachine):
         self.model = PartitionModel()
         self.replicas = [Replica(history), Replica(history)]
         self.log: list[Entry] = []
-        self.told: list[list[list[tuple[int, int, int]]]] = []
+        self.results_so_far: list[list[list[tuple[int, int, int]]]] = []
         self.batches: list[bytes] = []
         self.sequences = dict.fromkeys(CLIENTS, 0)
         self.next_stamp = 20 * WINDOW_STAMPS
@@ -79,7 +79,7 @@ class PartitionMachine(RuleBasedStateMachine):
         entry = Entry(Term(1), index, encode(EntryPayload(self.next_stamp, batches)) if batches else b"")
         self.next_stamp += commands + 1
         self.log.append(entry)
-        self.told.append(self.model.apply(entry) if batches else [])
+        self.results_so_far.append(self.model.apply(entry) if batches else [])
         self.moments.append((max(1, self.model.stamp), {key: self.model.read(key) for key in KEYS}))
         for replica in self.replicas:
             self._catch_up(replica)
@@ -88,7 +88,7 @@ class PartitionMachine(RuleBasedStateMachine):
         """Apply what the log has; the answers are those that were given the first time."""
         for entry in self.log[replica.state.applied.index :]:
             answers = replica.state.apply(entry)
-            assert [[whole(one) for one in batch] for batch in answers] == self.told[entry.index - 1]
+            assert [[whole(one) for one in batch] for batch in answers] == self.results_so_far[entry.index - 1]
 
     def _command(self, client: int, drawn: RandomLog, skip: int) -> Command:
         kind, key, value, condition, which, ttl_ms = drawn

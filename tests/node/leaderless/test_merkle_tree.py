@@ -201,6 +201,6 @@ def test_a_damaged_row_counts_as_nothing_when_many_change_at_once(replica: Repli
     replica.damage(key(3))
     replica.count_all()
     hashed, root = key_hash(key(3)), replica.tree.tree.root
-    mended = record_digest(hashed, b"mended")
-    replica.tree.on_changes([key(3)], [hashed], [record_digest(hashed, sound)], [mended])
-    assert replica.tree.tree.root == root ^ mended
+    repaired = record_digest(hashed, b"mended")
+    replica.tree.on_changes([key(3)], [hashed], [record_digest(hashed, sound)], [repaired])
+    assert replica.tree.tree.root == root ^ repaired

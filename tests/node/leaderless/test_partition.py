@@ -204,9 +204,9 @@ def test_replicas_are_compared_on_demand_and_repaired() -> None:
     (checked,) = compared(carts, N1, N3, check=True)
     assert (checked.failed, checked.differing, checked.pushed) == ("", 5, 0)
     assert carts.records(N3, b"k0") == b""
-    equal, mended = compared(carts, N1, N2, N3)
+    equal, repaired = compared(carts, N1, N2, N3)
     assert (equal.peer, equal.differing, equal.failed) == (N2, 0, "")
-    assert (mended.peer, mended.differing, mended.pushed, mended.pulled) == (N3, 5, 5, 0) and mended.bytes > 0
+    assert (repaired.peer, repaired.differing, repaired.pushed, repaired.pulled) == (N3, 5, 5, 0) and repaired.bytes > 0
     assert carts.records(N3, b"k0") == carts.records(N1, b"k0") != b""
     assert [one.differing for one in compared(carts, N2, N3)] == [0]
 

@@ -229,7 +229,7 @@ class QuorumMachine(RuleBasedStateMachine):
             self._take({key: together}, new, shown=not self.lww)
 
     @rule(key=st.sampled_from(KEYS))
-    def tell(self, key: bytes) -> None:
+    def send(self, key: bytes) -> None:
         theirs = self.elsewhere.get(key, EMPTY_VERSIONS)
         self.elsewhere[key] = self._kept(merged(theirs, self.known.get(key, EMPTY_VERSIONS)))
 

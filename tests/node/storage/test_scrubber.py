@@ -52,8 +52,8 @@ def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_repaired() -> None
     found = scrubbed(carts, N2)
     assert (found.damaged, found.mending) == (1, 1)
     carts.run(4_000)
-    mended = carts.engines[N2].get(key)
-    assert mended is not None and mended != rotten
+    repaired = carts.engines[N2].get(key)
+    assert repaired is not None and repaired != rotten
     assert carts.records(N2, b"k77") == carts.records(N1, b"k77") != b""
     assert scrubbed(carts, N2).damaged == 0
     assert state(carts, N2) == ScrubStatus(False, 3, state(carts, N2).ended_at, state(carts, N2).rows, 1)

@@ -243,8 +243,8 @@ class LeaderlessCluster:
         self._send_after_fsync(name)
 
     def _send_after_fsync(self, name: NodeId) -> None:
-        kept = [promise for promise in self.awaiting_fsync[name] if promise[0] <= self.synced[name]]
-        self.awaiting_fsync[name] = [promise for promise in self.awaiting_fsync[name] if promise[0] > self.synced[name]]
+        kept = [waiting for waiting in self.awaiting_fsync[name] if waiting[0] <= self.synced[name]]
+        self.awaiting_fsync[name] = [waiting for waiting in self.awaiting_fsync[name] if waiting[0] > self.synced[name]]
         self.in_flight += [(name, peer, message) for _, peer, message in kept]
 
     def sync(self, name: NodeId) -> None:

@@ -218,8 +218,8 @@ class MultileaderCluster:
 
     def _send_after_fsync(self, name: NodeId) -> None:
         synced = self.disks[name].synced
-        kept = [promise for promise in self.awaiting_fsync[name] if promise[0] <= synced]
-        self.awaiting_fsync[name] = [promise for promise in self.awaiting_fsync[name] if promise[0] > synced]
+        kept = [waiting for waiting in self.awaiting_fsync[name] if waiting[0] <= synced]
+        self.awaiting_fsync[name] = [waiting for waiting in self.awaiting_fsync[name] if waiting[0] > synced]
         self.in_flight += [(name, peer, message) for _, peer, message in kept]
 
     def sync(self, name: NodeId) -> None:

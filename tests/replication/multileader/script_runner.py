@@ -41,7 +41,7 @@ class ScriptRunner:
         on_wire, answers = list(self.cluster.in_flight), set(self.cluster.answers)
         output: list[str] = getattr(self, f"do_{verb}")(*words) or []
         before = {id(each) for each in on_wire}
-        output += [self.told(*each) for each in self.cluster.in_flight if id(each) not in before]
+        output += [self.format_message(*each) for each in self.cluster.in_flight if id(each) not in before]
         output += [
             self.answered(self.cluster.answers[handle]) for handle in sorted(set(self.cluster.answers) - answers)
         ]
@@ -122,7 +122,7 @@ class ScriptRunner:
             self.names.setdefault(replica.actor, name)
         return "[" + " ".join(sorted(f"{self.names.get(actor, '?')}:{last}" for actor, last in vector.items())) + "]"
 
-    def told(self, sender: str, to: str, message: Message) -> str:
+    def format_message(self, sender: str, to: str, message: Message) -> str:
         return f"{sender} → {to} {type(message).__name__} {self.content(message)}".rstrip()
 
     def content(self, message: Message) -> str:

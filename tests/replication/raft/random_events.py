@@ -103,10 +103,10 @@ class RandomRun:
     # --- what happens ---
 
     def deliver(self) -> None:
-        mail = self.cluster.in_flight
-        reach = len(mail) if self.rng.random() < 0.3 else min(len(mail), 3)  # mostly in order, sometimes not at all
-        if mail:
-            envelope = mail[self.rng.randrange(reach)]
+        in_flight = self.cluster.in_flight
+        reach = len(in_flight) if self.rng.random() < 0.3 else min(len(in_flight), 3)  # mostly in order, sometimes not at all
+        if in_flight:
+            envelope = in_flight[self.rng.randrange(reach)]
             if self.paused.get(envelope.to, 0) <= self.cluster.now:
                 self.cluster.deliver(envelope)
 

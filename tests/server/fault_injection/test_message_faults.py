@@ -10,10 +10,10 @@ from kvstore.server.fault_injection.message_faults import QUEUE_US_MAX, SECOND_U
 from kvstore.v1 import testing_pb2 as pb
 
 
-def draw_faults(count: int, gap_us: int = 0, **weather: Any) -> list[MessageFault]:
+def draw_faults(count: int, gap_us: int = 0, **rates: Any) -> list[MessageFault]:
     """Return the faults of this number of messages of 100 bytes, sent one after the other."""
     model = MessageFaultModel(Random(1))
-    model.conditions = pb.Weather(**weather)
+    model.conditions = pb.Weather(**rates)
     return [model.next(number * gap_us, 100) for number in range(count)]
 
 
@@ -41,8 +41,8 @@ def test_without_faults_nothing_happens() -> None:
         ("repeated", {"repeat_per_mille": 100, "repeat_us_max": 1_000}),
     ],
 )
-def test_each_fault_has_its_configured_rate(what: str, weather: dict[str, int]) -> None:
-    counts = Counter(fault_drawn.kind for fault_drawn in draw_faults(10_000, **weather))
+def test_each_fault_has_its_configured_rate(what: str, rates: dict[str, int]) -> None:
+    counts = Counter(fault_drawn.kind for fault_drawn in draw_faults(10_000, **rates))
     assert set(counts) == {what, ""}
     assert counts[what] == pytest.approx(1_000, abs=100)
 
@@ -54,10 +54,10 @@ def test_a_lost_message_never_arrives_and_a_repeated_one_twice() -> None:
 
 
 def test_messages_keep_their_order_unless_they_may_overtake() -> None:
-    weather = {"delay_us_min": 100, "delay_us_max": 50_000}
-    kept = draw_faults(500, gap_us=100, **weather)
+    rates = {"delay_us_min": 100, "delay_us_max": 50_000}
+    kept = draw_faults(500, gap_us=100, **rates)
     assert arrivals(kept, gap_us=100) == list(range(500))
-    mixed = arrivals(draw_faults(500, gap_us=100, overtakes=True, **weather), gap_us=100)
+    mixed = arrivals(draw_faults(500, gap_us=100, overtakes=True, **rates), gap_us=100)
     assert mixed != sorted(mixed) == list(range(500))
     assert all(delay >= 100 for fault_drawn in kept for delay in fault_drawn.delays_us)
 

@@ -59,12 +59,12 @@ async def test_why_a_tombstone_is_kept_and_that_it_is_collected_by_all(tmp_path:
         await cluster.kv("n1").Delete(kv_pb2.DeleteRequest(keyspace="carts", key=b"key", write_quorum=3))
         ring = cluster.runtimes["n1"].node.ring
         assert ring is not None
-        collector, other, asker = ring.keyspace("carts").partitions[0].replicas
+        collector, other, requester = ring.keyspace("carts").partitions[0].replicas
         for name, state in ((other, "kept"), (collector, "unknown")):  # only the collector can answer
             await cluster.stop(name)
-            kept = await cluster.admin(asker).WhyNotGc(requested, timeout=20)
+            kept = await cluster.admin(requester).WhyNotGc(requested, timeout=20)
             assert kept.state == state and [objection.node for objection in kept.objections] == [name]
-            assert replica(cluster, asker)[1]
+            assert replica(cluster, requester)[1]
             await cluster.start(name)
             await cluster.ready()
 

@@ -95,9 +95,9 @@ def test_young_records_are_pulled_only_by_a_recovering_replica() -> None:
 
 def test_a_repair_counts_what_it_changed() -> None:
     ours = known(2)
-    news = [(key(0), ours.record(key(0))), (b"new", encode(versions_of(2, 1)))]
-    assert answer(ours, Repair(1, news)) == Repaired(1, 1)
-    assert answer(ours, Repair(2, news)) == Repaired(2, 0)
+    records = [(key(0), ours.record(key(0))), (b"new", encode(versions_of(2, 1)))]
+    assert answer(ours, Repair(1, records)) == Repaired(1, 1)
+    assert answer(ours, Repair(2, records)) == Repaired(2, 0)
 
 
 def test_a_tree_of_another_depth_is_only_reported() -> None:

@@ -40,19 +40,19 @@ class HintStoreHarness:
         self.start()
 
     def start(self) -> None:
-        self.guest = HintStore(
+        self.hint_store = HintStore(
             me=N4, replicas=(N1, N2, N3), up=set(), settings=self.settings, budget=self.budget,
             throttle=Throttle(self.pace), log_start=Index(self.log_start), rng=Random(7),
         )  # fmt: skip
         for index in sorted(self.log):
-            self.guest.replay(self.log[index])
+            self.hint_store.replay(self.log[index])
 
     def handle_event(self, event: HintStoreEvent, *, sync: bool = True) -> HintStoreEffects:
-        out = self.guest.step(Instant(Millis(self.now), Millis(self.now)), event)
+        out = self.hint_store.step(Instant(Millis(self.now), Millis(self.now)), event)
         self._execute_effects(out)
         if sync and out.append:
             end = LogPosition(LOG_TERM, out.append[-1].index)
-            self._execute_effects(self.guest.step(Instant(Millis(self.now), Millis(self.now)), Persisted(end)))
+            self._execute_effects(self.hint_store.step(Instant(Millis(self.now), Millis(self.now)), Persisted(end)))
         return out
 
     def _execute_effects(self, out: HintStoreEffects) -> None:
@@ -84,12 +84,12 @@ def test_hints_are_returned_in_parts_one_after_the_other_and_then_the_store_is_d
     out = harness.handle_event(PeerUp(N3))
     returned: list[bytes] = []
     for count in (10, 10, 5):
-        assert harness.guest.count(N3) == 25 - len(returned) and not harness.guest.is_done
+        assert harness.hint_store.count(N3) == 25 - len(returned) and not harness.hint_store.is_done
         some, out = harness.owner_takes(out)
         assert len(some) == count
         returned += some
-    assert returned == keys and harness.guest.is_done and harness.budget.returned == 25
-    assert harness.guest.wake_at is None and not harness.log
+    assert returned == keys and harness.hint_store.is_done and harness.budget.returned == 25
+    assert harness.hint_store.wake_at is None and not harness.log
 
 
 def test_records_of_a_key_are_merged_for_each_owner_apart() -> None:
@@ -101,7 +101,7 @@ def test_records_of_a_key_are_merged_for_each_owner_apart() -> None:
     (store,) = [message for _, message in harness.handle_event(PeerUp(N3)).send]
     assert isinstance(store, Store)
     assert store.records == [(b"k", encode(merged(decode(first), decode(second))))]
-    assert harness.guest.count(N2) == 1
+    assert harness.hint_store.count(N2) == 1
 
 
 def test_a_repeated_hint_is_acknowledged_and_not_logged() -> None:
@@ -117,20 +117,20 @@ def test_a_hint_that_changed_in_flight_is_returned_once_more() -> None:
     out = harness.handle_event(PeerUp(N3))
     harness.store(b"k", counter=2)
     _, out = harness.owner_takes(out)
-    assert harness.guest.count(N3) == 1
+    assert harness.hint_store.count(N3) == 1
     harness.owner_takes(out)
-    assert harness.guest.is_done
+    assert harness.hint_store.is_done
 
 
 def test_hints_that_got_lost_are_sent_again() -> None:
     harness = HintStoreHarness()
     harness.store(b"k")
     harness.handle_event(PeerUp(N3))
-    wake_at = harness.guest.wake_at
+    wake_at = harness.hint_store.wake_at
     assert wake_at is not None
     harness.now = wake_at
     assert harness.owner_takes(harness.handle_event(TimePassed()))[0] == [b"k"]
-    assert harness.guest.is_done
+    assert harness.hint_store.is_done
 
 
 def test_nothing_is_sent_to_an_owner_that_is_down_again() -> None:
@@ -139,7 +139,7 @@ def test_nothing_is_sent_to_an_owner_that_is_down_again() -> None:
     harness.handle_event(PeerUp(N3))
     harness.handle_event(PeerDown(N3))
     harness.now += 10_000
-    assert not harness.handle_event(TimePassed()).send and harness.guest.wake_at is None
+    assert not harness.handle_event(TimePassed()).send and harness.hint_store.wake_at is None
     assert harness.handle_event(PeerUp(N3)).send
 
 
@@ -148,12 +148,12 @@ def test_hints_return_no_faster_than_the_throttle_allows() -> None:
     for number in range(30):
         harness.store(b"k%02d" % number)
     out, began_at = harness.handle_event(PeerUp(N3)), harness.now
-    while not harness.guest.is_done:
+    while not harness.hint_store.is_done:
         if out.send:
             _, out = harness.owner_takes(out)
         else:
-            assert harness.guest.wake_at is not None
-            harness.now = harness.guest.wake_at
+            assert harness.hint_store.wake_at is not None
+            harness.now = harness.hint_store.wake_at
             out = harness.handle_event(TimePassed())
     assert harness.now - began_at >= 2_000, "30 hints, 10 a second, in parts of 10"
 
@@ -165,7 +165,7 @@ def test_hints_over_the_limit_are_refused_and_counted() -> None:
     ((to, refusal),) = out.send
     assert to == N1 and isinstance(refusal, NotStored) and not out.append and not out.send_after_fsync
     assert refusal.why == "n4 cannot store more hints for n3: it has 2 already"
-    assert harness.budget.dropped == 3 and harness.guest.count(N3) == 2
+    assert harness.budget.dropped == 3 and harness.hint_store.count(N3) == 2
     assert harness.store(b"a", counter=2).send_after_fsync, "what takes the place of a hint fits"
     assert harness.store(b"a", owner=N2).send_after_fsync, "each owner has its own room"
 
@@ -188,7 +188,7 @@ def test_hints_for_a_node_that_is_no_replica_are_refused(owner: NodeId) -> None:
     harness = HintStoreHarness()
     ((to, refusal),) = harness.store(b"k", owner=owner).send
     assert to == N1 and isinstance(refusal, NotStored) and "not a replica of these keys" in refusal.why
-    assert "n1, n2, n3" in refusal.why and harness.budget.refused == 1 and harness.guest.is_done
+    assert "n1, n2, n3" in refusal.why and harness.budget.refused == 1 and harness.hint_store.is_done
 
 
 def test_damaged_hints_are_refused() -> None:
@@ -208,18 +208,18 @@ def test_hints_are_there_after_a_restart_and_no_more_count_than_before() -> None
     harness = HintStoreHarness()
     for number in range(30):
         harness.store(b"k%d" % (number % 12), counter=number + 1)
-    before = (harness.guest.count(N3), harness.budget.records[N3], harness.budget.bytes[N3])
+    before = (harness.hint_store.count(N3), harness.budget.records[N3], harness.budget.bytes[N3])
     harness.budget = HintBudget(1_000, 1 << 20)
     harness.start()
     assert (
-        (harness.guest.count(N3), harness.budget.records[N3], harness.budget.bytes[N3]) == before == (12, 12, before[2])
+        (harness.hint_store.count(N3), harness.budget.records[N3], harness.budget.bytes[N3]) == before == (12, 12, before[2])
     )
     assert harness.handle_event(PeerUp(N3)).send
 
 
 def test_a_damaged_log_is_reported() -> None:
     with pytest.raises(Corruption):
-        HintStoreHarness().guest.replay(Entry(LOG_TERM, Index(1), b"\x00"))
+        HintStoreHarness().hint_store.replay(Entry(LOG_TERM, Index(1), b"\x00"))
 
 
 def test_the_log_does_not_grow_with_writes_of_the_same_key_while_others_stay_down() -> None:
@@ -229,10 +229,10 @@ def test_the_log_does_not_grow_with_writes_of_the_same_key_while_others_stay_dow
         harness.store(b"k", counter=number + 1, value=bytes(20_000))
     size = sum(len(entry.payload) for entry in harness.log.values())
     assert size < 3 * SLACK_BYTES, "6 MB were written, one hint of 20 kB and one small one are kept"
-    assert harness.guest.count(N2) == harness.guest.count(N3) == 1
+    assert harness.hint_store.count(N2) == harness.hint_store.count(N3) == 1
     harness.budget = HintBudget(1_000, 64 << 20)
     harness.start()
-    assert harness.guest.count(N2) == harness.guest.count(N3) == 1
+    assert harness.hint_store.count(N2) == harness.hint_store.count(N3) == 1
 
 
 def test_no_entry_is_compacted_unless_its_hint_is_elsewhere_on_the_disk() -> None:
@@ -248,17 +248,17 @@ def test_no_entry_is_compacted_unless_its_hint_is_elsewhere_on_the_disk() -> Non
                     harness.owner_takes(out, owner)
                 harness.handle_event(PeerDown(owner))
             case 1:
-                counts = (harness.guest.count(N2), harness.guest.count(N3))
+                counts = (harness.hint_store.count(N2), harness.hint_store.count(N3))
                 harness.budget = HintBudget(1_000, 64 << 20)
                 harness.start()
-                assert harness.guest.count(N2) >= counts[0] and harness.guest.count(N3) >= counts[1]
+                assert harness.hint_store.count(N2) >= counts[0] and harness.hint_store.count(N3) >= counts[1]
             case _:
                 harness.store(key, owner=owner, counter=step + 1, value=bytes(rng.randrange(60_000)))
-    assert harness.guest.log_start > 0
+    assert harness.hint_store.log_start > 0
 
 
 def test_the_hints_of_a_dropped_partition_are_dropped() -> None:
     harness = HintStoreHarness()
     harness.store(b"a", b"b")
-    harness.guest.drop()
-    assert harness.guest.is_done and harness.budget.dropped == 2 and not harness.budget.records
+    harness.hint_store.drop()
+    assert harness.hint_store.is_done and harness.budget.dropped == 2 and not harness.budget.records
