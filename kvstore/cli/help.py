@@ -1,7 +1,4 @@
-"""Help pages derived from the registry: single commands, groups, the overview, and topics.
-
-Help pages about topics other than single commands.
-"""
+"""Help pages: single commands, groups and the overview, derived from the registry; and pages about other topics."""
 
 import re
 import textwrap

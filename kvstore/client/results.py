@@ -1,8 +1,5 @@
-"""Results of manual maintenance in leaderless keyspaces: repair, scrub, and garbage collection of tombstones.
-
-Explanation of a keyspace: the guarantees of its settings in words, and the measured staleness of its reads.
-
-Values that were dropped in conflicts, as recorded in the conflict ledger.
+"""Results of administration calls: repair, scrub and tombstone queries, the explanation of a keyspace, and the values
+that the conflict ledger has recorded.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cli.commands import make_registry
 from kvstore.cli.completion import Names, candidates
-from kvstore.cli.shell.prompt_context import IDLE, hint
+from kvstore.cli.shell.prompt import IDLE, hint
 
 REGISTRY = make_registry()
 NAMES = Names(

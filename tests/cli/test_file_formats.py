@@ -14,7 +14,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvstore.cli.context import Refused
-from kvstore.cli.file_formats import json_text
+from kvstore.cli.file_formats import json_pairs
 from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
 from kvstore.cli.file_formats.reading import read_pairs
 from kvstore.cli.file_formats.writing import Row, write_rows
@@ -216,7 +216,7 @@ EXPECTED = [("a", "1]"), ("b", '{"eur":19.90}'), ("c", '"{')]
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_json_of_any_layout(text: str, encoding: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert pairs(text.encode(encoding)) == EXPECTED
-    monkeypatch.setattr(json_text, "CHUNK_BYTES", 3)  # documents are split between reads
+    monkeypatch.setattr(json_pairs, "CHUNK_BYTES", 3)  # documents are split between reads
     assert pairs(text.encode(encoding)) == EXPECTED
 
 

@@ -113,7 +113,9 @@ MULTILEADER = [  # n, w: freshness, durability
 
 @pytest.mark.parametrize(("n", "w", "is_fresh", "is_durable"), MULTILEADER)
 def test_multileader_mode_in_words(n: int, w: int, is_fresh: bool, is_durable: bool) -> None:
-    output = {guarantee.about: guarantee for guarantee in guarantees_of(Settings("k", "multileader", n, write_quorum=w))}
+    output = {
+        guarantee.about: guarantee for guarantee in guarantees_of(Settings("k", "multileader", n, write_quorum=w))
+    }
     assert (output["freshness"].holds, output["durability"].holds) == (is_fresh, is_durable)
     assert output["causes"].holds and not output["conditions"].holds
     assert "topology" not in output

@@ -3,8 +3,7 @@
 pairs.py         what all readers yield: keys with values and expiry, lines that cannot be read, notes
 reading.py       detects the format of a file by its name and content, and chooses the reader
 streams.py       decompresses a file and converts its encoding to UTF-8
-json_text.py     splits JSON of any layout into documents: lines, arrays, objects with one field per key
-json_pairs.py    converts JSON documents to pairs, also those of redis-dump, etcd, Consul, MongoDB and DynamoDB
+json_pairs.py    reads JSON of any layout, also the exports of redis-dump, etcd, Consul, MongoDB and DynamoDB
 csv_pairs.py     reads CSV, TSV and the output of `redis-cli --csv`
 sqlite_pairs.py  reads SQLite databases and their SQL
 redis_pairs.py   converts keys of Redis to pairs; redis_dump.py decodes dumps, redis_commands.py executes commands

@@ -6,8 +6,7 @@ from typing import BinaryIO
 from kvstore.cli.context import Refused
 from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import read_csv
-from kvstore.cli.file_formats.json_pairs import read_json
-from kvstore.cli.file_formats.json_text import REMARKS
+from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
 from kvstore.cli.file_formats.redis_pairs import read_commands, read_dump
 from kvstore.cli.file_formats.streams import as_utf8, decompressed

@@ -3,7 +3,6 @@
 interpreter.py      parses and runs lines from the prompt, -e, -f or a pipe; needs no terminal
 backslash.py        the commands that begin with a backslash
 prompt.py           the prompt: history, completion, bottom line (the only module that uses prompt_toolkit)
-prompt_context.py   names for completion, the text of the prompt, the greeting, the content of the bottom line
 """
 
 from collections.abc import Sequence

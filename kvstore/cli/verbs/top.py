@@ -1,7 +1,4 @@
-"""kvstore top: request rates and latencies of each node, updated continuously.
-
-Reads a node's /metrics: counters and histograms, and the rates between two samples (pure).
-"""
+"""kvstore top: request rates and latencies of each node, computed from two samples of its /metrics."""
 
 import re
 import time

@@ -1,6 +1,6 @@
 """gRPC services of a node: data (Kv), administration (Admin) and health checks.
 
-Start reading at `kv_service.py`. Clients of this project use its Session stream (`session_stream.py`), which carries
+Start reading at `kv_service.py`. Clients of this project use its Session stream, which carries
 many calls per message. Clients in other languages use the unary and streaming calls: the node retries for them
 (`retry.py`), merges partitions (`scan.py`, `watch.py`, `transact.py`) and encodes results (`record_encoding.py`).
 

@@ -1,5 +1,9 @@
-"""The gRPC service Kv: the Session stream of this project's clients, and calls for other languages."""
+"""The gRPC service Kv: the Session stream of this project's clients, and calls for other languages.
 
+A session has two tasks: one reads its requests from the stream, another one writes its replies.
+"""
+
+import asyncio
 import logging
 import secrets
 import time
@@ -8,6 +12,7 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, TypeVar
 
+import grpc
 import msgspec
 
 from kvstore.core.causality import Versions, encode_context
@@ -42,7 +47,6 @@ from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms,
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
 from kvstore.server.grpc_api.retry import first_known, retry
 from kvstore.server.grpc_api.scan import Scan
-from kvstore.server.grpc_api.session_stream import GrpcSessionStream
 from kvstore.server.grpc_api.transact import TransactCall
 from kvstore.server.grpc_api.watch import Access, WatchCall
 from kvstore.server.runtime import NodeRuntime
@@ -50,6 +54,74 @@ from kvstore.server.sessions.session import Session, SessionStream
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
 from kvstore.wire.client_messages import encode_failure, encode_receipt
+
+# ── the Session stream ────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class GrpcSessionStream:
+    """See `kvstore.server.sessions.session.SessionStream`."""
+
+    def __init__(self, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+        self._context = context
+        self._message: pb.SessionReply | None = None
+        """The message that is being written."""
+        self._has_work = asyncio.Event()
+        self._may_read = asyncio.Event()
+        self._is_closed = False
+        self._broken = ""
+
+    async def run(self, session: Session) -> None:
+        """Serve until the session or the stream ends."""
+        writer = asyncio.ensure_future(self._write(session))
+        reader = asyncio.ensure_future(self._read(session))
+        try:
+            await asyncio.wait([reader, writer], return_when=asyncio.FIRST_COMPLETED)
+            if not writer.done():
+                reader.result()
+            await writer  # gRPC hangs if a message is cancelled while it is being written
+        finally:
+            session.close()
+            reader.cancel()
+            writer.cancel()
+            await asyncio.wait([reader, writer])
+        if self._broken:
+            await self._context.abort(grpc.StatusCode.UNAVAILABLE, self._broken)
+
+    async def _read(self, session: Session) -> None:
+        while (request := await self._context.read()) is not grpc.aio.EOF:
+            session.receive(request)
+            while not session.is_reading:
+                self._may_read.clear()
+                await self._may_read.wait()
+        session.end()
+
+    def resume_reading(self) -> None:
+        self._may_read.set()
+
+    @property
+    def writable(self) -> bool:
+        return self._message is None
+
+    def write(self, message: pb.SessionReply) -> None:
+        self._message = message
+        self._has_work.set()
+
+    async def _write(self, session: Session) -> None:
+        while self._message is not None or not self._is_closed:
+            if self._message is None:
+                self._has_work.clear()
+                await self._has_work.wait()
+            else:
+                await self._context.write(self._message)
+                self._message = None
+                session.flush()
+
+    def close(self, broken: str = "") -> None:
+        self._is_closed, self._broken = True, broken
+        self._has_work.set()
+
+
+# ── the service ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 log = logging.getLogger("kvstore.server.kv")
 

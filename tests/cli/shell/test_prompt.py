@@ -19,8 +19,7 @@ from prompt_toolkit.output import DummyOutput
 
 from kvstore.cli.connection import Health
 from kvstore.cli.shell import prompt
-from kvstore.cli.shell.prompt import PrivateHistory, RegistryCompleter, prompt_text, run_prompt
-from kvstore.cli.shell.prompt_context import HealthWatch, health_of
+from kvstore.cli.shell.prompt import HealthWatch, PrivateHistory, RegistryCompleter, health_of, prompt_text, run_prompt
 from kvstore.core.errors import NotConnected
 from tests.cli.fake_client import CommandLine, report
 from tests.cli.shell.fake_shell import ShellDriver

@@ -104,7 +104,9 @@ class RandomRun:
 
     def deliver(self) -> None:
         in_flight = self.cluster.in_flight
-        reach = len(in_flight) if self.rng.random() < 0.3 else min(len(in_flight), 3)  # mostly in order, sometimes not at all
+        reach = (
+            len(in_flight) if self.rng.random() < 0.3 else min(len(in_flight), 3)
+        )  # mostly in order, sometimes not at all
         if in_flight:
             envelope = in_flight[self.rng.randrange(reach)]
             if self.paused.get(envelope.to, 0) <= self.cluster.now:

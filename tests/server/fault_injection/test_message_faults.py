@@ -33,7 +33,7 @@ def test_without_faults_nothing_happens() -> None:
 
 
 @pytest.mark.parametrize(
-    ("what", "weather"),
+    ("what", "rates"),
     [
         ("lost", {"loss_per_mille": 100}),
         ("reset", {"reset_per_mille": 100}),

@@ -212,7 +212,9 @@ def test_hints_are_there_after_a_restart_and_no_more_count_than_before() -> None
     harness.budget = HintBudget(1_000, 1 << 20)
     harness.start()
     assert (
-        (harness.hint_store.count(N3), harness.budget.records[N3], harness.budget.bytes[N3]) == before == (12, 12, before[2])
+        (harness.hint_store.count(N3), harness.budget.records[N3], harness.budget.bytes[N3])
+        == before
+        == (12, 12, before[2])
     )
     assert harness.handle_event(PeerUp(N3)).send
 
