@@ -29,7 +29,7 @@ def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:
 
 
 def _is_served(node: "Node", keyspace: Keyspace, partition: Partition) -> bool:
-    settings, host = keyspace.settings, node.groups.raft_group(partition.group)
+    settings, host = keyspace.settings, node.groups.raft_group(partition.carrier or partition.group)
     if host is not None:
         return host.raft.leader is not None
     up = sum(replica == node.me or node.liveness.is_up(replica) for replica in partition.replicas)

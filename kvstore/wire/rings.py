@@ -38,7 +38,20 @@ class RingFeed:
 def encode_ring(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
     """Encode the ring in the full form."""
     encoded = _encode_nodes(ring)
-    encoded.keyspaces.extend(encode_keyspace(keyspace, leader_of) for keyspace in ring.keyspaces)
+    shared = {
+        group.id: pb.RingPartition(replicas=group.replicas, leader=leader_of(group.id)).SerializeToString()
+        for group in ring.groups
+    }
+    for keyspace in ring.keyspaces:
+        if keyspace.has_own_replicas:
+            encoded.keyspaces.append(encode_keyspace(keyspace, leader_of))
+            continue
+        encoded.keyspaces.append(_encode_settings(keyspace))
+        add = encoded.keyspaces[-1].partitions.add  # several times faster than `encode_keyspace`
+        for partition in keyspace.partitions:
+            added = add()
+            added.MergeFromString(shared[partition.carrier])
+            added.group = partition.group
     return encoded
 
 

@@ -11,10 +11,12 @@ from kvstore.node.requests import (
     AdminResult,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
+    HandOverRequest,
     ScrubRequest,
     TransferRequest,
 )
 from kvstore.node.storage import snapshot_transfer
+from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.partition_rows import load_partitions
 from tests.node.three_nodes import SteppedCluster
@@ -93,10 +95,32 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
     for node in stepped.nodes.values():  # the drop does not reach the log under the other leader
         node.groups.host(group.carrier)._has_left = lambda partition, row: False
     assert stepped.answer(second, DropKeyspaceRequest("brief")) == AdminResult()
+    for number in range(40):  # so that the returning leader needs a snapshot
+        stepped.answer(second, stepped.put(b"key", b"%d" % number))
+    stepped.run(6_000)
+    assert carrier.raft.log_start.index > stepped.nodes[first].groups.host(group.carrier).raft.last.index
     stepped.cut = set()
     stepped.run(500)
     del stepped.nodes[first].groups.host(group.carrier)._has_left
     stepped.answer(carrier.raft.leader, TransferRequest(group.group, first))
+    stepped.run(8_000)
+    assert_rows_follow_the_metadata(stepped)
+
+
+def test_a_partition_is_removed_if_its_keyspace_was_dropped_before_the_adoption():
+    stepped = cluster(1)
+    partition = stepped.nodes["n1"].ring.keyspace("k0").partitions[0]
+    groups = [host for node in stepped.nodes.values() for host in node.groups.raft_groups()]
+    for group in groups:
+        group._missing_adoption = lambda out, state: []
+    stepped.answer("n1", HandOverRequest(partition.group, partition.replicas[1]))
+    stepped.run(3_000)
+    assert stepped.nodes["n1"].groups.hand_over.stage == Stage.ADOPTING
+    assert stepped.answer("n1", DropKeyspaceRequest("k0")) == AdminResult()
+    stepped.run(100)
+    for group in groups:
+        del group._missing_adoption
+    create(stepped, ["next"])
     stepped.run(8_000)
     assert_rows_follow_the_metadata(stepped)
 

@@ -48,7 +48,7 @@ UNREAD_BYTES_MAX = 64 << 20
 RING_INTERVAL_S = 0.05
 """Minimum seconds between two rings sent to a client, as leaders may change in bursts."""
 KEYSPACES_PER_INTERVAL = 100
-"""A client that gets whole rings waits one more interval for this many keyspaces, which take 3 ms to encode."""
+"""A client that gets whole rings waits one more interval for this many keyspaces, which take 1 ms to encode."""
 
 
 class SessionStream(Protocol):

@@ -8,7 +8,14 @@ import pytest
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import NotConnected, UnknownKeyspace
 from kvstore.core.log_entries import Entry
-from kvstore.node.metadata.state import CreateKeyspace, DropKeyspace, apply_change, encode_change
+from kvstore.node.metadata.state import (
+    CreateKeyspace,
+    DropKeyspace,
+    RaiseLevel,
+    apply_change,
+    encode_change,
+    plan_in_groups,
+)
 from kvstore.node.metadata.stored_state import MetadataState
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Settings
@@ -16,7 +23,7 @@ from kvstore.storage.engine import Batch
 from kvstore.storage.keys import VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.wire.rings import RingFeed, encode_compact, encode_keyspace, encode_ring
-from tests.node.metadata.histories import NAMES, history
+from tests.node.metadata.histories import NAMES, handed_over, history
 
 pytestmark = pytest.mark.parametrize("seed", range(8))
 
@@ -137,3 +144,15 @@ def test_late_answers_to_create_and_drop_leave_no_wrong_keyspace_behind(seed):
     client.remove_keyspace("late")
     client.update(again, is_latest=True)
     assert client.route("late").info.id == state.next_keyspace + 1
+
+
+def test_a_delta_has_a_partition_that_went_to_another_group_and_back(seed):
+    state = apply_change(history(seed, 1)[1][-1], RaiseLevel(2))
+    first = apply_change(state, plan_in_groups(state, Settings("k"), if_absent=False))
+    partition = first.keyspaces.get("k").partitions[seed]
+    away = handed_over(first, partition.group, partition.carrier + 1)
+    back = handed_over(away, partition.group, partition.carrier)
+    client, feed = ClusterMap(), RingFeed(wants_deltas=True)
+    for state, sender in ((first, feed), (away, RingFeed(wants_deltas=True)), (back, feed)):
+        client.update(sender.encode(state.ring(), lambda _: None))
+    assert client.partitions("k")[seed].replicas == partition.replicas
