@@ -12,9 +12,10 @@ import kvstore
 from kvstore import AsyncClient
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, LockHeld, UnknownKeyspace
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.sim.faults import LeaderTransfer
 from kvstore.sim.scheduler import SECOND
-from kvstore.testing import SimCluster, Stuck
+from kvstore.testing import SimCluster, Stuck, sim_session_stream
 
 ROOT = Path(__file__).parents[2]
 
@@ -238,6 +239,36 @@ def test_a_node_that_missed_a_keyspace_does_not_deny_it() -> None:
         assert cut_off.get("a", timeout=10) is None
         with pytest.raises(UnknownKeyspace):
             cut_off.describe_keyspace("cards")
+
+
+def test_a_view_follows_a_keyspace_that_its_client_creates_again_before_the_ring_arrives(monkeypatch) -> None:
+    with SimCluster(seed=5) as cluster:
+        db = cluster.client()
+        db.create_keyspace("carts")
+        carts = db.keyspace("carts")
+        carts.put("a", b"old")
+        with monkeypatch.context() as patch:
+            patch.setattr(sim_session_stream, "RING_INTERVAL", SECOND)
+            cluster.sleep(1)
+            cluster.client().drop_keyspace("carts")
+            db.create_keyspace("carts")
+        cluster.sleep(2)
+        carts.put("a", b"new")
+        assert carts.get("a") == b"new"
+
+
+def test_a_late_answer_to_a_drop_does_not_hide_a_newer_keyspace_of_that_name(monkeypatch) -> None:
+    async def drop_and_create(self, request, deadline_ms, drop=AdminApi.drop_keyspace):
+        await drop(self, request, deadline_ms)
+        await cluster.async_client().create_keyspace("carts")
+        await asyncio.sleep(1)
+
+    monkeypatch.setattr(AdminApi, "drop_keyspace", drop_and_create)
+    with SimCluster(seed=5) as cluster:
+        db = cluster.client()
+        db.create_keyspace("carts")
+        db.drop_keyspace("carts")
+        assert [info.name for info in db.list_keyspaces()] == ["carts", "default"]
 
 
 def test_a_replaced_leader_of_the_metadata_does_not_deny_a_keyspace() -> None:

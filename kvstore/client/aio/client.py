@@ -228,11 +228,14 @@ class AsyncClient(AsyncSpace[bytes]):
         async def ask(link: Transport, left_s: float) -> None:
             await link.drop_keyspace(admin_pb2.DropKeyspaceRequest(name=name), left_s)
 
+        dropped = self._dispatcher.cluster_map.id_of(name)
         try:
             await self._request(ask, timeout, repeatable=if_exists)
         except UnknownKeyspace:
             if not if_exists:
                 raise
+        if self._dispatcher.cluster_map.id_of(name) != dropped:
+            return  # it may be a newer keyspace of that name, and no delta of the ring would repeat it
         route = self._dispatcher.cluster_map.remove_keyspace(name)
         if route is not None:
             route.is_valid = False

@@ -263,8 +263,13 @@ class ClusterMap:
         A ring that has arrived may show that it was dropped again, and no delta would repeat that.
         """
         if keyspace.id >= self._next_keyspace:
-            self._put_keyspace(keyspace)
+            if (replaced := self._put_keyspace(keyspace)) is not None:
+                replaced.is_valid = False
             self._take_leaders(keyspace)
+
+    def id_of(self, name: str) -> int | None:
+        """Return the id of the keyspace that has this name now."""
+        return self._ids.get(name)
 
     def remove_keyspace(self, name: str) -> Route | None:
         """Remove a keyspace that was dropped. Return its route, if it has one."""
