@@ -41,7 +41,7 @@ class Package:
             self.node: Any = import_module("kvstore.node.node")
             self.effects: Any = import_module("kvstore.node.effects")
             self.frames: Any = import_module("kvstore.wire.frames")
-            self.rings: Any = import_module("kvstore.wire.rings")
+            self.encode_ring: Any = self.find("kvstore.wire.rings.encode_ring")
 
     @contextmanager
     def active(self) -> Iterator[None]:
@@ -69,7 +69,7 @@ class Package:
             descriptor_pool.Default = ours
 
     def find(self, name: str) -> Any:
-        """Return the class that has this dotted name today. Works only inside `active`. Raise Unknown."""
+        """Return the class or function that has this dotted name today. Works only inside `active`. Raise Unknown."""
         module, _, kind = (former_name(name) if self._has_former_names else name).rpartition(".")
         try:
             return getattr(import_module(module), kind)
