@@ -45,12 +45,15 @@ class OtherNode:
     def __init__(
         self, package: Package, config: NodeConfig, identity: Identity, engine: Engine, now: Instant, rng: Random
     ) -> None:
-        self.identity = identity
         self._package = package
         self._ring: tuple[object, Ring | None] = (None, None)
         with package.active():
             carried = package.convert
-            self._node = package.node.Node(carried(config), carried(identity), engine, carried(now), rng)
+            # The node changes its identity, so that must be an object of its own package.
+            self.identity = package.find("kvstore.node.liveness.Identity")(
+                identity.me, identity.incarnation, identity.boot, identity.members, identity.place
+            )
+            self._node = package.node.Node(carried(config), self.identity, engine, carried(now), rng)
 
     def __getattr__(self, name: str) -> Any:
         """Return attributes that need no translation: numbers, names and booleans are the same in both packages."""
