@@ -110,11 +110,12 @@ class HttpServer:
     async def _serve_request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         """Answer the next request. Return whether the connection stays open."""
         async with asyncio.timeout(REQUEST_S_MAX):
-            head = b""
+            head, bytes_left = b"", HEAD_BYTES_MAX
             while not head.endswith((b"\n\r\n", b"\n\n")):
                 line = await reader.readline()
                 head += line if head or line.strip() else b""
-                if not line or len(head) > HEAD_BYTES_MAX or writer.is_closing():
+                bytes_left -= len(line)  # also the empty lines before a request
+                if not line or bytes_left < 0 or writer.is_closing():
                     return False
             exchange = _Exchange(head, self._respond)
             writer.transport.set_write_buffer_limits(0)  # so that `drain` waits for the last byte

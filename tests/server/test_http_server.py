@@ -197,5 +197,6 @@ async def test_connections_carry_several_requests_and_end_at_bodies_and_long_hea
         assert posted.startswith(b"HTTP/1.1 405") and b"200 OK" not in posted
         assert (await raw(cluster, b"nonsense\r\n\r\n")).startswith(b"HTTP/1.1 400")
         assert await raw(cluster, b"GET /" + b"a" * 100_000) == b""
+        assert await raw(cluster, b"\n" * 100_000 + b"GET / HTTP/1.0\n\n") == b""
         assert await raw(cluster, b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 10_000) == b""
         assert (await fetch(cluster, "n1", "/healthz"))[0] == 200
