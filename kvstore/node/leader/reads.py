@@ -211,9 +211,9 @@ class LeaderPartitionReads:
                 request = replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
             is_late = self._is_snapshot_open(out, state, request)
         else:
-            is_late = any(
-                each.is_expiring and finds_expired(each, request, out.now.wall) for each in read.states.values()
-            )
+            wall = out.now.wall
+            due = read.parts(lambda each: each.is_expiring and each.next_expiry() <= wall)
+            is_late = any(finds_expired(each, part, wall) for each, part in due)
         if is_late:
             self._block_read(handle, request)
         else:

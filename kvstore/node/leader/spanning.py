@@ -8,11 +8,12 @@ leader refuses the whole request with WrongPartition, and the client sends one r
 waits for the lock of another partition.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING
 
 from msgspec.msgpack import encode
+from msgspec.structs import replace
 
 from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
@@ -84,16 +85,24 @@ class SpanningRead:
     """The keys of a read, and the states that have them. Raises WrongPartition."""
 
     def __init__(self, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> None:
-        self._keys, self._partitions = request.keys, _partitions_of(keyspace, request.keys)
-        self.states = _states_of(group, dict.fromkeys(self._partitions))
+        self._request, self._keys, self._partitions = request, request.keys, _partitions_of(keyspace, request.keys)
+        self._states = _states_of(group, dict.fromkeys(self._partitions))
         is_new_snapshot = request.level == ReadLevel.SNAPSHOT and not request.as_of  # it depends on all keys
-        for state in self.states.values():
-            if state.open.locks.prepared and (is_new_snapshot or finds_undecided(state, request)):
+        for state, part in self.parts(lambda each: bool(each.open.locks.prepared)):
+            if is_new_snapshot or finds_undecided(state, part):
                 raise refusal("a prepared transaction may have changed the keys")
+
+    def parts(self, is_wanted: Callable[[PartitionState], bool]) -> list[tuple[PartitionState, ReadRequest]]:
+        """Return the wanted states, each with a request for its own keys."""
+        keys: dict[GroupId, list[bytes]] = {each: [] for each, state in self._states.items() if is_wanted(state)}
+        for partition, key in zip(self._partitions, self._keys, strict=True) if keys else ():
+            if partition in keys:
+                keys[partition].append(key)
+        return [(self._states[partition], replace(self._request, keys=own)) for partition, own in keys.items()]
 
     def versions(self, as_of: int) -> bytes:
         """Return the encoded versions of the keys. Raises HistoryGone, RequestTooLarge or WrongPartition."""
-        states, keys = self.states, zip(self._partitions, self._keys, strict=True)
+        states, keys = self._states, zip(self._partitions, self._keys, strict=True)
         try:
             if as_of:
                 versions = encode([states[partition].read_at(key, as_of) for partition, key in keys])

@@ -10,6 +10,7 @@ from kvstore.core.transaction_messages import Decision, LockRequest, PrepareRequ
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader.memtable import ROW_OVERHEAD_BYTES
+from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import (
     Acks,
     AdminResult,
@@ -212,6 +213,17 @@ def test_a_read_does_not_return_a_value_that_has_expired_by_the_clock(cluster):
     cluster.run(20)
     cluster.now += 40
     assert values(read_all(cluster)) == [None] * len(KEYS)
+
+
+def test_expired_values_of_other_keys_cost_a_read_one_more_lookup_for_each_key(cluster, monkeypatch):
+    others = [b"other:%d" % i for i in range(100)]
+    cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v", others, ttl_ms=50)))
+    cluster.run(20)
+    cluster.now += 40
+    lookups, read = [], PartitionState.read
+    monkeypatch.setattr(PartitionState, "read", lambda state, key: lookups.append(key) or read(state, key))
+    assert values(read_all(cluster)) == [None] * len(KEYS)
+    assert sorted(lookups) == sorted(2 * KEYS)
 
 
 def test_other_kinds_of_requests_cannot_span(cluster):
