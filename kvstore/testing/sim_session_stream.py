@@ -64,7 +64,8 @@ class SimSession:
         except KvError as error:
             self._end(error)
             return
-        self._is_open, self._rings.wants_deltas = True, request.hello.wants_ring_deltas
+        self._is_open = True
+        self._rings.wants_deltas = request.hello.wants_ring_deltas and isinstance(node, Node)  # not of older versions
         self._machine.connections[self] = None
         self._send(pb.SessionReply(welcome=welcome))
         self._send_ring()
