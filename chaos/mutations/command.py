@@ -19,6 +19,8 @@ from chaos.simulation.run import config_of, run_seed
 
 _OUTDATED_PATCH = re.compile(r"\w+: (TypeError|AttributeError): ")
 """A node ended because the patch no longer fits the code. That shows nothing about the rule."""
+UNSPECIFIC_CHECKS = ("no node crashes", "progress", "convergence")
+"""Checks that do not name the broken rule. In the table, any other check may replace them."""
 
 
 def detect(name: str, seeds: Iterable[int], seconds: int, check: str = "") -> Detection:
@@ -44,7 +46,11 @@ def redetect(recorded: Detection, seeds: Sequence[int], seconds: int) -> Detecti
     """Find a seed that fails the recorded check again. The recorded seed runs first, then the most similar ones."""
     assert recorded.seed is not None, "the table has only detected rules"
     ordered = by_similarity(seeds, recorded.seed, RULES[recorded.name].mode)
-    return detect(recorded.name, ordered, seconds, recorded.check)
+    return detect(recorded.name, ordered, seconds, _required_check(recorded))
+
+
+def _required_check(recorded: Detection) -> str:
+    return "" if recorded.check in UNSPECIFIC_CHECKS else recorded.check
 
 
 def by_similarity(seeds: Iterable[int], model: int, mode: str) -> list[int]:
@@ -115,7 +121,7 @@ def mutants(
         detections = map_in_processes(partial(detect, seeds=candidates, seconds=seconds), chosen, processes)
     missed = []
     for detection in detections:
-        expected = table[detection.name].check if refresh else detection.check
+        expected = (_required_check(table[detection.name]) if refresh else "") or detection.check
         click.echo(_format_detection(detection, seeds, expected))
         if verbose and detection.message:
             click.echo(f"    {detection.message}")

@@ -1,4 +1,4 @@
-"""Broken rules are noticed, are named, and are whole again afterwards."""
+"""Broken rules are detected, and their patches are removed afterwards."""
 
 import pytest
 from click.testing import CliRunner
@@ -33,7 +33,7 @@ QUICK = (
 
 
 @pytest.mark.parametrize("name", QUICK)
-def test_a_broken_rule_is_noticed(name: str) -> None:
+def test_a_broken_rule_is_detected(name: str) -> None:
     """The recorded seed detects it; if a change of the code has changed that run, a similar one does."""
     seeds = by_similarity(range(100), read_table()[name].seed, RULES[name].mode)
     assert detect(name, seeds[:12], seconds=20).check
@@ -50,10 +50,11 @@ def test_a_refresh_passes_over_seeds_that_fail_another_check(monkeypatch: pytest
     monkeypatch.setattr(command, "run_seed", run)
     assert redetect(Detection("logs-match", 3, "log matching"), range(8), 1).seed == 5
     assert tried[0] == 3 and tried[-1] == 5
-    assert redetect(Detection("logs-match", 3, "convergence"), range(8), 1)[1:3] == (3, "progress")
+    assert redetect(Detection("logs-match", 3, "stamps rise"), range(8), 1)[1:3] == (3, "progress")
+    assert redetect(Detection("logs-match", 5, "convergence"), range(8), 1)[1:3] == (5, "log matching")
 
 
-def test_a_rule_is_whole_again_afterwards() -> None:
+def test_a_patch_is_removed_afterwards() -> None:
     kept = hard_state.put_hard_state, election.may_vote_for
     for name in ("ballot-on-disk", "vote-for-longer-logs"):
         with RULES[name].broken():
@@ -61,14 +62,14 @@ def test_a_rule_is_whole_again_afterwards() -> None:
     assert (hard_state.put_hard_state, election.may_vote_for) == kept
 
 
-def test_every_rule_can_be_broken_and_mended() -> None:
+def test_every_patch_can_be_applied_and_removed() -> None:
     for rule in RULES.values():
         with rule.broken():
             pass
         assert rule.description.endswith(".")
 
 
-def test_the_table_names_rules_that_there_are_and_seeds_that_anybody_can_play() -> None:
+def test_the_table_has_existing_rules_and_seeds_below_100() -> None:
     known = read_table()
     assert set(QUICK) <= set(known) <= set(RULES)
     assert all(caught.seed < 100 and caught.check for caught in known.values())
@@ -80,7 +81,7 @@ def test_the_command_names_rules_it_does_not_know() -> None:
     assert "no-such-rule" in result.output and "ballot-on-disk" in result.output
 
 
-def test_the_command_tells_what_was_not_noticed() -> None:
+def test_the_command_reports_undetected_rules() -> None:
     """One virtual second on one lone node is too little to notice that clocks may drift."""
     result = CliRunner().invoke(
         main, ["mutants", "lease-less-drift", "--seeds", "1", "--first", "1000", "--seconds", "1"]
