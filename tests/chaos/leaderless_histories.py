@@ -45,6 +45,6 @@ def read(begin: int, *versions: Version, end: int | None = None, quorum: int = 2
     return Operation(process, "read", "k", quorum, versions, begin, begin + 1 if end is None else end, Outcome.OK)
 
 
-def told(*operations: Operation) -> list[KeyHistory]:
+def histories_of(*operations: Operation) -> list[KeyHistory]:
     """The history, whose only key is "k"."""
     return [KeyHistory("k", operations)]

@@ -14,7 +14,7 @@ class Recipe:
     clients: int
     kinds: tuple[str, ...] = ("get", "get", "put", "cas", "delete")
     values: int | None = None  # how many different ones; None: every write its own
-    unknown: float = 0.0  # the share of operations whose outcome nobody learns
+    unknown: float = 0.0  # the share of operations of unknown outcome
     latency: float = 1.0  # against a pause of 0.1 between a client's operations
 
 

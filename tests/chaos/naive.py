@@ -1,4 +1,4 @@
-"""The slow twin of the linearizability checker, obviously right: it tries every order. For a dozen operations."""
+"""A naive linearizability checker that tries every order. For a dozen operations."""
 
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Isolation levels by their definitions: try every order of a few transactions. The slow twin of
+"""Isolation levels by their definitions: try every order of a few transactions. The naive counterpart of
 `chaos.checkers.isolation`."""
 
 from collections.abc import Callable, Hashable, Iterator, Sequence

@@ -24,32 +24,32 @@ def test_the_longest_wait_is_that_of_a_client_until_a_write_is_taken() -> None:
     assert found.has_no_overlap
 
 
-def test_who_gave_up_waits_for_whoever_succeeds_next() -> None:
+def test_the_wait_of_a_timed_out_client_ends_with_the_next_success() -> None:
     history = (operation(1.0, 1.1), operation(2.2, 2.4, outcome=Outcome.FAILED), operation(4.6, 4.7))
     (found,) = recoveries(recording(*history))
     assert found.longest_outage == pytest.approx(2.5)
 
 
-def test_who_came_too_late_was_answered() -> None:
+def test_a_late_client_counts_as_answered() -> None:
     late = replace(operation(2.2, 2.4, outcome=Outcome.FAILED), receipt=REFUSED)
     (found,) = recoveries(recording(operation(1.0, 1.1), late, operation(4.6, 4.7)))
     assert found.served_share == 1.0 and found.longest_outage == pytest.approx(2.5)
 
 
-def test_a_partition_that_nobody_tries_is_not_silent() -> None:
+def test_a_partition_without_requests_has_no_outage() -> None:
     history = (operation(1.0, 1.1, key="resting"), *(operation(at, at + 0.1) for at in (2.0, 3.0, 4.0)))
     (found,) = recoveries(recording(*history, operation(9.0, 9.1, key="resting")))
     assert found.longest_outage == pytest.approx(0.1)
 
 
-def test_who_gave_up_and_does_not_come_back_waits_no_more() -> None:
-    """Workloads go on to other keys: half a minute later somebody writes to the partition and is served at once."""
+def test_the_wait_of_a_client_that_never_retries_ends() -> None:
+    """Workloads go on to other keys: half a minute later a client writes to the partition and is served at once."""
     tries = (operation(2.5, 5.5, outcome=Outcome.FAILED), operation(5.6, None, outcome=Outcome.UNKNOWN))
     (found,) = recoveries(recording(operation(1.0, 1.1), *tries, operation(30.0, 30.1)))
     assert found.longest_outage == pytest.approx(3.1)
 
 
-def test_a_cluster_that_never_served_again_was_silent_as_long_as_somebody_tried() -> None:
+def test_an_unending_outage_lasts_until_the_last_request() -> None:
     tries = (operation(2.5, 2.6, outcome=Outcome.FAILED), operation(9.0, 9.1, outcome=Outcome.FAILED))
     (found,) = recoveries(recording(operation(1.0, 1.1), *tries))
     assert (found.longest_outage, found.recovered_after, found.served_share) == (6.5, 5.0, 0.0)
@@ -67,7 +67,7 @@ def test_it_serves_again_when_every_key_does() -> None:
     assert found.recovered_after == pytest.approx(2.5)
 
 
-def test_a_key_that_was_never_ill_counts_only_for_the_wait_of_its_client() -> None:
+def test_an_unaffected_key_counts_only_for_the_wait_of_its_client() -> None:
     (found,) = recoveries(recording(operation(7.0, 7.25)))
     assert found.recovered_after == pytest.approx(0.25)
 
@@ -89,7 +89,7 @@ def test_keys_of_one_partition_serve_for_each_other() -> None:
     assert found.recovered_after == pytest.approx(0.7)
 
 
-def test_one_silent_partition_is_a_silence_though_others_are_written() -> None:
+def test_one_unavailable_partition_is_an_outage_although_others_are_written() -> None:
     def put(at: float, keyspace: str, partition: int, took: float = 0.1) -> Operation:
         receipt = (("node", "n1"), ("keyspace", keyspace), ("partition", partition))
         return Operation("c", "put", f"{at}", "v", None, at - took, at, Outcome.OK, receipt)
@@ -144,13 +144,13 @@ def test_a_partition_that_never_serves_again_is_not_left_out() -> None:
     assert found.recovered_after == pytest.approx(5.0)
 
 
-def test_who_only_watches_is_served_no_write() -> None:
+def test_a_watcher_counts_for_no_write() -> None:
     gap = operation(3.0, 3.0, "gap", key="w1")
     (found,) = recoveries(recording(operation(1.0, 1.1), operation(2.5, 2.6, outcome=Outcome.FAILED), gap))
     assert found.served_share is not None and found.recovered_after is None and not is_acknowledged_write(gap)
 
 
-def test_waiting_without_a_fault_is_told_apart() -> None:
+def test_waits_without_a_fault_are_counted_separately() -> None:
     faults = (crash(2.0, 4.0), crash(3.0, 5.0), crash(9.0, None))
     acknowledged = [operation(at, at + 0.1) for at in (1.0, 1.5, 3.5, 5.1, 5.2, 7.9, 8.9)]
     late = operation(5.4, None, outcome=Outcome.UNKNOWN)
@@ -158,7 +158,7 @@ def test_waiting_without_a_fault_is_told_apart() -> None:
     assert (found.longest_outage, found.outage_began) == pytest.approx((2.6, 5.4))
     assert found.served_share == pytest.approx(6 / 7)
     assert found.previous_fault == faults[1]
-    told = fault_free_sentence(found)
-    assert "from 5.4 s on (400 ms after the end of Crash: nodes catch up" in told
+    result = fault_free_sentence(found)
+    assert "from 5.4 s on (400 ms after the end of Crash: nodes catch up" in result
     assert "was not the cause" in fault_free_sentence(replace(found, outage_began=12.0))
     assert "before the first fault" in fault_free_sentence(replace(found, previous_fault=None))

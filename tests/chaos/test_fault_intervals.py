@@ -1,4 +1,4 @@
-"""Faults and their ends become bands."""
+"""Faults and their counterparts become intervals."""
 
 from chaos.fault_intervals import intervals_of
 from chaos.schedules import NO_NETWORK_FAULTS, Planned
@@ -21,8 +21,8 @@ N1, N2, N3 = (NodeId(name) for name in ("n1", "n2", "n3"))
 ISOLATED = isolated(N1, [N1, N2, N3])
 
 
-def test_each_fault_lasts_until_it_is_taken_back() -> None:
-    bands = intervals_of(
+def test_each_fault_lasts_until_it_is_undone() -> None:
+    intervals = intervals_of(
         [
             Planned(1.0, ISOLATED),
             Planned(2.0, Crash((N2,))),
@@ -34,7 +34,7 @@ def test_each_fault_lasts_until_it_is_taken_back() -> None:
             Planned(7.0, Pause(N1)),
         ]
     )
-    assert [(band.what, band.nodes, band.began, band.ended) for band in bands] == [
+    assert [(interval.what, interval.nodes, interval.began, interval.ended) for interval in intervals] == [
         ("Partition isolated", ("n1",), 1.0, 3.0),
         ("Crash", ("n2",), 2.0, 5.0),
         ("LeaderTransfer", (), 2.5, 2.5),
@@ -43,12 +43,12 @@ def test_each_fault_lasts_until_it_is_taken_back() -> None:
     ]
 
 
-def test_a_cut_that_strikes_all_alike_names_nobody() -> None:
-    (band,) = intervals_of([Planned(1.0, Partition("halves", between([N1, N2], [N3, NodeId("n4")])))])
-    assert band.nodes == ()
+def test_a_symmetric_partition_names_no_node() -> None:
+    (interval,) = intervals_of([Planned(1.0, Partition("halves", between([N1, N2], [N3, NodeId("n4")])))])
+    assert interval.nodes == ()
 
 
-def test_bad_weather_is_named_for_what_is_bad_about_it() -> None:
+def test_network_faults_are_named_by_their_kinds() -> None:
     bad = NetworkFaults(loss_per_mille=9, in_order=False)
-    (band,) = intervals_of([Planned(1.0, ClientWeather(bad)), Planned(2.0, ClientWeather(NO_NETWORK_FAULTS))])
-    assert (band.what, band.ended) == ("ClientWeather loss reorder", 2.0)
+    (interval,) = intervals_of([Planned(1.0, ClientWeather(bad)), Planned(2.0, ClientWeather(NO_NETWORK_FAULTS))])
+    assert (interval.what, interval.ended) == ("ClientWeather loss reorder", 2.0)

@@ -61,7 +61,7 @@ def test_time_does_not_run_backwards() -> None:
         Operation("c", "get", "k", None, None, 5, 6, Outcome.UNKNOWN)
 
 
-def test_events_are_told_at_once_and_read_back() -> None:
+def test_events_are_emitted_at_once_and_read_back() -> None:
     lines: list[str] = []
     recorder = HistoryRecorder(lines.append)
     handle = recorder.invoke("c", "cas", ("t", 1), (None, b"\x00\xff"), 1)
@@ -101,7 +101,7 @@ def test_values_without_a_json_form_are_refused() -> None:
         decoded({"base64": "%%%"})
 
 
-def test_an_operation_says_itself_in_one_line() -> None:
+def test_an_operation_is_formatted_as_one_line() -> None:
     assert str(Operation(3, "get", "k", None, "v", 1, 2, Outcome.OK)) == "[1, 2] process 3: get 'k' -> 'v'"
     assert str(Operation(3, "put", "k", "v", None, 1, 2, Outcome.OK)) == "[1, 2] process 3: put 'k' 'v' -> ok"
     assert str(Operation(3, "put", None, "v", None, 1, None, Outcome.UNKNOWN)) == "[1, …] process 3: put 'v' -> unknown"

@@ -1,4 +1,4 @@
-"""The door: commands are listed, and loaded only when asked for."""
+"""The entry point lists its commands, and imports each only when it runs."""
 
 import subprocess
 import sys

@@ -56,9 +56,9 @@ def test_anomalies_and_states_that_are_sets_come_back() -> None:
     isolation = check_lists(TRANSACTIONS)
     assert isolation.anomalies
     registers = (Operation("c1", "txn", None, (("r", "x", 2),), (("r", "x", 2),), 0, 1, Outcome.OK),)
-    story = check(registers, MultiRegisterModel())
-    assert story.counterexample is not None and isinstance(story.counterexample.states[0], frozenset)
-    verdicts = (isolation, story, Verdict(Answer.UNKNOWN, ("the time ran out",)))
+    explanation = check(registers, MultiRegisterModel())
+    assert explanation.counterexample is not None and isinstance(explanation.counterexample.states[0], frozenset)
+    verdicts = (isolation, explanation, Verdict(Answer.UNKNOWN, ("the time ran out",)))
     written = recording(check_results=tuple(CheckResult(check="x", verdict=verdict) for verdict in verdicts))
     read = recording_from(lines_of(written))
     assert read == written

@@ -33,9 +33,9 @@ EVERYTHING = Schedule(
 
 def test_what_is_written_is_read_again(tmp_path: Path) -> None:
     file = tmp_path / "bad-day.toml"
-    file.write_text(schedules.to_toml(EVERYTHING, ["a bad day"]), encoding="utf-8")
+    file.write_text(schedules.to_toml(EVERYTHING, ["a comment"]), encoding="utf-8")
     assert schedules.read(file) == EVERYTHING
-    assert file.read_text(encoding="utf-8").startswith("# a bad day\n")
+    assert file.read_text(encoding="utf-8").startswith("# a comment\n")
 
 
 def test_a_fault_and_its_end_are_one_table() -> None:
@@ -45,7 +45,7 @@ def test_a_fault_and_its_end_are_one_table() -> None:
     assert 'at = 1.0\nuntil = 2.0\ndo = "Partition"' in text
 
 
-def test_every_word_of_the_vocabulary_has_its_place() -> None:
+def test_every_fault_type_can_be_in_a_schedule() -> None:
     assert set(schedules.FAULT_TYPES) >= {"Partition", "Crash", "Pause", "SlowDisk", "ClockJump", "WipeDisk", "Heal"}
 
 
@@ -81,6 +81,6 @@ def test_the_example_in_the_docstring_is_a_schedule() -> None:
     assert crash.fault == Crash((N2,))
 
 
-def test_a_file_that_is_not_there_is_told(tmp_path: Path) -> None:
+def test_a_missing_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="cannot be read"):
         schedules.read(tmp_path / "none.toml")

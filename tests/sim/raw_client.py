@@ -62,8 +62,8 @@ class Call:
 class SimClient:
     """One client. Calls may run in parallel; `done(call, answer)` ends each, with `None` if it timed out."""
 
-    def __init__(self, cluster: SimCluster, name: str, home: NodeId, habits: ClientBehavior) -> None:
-        self.name, self.home, self.behavior = name, home, habits
+    def __init__(self, cluster: SimCluster, name: str, home: NodeId, client_behavior: ClientBehavior) -> None:
+        self.name, self.home, self.behavior = name, home, client_behavior
         self._cluster = cluster
         self._rng = cluster.streams.stream(f"client {name}")
         self._leaders: dict[GroupId, NodeId] = {}
@@ -80,7 +80,7 @@ class SimClient:
     def _try(self, call: Call) -> None:
         if call.is_over:
             return
-        cluster, habits = self._cluster, self.behavior
+        cluster, client_behavior = self._cluster, self.behavior
         left_ms = (call.deadline - cluster.now) // MILLI
         if left_ms <= 0:
             self._end(call, None)
@@ -89,8 +89,8 @@ class SimClient:
         call.tries += 1
         call.attempt = attempt = cluster.new_handle()
         call.open.add(attempt)
-        cluster.scheduler.after(min(habits.try_ms, left_ms) * MILLI, self._on_timeout, call, attempt, node)
-        if cluster.network.is_cut(self.home, node) or happens(self._rng, habits.loss_per_mille):
+        cluster.scheduler.after(min(client_behavior.try_ms, left_ms) * MILLI, self._on_timeout, call, attempt, node)
+        if cluster.network.is_cut(self.home, node) or happens(self._rng, client_behavior.loss_per_mille):
             return
         passages = cluster.client_network.delays_of_copies(
             node, (self.name, node), lambda: _size_of_request(call.request)
@@ -103,7 +103,7 @@ class SimClient:
             call.copies += 1
             handle = cluster.new_handle() if number else attempt
             cluster.scheduler.after(delay + later, self._arrive, call, handle, node, left_ms)
-        if happens(self._rng, habits.repeat_per_mille):
+        if happens(self._rng, client_behavior.repeat_per_mille):
             later = delay + self._rng.randint(0, 1_000_000)
             again = cluster.new_handle()
             call.copies += 1

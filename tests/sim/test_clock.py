@@ -36,7 +36,9 @@ def test_a_change_of_rate_never_moves_the_clock(first: int, second: int, start: 
 
 
 @given(RATES, st.integers(0, 10**9), st.integers(0, 10**9), st.integers(0, 100_000))
-def test_when_is_the_first_instant_at_which_the_clock_says_so(rate: int, start: int, now: int, ahead: int) -> None:
+def test_when_returns_the_first_instant_at_which_the_clock_shows_that_time(
+    rate: int, start: int, now: int, ahead: int
+) -> None:
     clock = Clock(start, rate)
     wanted = Millis(clock.monotonic(now) + ahead)
     at = clock.when(wanted, now)

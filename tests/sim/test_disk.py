@@ -19,28 +19,28 @@ class Lab:
 
     def __init__(self, seed: int = 1, fsync_us: tuple[int, int] = (1_000, 1_000)) -> None:
         self.scheduler = Scheduler(Trace())
-        self.said: list[tuple[int, int]] = []
-        self.said_of_rows: list[tuple[int, int]] = []
-        self.disk = Disk(self.scheduler, Random(seed), fsync_us, self._said, self._said_of_rows)
+        self.synced: list[tuple[int, int]] = []
+        self.rows_written: list[tuple[int, int]] = []
+        self.disk = Disk(self.scheduler, Random(seed), fsync_us, self._on_synced, self._on_rows)
 
-    def _said(self, ticket: int, duration_ms: float) -> None:
+    def _on_synced(self, ticket: int, duration_ms: float) -> None:
         assert duration_ms > 0
-        self.said.append((self.scheduler.now, ticket))
+        self.synced.append((self.scheduler.now, ticket))
 
-    def _said_of_rows(self, ticket: int) -> None:
-        self.said_of_rows.append((self.scheduler.now, ticket))
+    def _on_rows(self, ticket: int) -> None:
+        self.rows_written.append((self.scheduler.now, ticket))
 
     def rows(self) -> list[int]:
         return [int(key[1:]) for key, _ in self.disk.engine.scan(b"r", b"s")]
 
 
-def test_a_batch_is_readable_and_told_of_after_its_fsync() -> None:
+def test_a_batch_is_readable_and_reported_after_its_fsync() -> None:
     lab = Lab()
     lab.disk.write(batch_of(1), 1)
     lab.scheduler.run_until(999)
-    assert lab.rows() == [] and lab.said == []
+    assert lab.rows() == [] and lab.synced == []
     lab.scheduler.run_until(1_000)
-    assert lab.rows() == [1] and lab.said == [(1_000, 1)]
+    assert lab.rows() == [1] and lab.synced == [(1_000, 1)]
 
 
 def test_batches_that_wait_share_one_fsync() -> None:
@@ -48,12 +48,12 @@ def test_batches_that_wait_share_one_fsync() -> None:
     for ticket in range(1, 6):
         lab.disk.write(batch_of(ticket), ticket)
     lab.scheduler.run_until(SECOND)
-    assert lab.said == [(1_000, 1), (2_000, 5)]
+    assert lab.synced == [(1_000, 1), (2_000, 5)]
     assert lab.disk.fsyncs == 2
     assert lab.rows() == [1, 2, 3, 4, 5]
 
 
-def test_power_loss_takes_what_was_not_synced_and_nothing_else() -> None:
+def test_power_loss_drops_only_unsynced_batches() -> None:
     lab = Lab()
     lab.disk.write(batch_of(1), 1)
     lab.scheduler.run_until(1_000)
@@ -62,7 +62,7 @@ def test_power_loss_takes_what_was_not_synced_and_nothing_else() -> None:
     assert lab.disk.lose_power(torn=False) == (0, 2)
     lab.scheduler.run_until(SECOND)
     assert lab.rows() == [1]
-    assert lab.said == [(1_000, 1)], "an fsync that died with the power is never told of"
+    assert lab.synced == [(1_000, 1)], "an fsync that a power cut interrupted is never reported"
 
 
 def test_a_torn_tail_keeps_a_prefix_of_whole_batches() -> None:
@@ -85,7 +85,7 @@ def test_the_disk_works_again_after_power_loss() -> None:
     lab.disk.write(batch_of(2), 7)
     lab.scheduler.run_until(SECOND)
     assert lab.rows() == [2]
-    assert [ticket for _, ticket in lab.said] == [7]
+    assert [ticket for _, ticket in lab.synced] == [7]
 
 
 def test_a_wiped_disk_is_empty() -> None:
@@ -102,17 +102,17 @@ def test_a_slow_disk_is_slow_from_the_next_fsync_on() -> None:
     lab.disk.fsync_us = (500_000, 500_000)
     lab.disk.write(batch_of(2), 2)
     lab.scheduler.run_until(SECOND)
-    assert lab.said == [(1_000, 1), (501_000, 2)]
+    assert lab.synced == [(1_000, 1), (501_000, 2)]
 
 
-def test_an_orderly_end_leaves_everything_synced_and_tells_nobody() -> None:
+def test_an_orderly_end_syncs_everything_without_callbacks() -> None:
     lab = Lab()
     for number in (1, 2, 3):
         lab.disk.write(batch_of(number), number)
     lab.disk.finish()
     assert lab.rows() == [1, 2, 3] and lab.disk.engine.unsynced == 0
     lab.scheduler.run_until(SECOND)
-    assert lab.said == []
+    assert lab.synced == []
 
 
 def survivors(*batches: Batch) -> set[str]:
@@ -137,7 +137,7 @@ def both(number: int) -> Batch:
     return batch
 
 
-def test_batches_that_go_two_ways_can_be_lost_by_half_the_journals_halves_last() -> None:
+def test_split_batches_can_lose_their_data_half_and_keep_their_journal_half() -> None:
     assert survivors(both(1), both(2)) == {"", "l1", "l1 l2", "l1 l2 v1", "l1 l2 v1 v2"}
 
 

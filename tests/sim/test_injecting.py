@@ -1,4 +1,4 @@
-"""Each word of the vocabulary does to a simulated cluster what it says, and Heal takes it back."""
+"""Each fault has its effect on a simulated cluster, and Heal undoes it."""
 
 import pytest
 
@@ -29,7 +29,7 @@ from tests.sim.raw_client import Call, ClientBehavior, SimClient
 
 
 class Lab:
-    """Three nodes that are ready, and a client that asks the leader of one partition, and nobody else."""
+    """Three nodes that are ready, and a client that asks the leader of one partition, and no other node."""
 
     def __init__(self) -> None:
         self.cluster = SimCluster(SimSettings(seed="words"))
@@ -72,7 +72,7 @@ class Lab:
     def write(self) -> Answer | None:
         """Put the key; returns the answer."""
         _, answers = self.begin_write()
-        assert self.cluster.run_for(10 * SECOND, lambda: bool(answers)), "nobody answers"
+        assert self.cluster.run_for(10 * SECOND, lambda: bool(answers)), "no node answers"
         return answers[0]
 
     def heals(self) -> None:
@@ -86,7 +86,7 @@ def lab() -> Lab:
     return Lab()
 
 
-def test_weather_may_be_that_of_one_link_alone(lab: Lab) -> None:
+def test_network_faults_can_affect_a_single_link(lab: Lab) -> None:
     here, there = lab.cluster.names[:2]
     storm, calm = NetworkFaults(loss_per_mille=1_000), NetworkFaults()
     lab.inject(Weather(storm, ((here, there),)))
@@ -96,12 +96,12 @@ def test_weather_may_be_that_of_one_link_alone(lab: Lab) -> None:
     assert lab.cluster.network.conditions_of((here, there)) == calm
 
 
-def test_clients_messages_are_lost_where_their_weather_is_bad(lab: Lab) -> None:
+def test_client_messages_are_lost_only_at_the_affected_node(lab: Lab) -> None:
     lab.inject(ClientWeather(NetworkFaults(loss_per_mille=1_000), (lab.leader.name,)))
     sent = lab.cluster.network.counts["sent"]
     assert lab.write() is None
     assert lab.cluster.client_network.counts["lost"] > 0
-    assert lab.cluster.network.counts["sent"] > sent, "nodes hear each other all the same"
+    assert lab.cluster.network.counts["sent"] > sent, "nodes still exchange frames"
     lab.heals()
 
 
@@ -113,7 +113,7 @@ def test_a_clients_message_that_arrives_twice_is_written_once(lab: Lab) -> None:
     lab.heals()
 
 
-def test_a_client_hears_that_its_connection_broke(lab: Lab) -> None:
+def test_a_client_is_notified_of_a_broken_connection(lab: Lab) -> None:
     lab.inject(ClientWeather(NetworkFaults(reset_per_mille=1_000)))
     call, answers = lab.begin_write()
     lab.cluster.run_for(SECOND // 10)
@@ -122,7 +122,7 @@ def test_a_client_hears_that_its_connection_broke(lab: Lab) -> None:
     lab.heals()
 
 
-def test_a_full_disk_refuses_puts_and_the_node_lives_on(lab: Lab) -> None:
+def test_a_full_disk_refuses_puts_and_the_node_keeps_running(lab: Lab) -> None:
     leader = lab.leader
     lab.value = b"v" * 1_000  # more than the few bytes that rewritten rows may free
     lab.inject(FullDisk(leader.name))
@@ -179,18 +179,18 @@ def test_a_new_disk_has_room_and_does_not_fail(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("point", POINTS)
-def test_a_process_dies_at_each_point(lab: Lab, point: str) -> None:
+def test_a_process_crashes_at_each_failpoint(lab: Lab, point: str) -> None:
     leader = lab.leader
     lab.inject(CrashAt(leader.name, point, visits=2))
     for _ in range(5):
         lab.begin_write()
         lab.cluster.run_for(5 * SECOND, lambda: not leader.is_up)  # rows are written when there are enough, or later
-    assert not leader.is_up, "nobody came there"
+    assert not leader.is_up, "the failpoint was not reached"
     lab.heals()
 
 
 @pytest.mark.parametrize("point", ["before-send", "before-reply", "before-journal-sync", "after-journal-sync"])
-def test_a_process_sleeps_at_a_point_and_goes_on(lab: Lab, point: str) -> None:
+def test_a_process_stalls_at_a_failpoint_and_continues(lab: Lab, point: str) -> None:
     leader = lab.leader
     lab.inject(StallAt(leader.name, point, 400))
     begin = lab.cluster.now
@@ -206,12 +206,12 @@ def test_a_process_sleeps_at_a_point_and_goes_on(lab: Lab, point: str) -> None:
     assert isinstance(answers[0], Written) and lab.cluster.now - begin > SECOND // 5
 
 
-def test_a_point_that_does_not_exist_is_refused(lab: Lab) -> None:
+def test_an_unknown_failpoint_is_refused(lab: Lab) -> None:
     with pytest.raises(InvalidRequest, match="before-send"):
         lab.inject(CrashAt(lab.leader.name, "nowhere"))
 
 
-def test_all_that_waits_is_taken_back(lab: Lab) -> None:
+def test_heal_removes_pending_faults(lab: Lab) -> None:
     victim = NodeId(lab.leader.name)
     for fault in (FullDisk(victim), FailingDisk(victim), CrashAt(victim, "before-reply"), Heal()):
         lab.inject(fault)
@@ -220,7 +220,7 @@ def test_all_that_waits_is_taken_back(lab: Lab) -> None:
     assert lab.cluster.machines[victim].is_up
 
 
-def test_a_clock_that_drifts_goes_right_again(lab: Lab) -> None:
+def test_heal_resets_a_drifting_clock(lab: Lab) -> None:
     clock = lab.leader.clock
     lab.inject(ClockDrift(lab.leader.name, 1_200_000))
     lab.inject(Heal())

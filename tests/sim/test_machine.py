@@ -41,7 +41,7 @@ def test_three_machines_form_a_cluster() -> None:
     assert cluster.leader_of(METADATA_GROUP) in cluster.names
 
 
-def test_a_stopped_process_does_nothing_and_hears_everything_afterwards() -> None:
+def test_a_paused_process_handles_its_inbox_after_it_resumes() -> None:
     steps = Steps()
     cluster = formed(steps)
     cluster.inject(Pause(cluster.names[0]))
@@ -55,7 +55,7 @@ def test_a_stopped_process_does_nothing_and_hears_everything_afterwards() -> Non
     assert [at for at, name in steps.at if name == "n1" and at > begin + 2 * SECOND]
 
 
-def test_a_suspended_machine_hears_what_came_and_its_timers_ring_later() -> None:
+def test_a_suspended_machine_keeps_its_inbox_and_postpones_its_timers() -> None:
     steps = Steps()
     cluster = formed(steps, nodes=1)
     machine = cluster.machines[cluster.names[0]]
@@ -72,7 +72,7 @@ def test_a_suspended_machine_hears_what_came_and_its_timers_ring_later() -> None
     assert steps.at[0][0] >= due + 60 * SECOND, "an event loop does not count the time in between"
 
 
-def test_a_process_stopped_in_a_step_finishes_it_when_it_goes_on() -> None:
+def test_a_process_paused_in_a_step_finishes_it_after_it_resumes() -> None:
     """Its frames leave late, with what they said at the time."""
     steps = Steps()
     cluster = formed(steps)
@@ -94,7 +94,7 @@ def test_a_process_stopped_in_a_step_finishes_it_when_it_goes_on() -> None:
     assert len(owed) > 1 and cluster.network.counts["sent"] > sent_before
 
 
-def test_a_crash_forgets_the_process_and_keeps_the_disk() -> None:
+def test_a_crash_ends_the_process_and_keeps_the_disk() -> None:
     cluster = formed()
     machine = cluster.machines[cluster.names[1]]
     incarnation, boot = machine.incarnation, machine.node.identity.boot if machine.node else 0
@@ -123,7 +123,7 @@ def test_a_process_that_is_asked_to_end_hands_over_and_ends() -> None:
     assert cluster.run_for(5 * SECOND, lambda: machine.node is not None and machine.node.is_ready)
 
 
-def test_a_process_that_nobody_takes_over_from_ends_after_a_while() -> None:
+def test_a_stopping_process_without_a_successor_ends_after_a_timeout() -> None:
     cluster = formed()
     leader = cluster.leader_of(METADATA_GROUP)
     assert leader is not None
@@ -133,7 +133,7 @@ def test_a_process_that_nobody_takes_over_from_ends_after_a_while() -> None:
     assert not cluster.machines[leader].is_up
 
 
-def test_who_was_about_to_end_when_all_is_healed_starts_again() -> None:
+def test_heal_restarts_a_stopping_process() -> None:
     cluster = formed()
     machine = cluster.machines[cluster.names[0]]
     life = machine.starts
@@ -187,7 +187,7 @@ def test_all_nodes_may_lose_power_at_once(torn: bool) -> None:
     assert cluster.run_for(30 * SECOND, ready)
 
 
-def test_one_seed_is_one_story() -> None:
+def test_one_seed_gives_one_trace() -> None:
     def digest(seed: str) -> str:
         trace = Trace()
         cluster = SimCluster(SimSettings(seed=seed), trace=trace)

@@ -1,4 +1,4 @@
-"""The simulated network does what its faults say, at the rates they say."""
+"""The simulated network applies its faults at the configured rates."""
 
 from collections import Counter
 from random import Random
@@ -64,9 +64,9 @@ def test_loss_rate(per_mille: int) -> None:
 def test_frames_overtake_each_other_if_they_may() -> None:
     lab = Lab(NetworkFaults(delay_us_max=10_000, in_order=False))
     lab.send(300)
-    heard = lab.run()
-    assert heard != sorted(heard)
-    assert sorted(heard) == list(range(300))
+    received = lab.run()
+    assert received != sorted(received)
+    assert sorted(received) == list(range(300))
 
 
 def test_repeated_frames_come_again_later() -> None:
@@ -87,7 +87,7 @@ def test_few_frames_are_very_slow() -> None:
 
 
 @pytest.mark.parametrize("codec", [False, True])
-def test_a_flipped_bit_is_never_heard(codec: bool) -> None:
+def test_a_corrupted_frame_is_never_delivered(codec: bool) -> None:
     lab = Lab(NetworkFaults(corrupt_per_mille=1000), codec)
     lab.send(3_000)
     assert lab.run() == []
@@ -96,7 +96,7 @@ def test_a_flipped_bit_is_never_heard(codec: bool) -> None:
     assert lab.network.counts["accepted although corrupted"] == 0
 
 
-def test_a_flipped_bit_is_heard_if_nobody_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_corrupted_frame_is_delivered_without_the_checksum(monkeypatch: pytest.MonkeyPatch) -> None:
     from kvstore.wire import frames
 
     def crc32(data: Any) -> int:
@@ -108,13 +108,13 @@ def test_a_flipped_bit_is_heard_if_nobody_checks(monkeypatch: pytest.MonkeyPatch
     assert lab.network.counts["accepted although corrupted"] > 0
 
 
-def test_frames_survive_their_bytes() -> None:
+def test_frames_are_encoded_and_decoded_unchanged() -> None:
     lab = Lab(NetworkFaults(), codec=True)
     lab.send(50)
     assert lab.run() == list(range(50))
 
 
-def test_a_cut_link_loses_what_is_sent_and_what_is_on_its_way() -> None:
+def test_a_cut_link_loses_new_frames_and_those_in_flight() -> None:
     lab = Lab(NetworkFaults(delay_us_min=1_000, delay_us_max=1_000))
     partition = Partition("test", ((A, B),))
     lab.send(1)
@@ -128,7 +128,7 @@ def test_a_cut_link_loses_what_is_sent_and_what_is_on_its_way() -> None:
     assert lab.run() == [2, 3, 4]
 
 
-def test_a_cut_that_holds_delivers_later_and_not_without_end() -> None:
+def test_a_holding_cut_delivers_a_limited_number_of_frames_later() -> None:
     lab = Lab(NetworkFaults())
     partition = Partition("test", ((A, B),), holds=True)
     lab.network.cut(partition)
@@ -138,26 +138,26 @@ def test_a_cut_that_holds_delivers_later_and_not_without_end() -> None:
     assert lab.run() == list(range(HELD_FRAMES_MAX))
 
 
-def test_a_link_cut_twice_needs_mending_twice() -> None:
+def test_a_link_cut_twice_must_be_healed_twice() -> None:
     lab = Lab(NetworkFaults())
     first, second = Partition("one", ((A, B),)), Partition("two", ((A, B), (A, C)))
     lab.network.cut(first)
     lab.network.cut(second)
     lab.network.heal(first)
     assert lab.network.is_cut(A, B)
-    lab.network.heal(first)  # it is mended already
+    lab.network.heal(first)  # it is healed already
     assert lab.network.is_cut(A, B)
     lab.network.heal_all()
     assert not lab.network.is_cut(A, B)
 
 
-def test_a_connection_that_breaks_loses_the_frame_and_is_heard_of() -> None:
+def test_a_reset_loses_the_frame_and_notifies_the_receiver() -> None:
     lab = Lab(NetworkFaults(reset_per_mille=100))
     lab.send(1_000)
     assert 1_000 - len(lab.run()) == len(lab.lost_links) == pytest.approx(100, abs=40)
 
 
-def test_nobody_hears_of_a_broken_connection_through_a_cut() -> None:
+def test_a_reset_is_not_delivered_through_a_cut() -> None:
     lab = Lab(NetworkFaults())
     lab.network.cut(Partition("test", ((A, B),)))
     lab.network.reset(A, B)
@@ -165,7 +165,7 @@ def test_nobody_hears_of_a_broken_connection_through_a_cut() -> None:
     assert lab.lost_links == []
 
 
-def test_a_narrow_link_lets_through_so_many_bytes_a_second_and_loses_what_queues_for_long() -> None:
+def test_a_narrow_link_limits_bandwidth_and_drops_frames_that_queue_too_long() -> None:
     lab = Lab(NetworkFaults(delay_us_min=0, delay_us_max=0, bytes_per_s=1_000))
     lab.send(1_000, first=1_000)
     arrived = lab.run()

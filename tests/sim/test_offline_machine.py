@@ -1,4 +1,4 @@
-"""Whole nodes and a database outside, in bad weather: hung up for long, crashed, behind logs that were cut short."""
+"""A cluster and an offline leader under faults: long disconnects, crashes, and compacted logs."""
 
 from collections.abc import Callable
 from random import Random
@@ -82,7 +82,7 @@ class Bond:
 
 @pytest.mark.parametrize("prefix", [b"", b"a"])
 @pytest.mark.parametrize("seed", range(6))
-def test_they_are_even_in_the_end(seed: int, prefix: bytes) -> None:
+def test_cluster_and_offline_leader_converge(seed: int, prefix: bytes) -> None:
     bond = Bond(seed, prefix)
     cluster, away, rng = bond.cluster, bond.away, bond.rng
     for _ in range(300):

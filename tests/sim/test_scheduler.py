@@ -3,34 +3,34 @@
 from kvstore.sim.scheduler import Scheduler, Trace
 
 
-def test_equal_instants_keep_the_order_in_which_they_were_asked_for() -> None:
-    scheduler, heard = Scheduler(Trace()), []
+def test_events_of_one_instant_run_in_the_order_of_scheduling() -> None:
+    scheduler, received = Scheduler(Trace()), []
     for word in "abc":
-        scheduler.post(5, heard.append, word)
-    scheduler.post(1, heard.append, "first")
+        scheduler.post(5, received.append, word)
+    scheduler.post(1, received.append, "first")
     scheduler.run_until(10)
-    assert heard == ["first", "a", "b", "c"]
+    assert received == ["first", "a", "b", "c"]
     assert scheduler.now == 10
 
 
-def test_the_past_is_now() -> None:
-    scheduler, heard = Scheduler(Trace()), []
+def test_an_event_scheduled_in_the_past_runs_now() -> None:
+    scheduler, received = Scheduler(Trace()), []
     scheduler.run_until(100)
-    scheduler.post(3, lambda: heard.append(scheduler.now))
+    scheduler.post(3, lambda: received.append(scheduler.now))
     scheduler.run_until(200)
-    assert heard == [100]
+    assert received == [100]
 
 
-def test_it_stops_early_when_asked_to() -> None:
-    scheduler, heard = Scheduler(Trace()), []
+def test_run_until_stops_when_its_condition_holds() -> None:
+    scheduler, received = Scheduler(Trace()), []
     for at in range(10):
-        scheduler.post(at, heard.append, at)
-    assert scheduler.run_until(100, lambda: len(heard) == 3)
-    assert heard == [0, 1, 2]
+        scheduler.post(at, received.append, at)
+    assert scheduler.run_until(100, lambda: len(received) == 3)
+    assert received == [0, 1, 2]
     assert scheduler.now == 2
 
 
-def test_the_trace_tells_two_runs_apart() -> None:
+def test_different_runs_have_different_digests() -> None:
     def digest(at: int) -> str:
         scheduler = Scheduler(Trace())
         scheduler.post(at, lambda: None)
@@ -40,9 +40,9 @@ def test_the_trace_tells_two_runs_apart() -> None:
     assert digest(1) == digest(1) != digest(2)
 
 
-def test_words_are_only_for_a_reader() -> None:
+def test_log_lines_are_written_only_with_a_callback() -> None:
     lines: list[str] = []
-    silent, told = Trace(), Trace(lines.append)
-    silent.log(1, "nobody hears")
-    told.log(1_500_000, "hello")
+    silent, result = Trace(), Trace(lines.append)
+    silent.log(1, "not logged")
+    result.log(1_500_000, "hello")
     assert lines == ["   1.500000 hello"]

@@ -1,4 +1,4 @@
-"""One test for both worlds: what a simulated cluster does, one of real processes does as well."""
+"""Simulated clusters and clusters of real processes behave alike."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.cluster
 
 
 @pytest.mark.parametrize("world", [SimCluster, LocalCluster])
-def test_both_worlds_have_the_same_methods(world: Callable[..., Cluster]) -> None:
+def test_simulated_and_local_clusters_have_the_same_methods(world: Callable[..., Cluster]) -> None:
     with world(nodes=3, mode="leaderless", partitions=2) as cluster:
         left, right = cluster.client(near="n1"), cluster.client(near="n3")
         left.put("cart", b"")

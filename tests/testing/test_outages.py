@@ -1,4 +1,4 @@
-"""What users see of nodes that fall silent, and of messages that get lost."""
+"""The effect of unresponsive nodes and lost messages on clients."""
 
 import asyncio
 from itertools import pairwise
@@ -13,19 +13,19 @@ ELECTION_S_MAX = 0.9
 
 
 @pytest.mark.parametrize("seed", [1, 5, 6])
-def test_what_gets_lost_is_asked_again_and_counts_once(seed: int) -> None:
-    """In the end every node has been silent once, and still there is somebody to ask."""
+def test_a_lost_request_is_retried_and_applied_once(seed: int) -> None:
+    """In the end every node has been unresponsive once, and the client still finds one."""
     with SimCluster(seed=seed) as cluster:
         db = cluster.client()
-        weather = NetworkFaults(loss_per_mille=100, reset_per_mille=50, repeat_per_mille=200)
-        cluster.inject(ClientWeather(weather))
+        conditions = NetworkFaults(loss_per_mille=100, reset_per_mille=50, repeat_per_mille=200)
+        cluster.inject(ClientWeather(conditions))
         for _ in range(30):
             db.counter("sum").add()
         cluster.heal()
         assert db.counter("sum").value() == 30
 
 
-def test_while_nobody_answers_the_error_says_that_it_may_have_happened() -> None:
+def test_without_any_response_the_outcome_is_unknown() -> None:
     with SimCluster(seed=1) as cluster:
         db = cluster.client()
         db.put("a", b"0")
@@ -42,25 +42,25 @@ def longest_silence(cluster: SimCluster) -> float:
     """Of a client that writes all the time, while the node that served it is stopped."""
 
     async def outage() -> float:
-        db, told = cluster.async_client(), list[float]()
+        db, result = cluster.async_client(), list[float]()
         node = (await db.write("a", b"x")).receipt.node
         stopped_at = cluster.now + 0.5
         asyncio.get_running_loop().call_at(stopped_at, cluster.pause, node)
         while cluster.now < stopped_at + ELECTION_S_MAX:
             await db.put("a", b"x")
-            told.append(cluster.now)
+            result.append(cluster.now)
             await asyncio.sleep(0.01)
-        return max(later - earlier for earlier, later in pairwise(told))
+        return max(later - earlier for earlier, later in pairwise(result))
 
     return cluster.run(outage())
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_stopped_replica_is_hardly_noticed_where_nobody_leads(seed: int) -> None:
+def test_a_paused_replica_hardly_delays_leaderless_requests(seed: int) -> None:
     with SimCluster(nodes=5, seed=seed, mode="leaderless", conflicts="lww") as cluster:
         assert 0.1 < longest_silence(cluster) < 0.15
 
 
-def test_a_stopped_leader_is_noticed_until_another_one_is_elected() -> None:
+def test_a_paused_leader_delays_requests_until_the_next_election() -> None:
     with SimCluster(nodes=5, seed=0) as cluster:  # a seed without a split vote
         assert 0.4 < longest_silence(cluster) < ELECTION_S_MAX + 0.1

@@ -1,4 +1,4 @@
-"""The fixtures, in a project of their own; and that who does not use them does not notice them."""
+"""The fixtures in a project of their own, and their cost for tests that do not use them."""
 
 import subprocess
 import sys
@@ -65,16 +65,16 @@ def _run(project: Path, test: str, *options: str) -> str:
 
 
 def test_each_test_gets_the_simulated_cluster_that_it_asks_for(tmp_path: Path) -> None:
-    said = _run(tmp_path, SIMULATED)
-    assert "1 passed, 1 error" in said and "the marker kvstore takes keyword arguments" in said, said
+    synced = _run(tmp_path, SIMULATED)
+    assert "1 passed, 1 error" in synced and "the marker kvstore takes keyword arguments" in synced, synced
 
 
-def test_it_costs_nothing_where_it_is_not_used(tmp_path: Path) -> None:
-    said = _run(tmp_path, UNUSED)
-    assert "1 passed" in said, said
+def test_the_plugin_costs_nothing_where_it_is_not_used(tmp_path: Path) -> None:
+    synced = _run(tmp_path, UNUSED)
+    assert "1 passed" in synced, synced
 
 
 @pytest.mark.cluster
 def test_real_processes_are_shared_and_keyspaces_are_not(tmp_path: Path) -> None:
-    said = _run(tmp_path, REAL, "-o", "kvstore_nodes=4")
-    assert "2 passed, 1 error" in said and "kv_db: seed" in said, said
+    synced = _run(tmp_path, REAL, "-o", "kvstore_nodes=4")
+    assert "2 passed, 1 error" in synced and "kv_db: seed" in synced, synced

@@ -40,7 +40,7 @@ def test_both_sides_of_a_cut_write_and_nothing_is_lost() -> None:
         assert {sibling.value for sibling in left.read("cart", read="all").siblings} == {b"milk", b"tea"}
 
 
-def test_who_is_with_the_minority_cannot_write_until_the_cut_heals() -> None:
+def test_a_client_of_the_minority_cannot_write_until_the_partition_heals() -> None:
     with SimCluster(seed=3) as cluster:
         alone, others = cluster.client(near="n1"), cluster.client(near="n2")
         alone.put("a", b"1")
@@ -76,7 +76,7 @@ def test_a_paused_node_is_waited_for_or_passed_by() -> None:
             cluster.pause("n9")
 
 
-def test_coroutines_live_in_virtual_time() -> None:
+def test_coroutines_run_in_virtual_time() -> None:
     async def main(db: AsyncClient) -> bytes | None:
         await db.put("a", b"1", ttl=60)
         await asyncio.gather(*(db.put(f"k{i}", b"v") for i in range(100)), asyncio.sleep(30))
@@ -90,7 +90,7 @@ def test_coroutines_live_in_virtual_time() -> None:
         assert cluster.now > 61
 
 
-def test_a_hang_is_an_error_that_says_who_waits() -> None:
+def test_a_hang_raises_an_error_that_names_the_waiting_task() -> None:
     async def forever() -> None:
         await asyncio.get_running_loop().create_future()
 
@@ -102,7 +102,7 @@ def test_a_hang_is_an_error_that_says_who_waits() -> None:
         assert cluster.client().put("a", b"goes on")
 
 
-def test_in_another_event_loop_nobody_waits_for_ever() -> None:
+def test_a_client_fails_at_once_in_another_event_loop() -> None:
     with SimCluster() as cluster:
 
         async def main() -> None:
@@ -138,7 +138,7 @@ def most(one: int, other: int) -> int:
     return max(one, other)
 
 
-def test_concurrent_values_meet_the_functions_of_the_application() -> None:
+def test_concurrent_values_are_merged_by_the_applications_functions() -> None:
     settings = {"mode": "leaderless", "conflicts": "merge:most@1", "partitions": 1}
     with SimCluster(seed=10, merge_functions=[most], **settings) as cluster:
         left, right = cluster.client(near=1), cluster.client(near=2)
@@ -149,7 +149,7 @@ def test_concurrent_values_meet_the_functions_of_the_application() -> None:
         assert right.get("score", read="all") == b"7"
 
 
-def test_whatever_the_client_offers_works() -> None:
+def test_all_client_methods_work() -> None:
     with SimCluster(seed=11) as cluster:
         db = cluster.client()
         first = db.put("user:1", b"Ada")
@@ -183,7 +183,7 @@ def test_whatever_the_client_offers_works() -> None:
         assert db.explain("baskets") and not db.keyspace("baskets").conflicts.list().values
 
 
-STORY = """
+PROGRAM = """
 import asyncio
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.sim.faults import LeaderTransfer
@@ -209,9 +209,9 @@ with SimCluster(nodes=5, seed={seed!r}) as cluster:
 """
 
 
-def _told(seed: int, hash_seed: str) -> str:
+def _output(seed: int, hash_seed: str) -> str:
     return subprocess.run(
-        [sys.executable, "-c", STORY.format(seed=seed)],
+        [sys.executable, "-c", PROGRAM.format(seed=seed)],
         env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
@@ -220,10 +220,10 @@ def _told(seed: int, hash_seed: str) -> str:
 
 
 def test_one_seed_is_one_run_whatever_python_hashes() -> None:
-    first = _told(7, "1")
+    first = _output(7, "1")
     assert first.startswith("b'5' 20 ")
-    assert first == _told(7, "2")
-    assert first != _told(8, "1")
+    assert first == _output(7, "2")
+    assert first != _output(8, "1")
 
 
 def test_a_node_that_missed_a_keyspace_does_not_deny_it() -> None:

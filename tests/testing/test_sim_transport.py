@@ -1,4 +1,4 @@
-"""A client's way through the universe: what befalls messages there, and what the client makes of it."""
+"""The simulated transport: faults of messages, and how the client handles them."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def test_writes_on_breaking_connections_happen_once() -> None:
         assert db.counter("sum").value() == 30
 
 
-def test_a_node_that_is_down_refuses_and_one_that_is_cut_off_says_nothing() -> None:
+def test_a_crashed_node_refuses_and_an_isolated_one_times_out() -> None:
     with SimCluster(nodes=1) as cluster:
         db = cluster.client(near="n1")
         cluster.kill("n1")
@@ -32,7 +32,7 @@ def test_a_node_that_is_down_refuses_and_one_that_is_cut_off_says_nothing() -> N
         assert cluster.now - began > 2
 
 
-def test_what_was_said_during_a_short_cut_is_heard_after_it() -> None:
+def test_messages_sent_during_a_short_partition_arrive_after_it() -> None:
     with SimCluster(nodes=1) as cluster:
         db = cluster.client()
         db.put("a", b"1")
@@ -56,7 +56,7 @@ def test_a_long_cut_breaks_connections() -> None:
         assert db.get("a") == b"3"
 
 
-def test_a_node_that_says_nothing_about_the_cluster_is_given_up_in_time() -> None:
+def test_a_node_that_sends_no_ring_is_given_up_in_time() -> None:
     with SimCluster(nodes=1) as cluster:
         db = cluster.client()
         assert db.status().healthy

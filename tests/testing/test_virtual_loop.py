@@ -1,4 +1,4 @@
-"""The event loop of the universe: nobody sleeps, and nobody waits for ever."""
+"""The virtual event loop never sleeps, and detects tasks that would wait for ever."""
 
 import asyncio
 import time
@@ -23,7 +23,7 @@ def loop(scheduler: Scheduler) -> Iterator[VirtualLoop]:
     loop.close()
 
 
-def test_the_universe_goes_on_while_everybody_waits(scheduler: Scheduler, loop: VirtualLoop) -> None:
+def test_the_simulation_runs_while_all_tasks_wait(scheduler: Scheduler, loop: VirtualLoop) -> None:
     seen: list[int] = []
     for second in (1, 2, 3):
         scheduler.post(second * SECOND, seen.append, second)
@@ -31,18 +31,18 @@ def test_the_universe_goes_on_while_everybody_waits(scheduler: Scheduler, loop: 
     assert seen == [1, 2] and loop.time() == pytest.approx(2.5)
 
 
-def test_what_happens_there_wakes_the_loop_at_that_instant(scheduler: Scheduler, loop: VirtualLoop) -> None:
+def test_an_event_of_the_simulation_wakes_the_loop_at_its_instant(scheduler: Scheduler, loop: VirtualLoop) -> None:
     async def main() -> float:
-        news = asyncio.Event()
-        scheduler.after(SECOND, loop.call_from_simulation, news.set)
+        event = asyncio.Event()
+        scheduler.after(SECOND, loop.call_from_simulation, event.set)
         async with asyncio.timeout(10):
-            await news.wait()
+            await event.wait()
         return loop.time()
 
     assert loop.run(main()) == 1
 
 
-def test_threads_are_done_without(loop: VirtualLoop) -> None:
+def test_executor_calls_run_without_threads(loop: VirtualLoop) -> None:
     def fail() -> None:
         raise ValueError("no")
 
@@ -51,7 +51,7 @@ def test_threads_are_done_without(loop: VirtualLoop) -> None:
         loop.run(asyncio.to_thread(fail))
 
 
-def test_what_is_given_up_may_still_clean_up(loop: VirtualLoop) -> None:
+def test_a_cancelled_task_can_clean_up(loop: VirtualLoop) -> None:
     cleaned: list[float] = []
 
     async def wait() -> None:

@@ -1,4 +1,4 @@
-"""What comes first, what is made of a failure, and that nothing is left behind."""
+"""Campaigns: the order of jobs, the handling of failures, and clean-up."""
 
 import os
 import signal
@@ -22,7 +22,7 @@ PLAN = Plan(
 )
 
 
-def test_what_ever_failed_comes_first_and_new_seeds_go_on_where_others_ended() -> None:
+def test_corpus_seeds_run_first_and_new_seeds_continue_the_last_campaign() -> None:
     kept = len(read_corpus())
     first = list(islice(jobs(PLAN), kept + 2 * len(DRAW_FUNCTIONS) + 1))
     assert [(job.mode, job.seed) for job in first[:kept]] == [(kept.mode, kept.seed) for kept in read_corpus()]
@@ -36,16 +36,16 @@ def test_a_live_run_begins_only_if_there_is_time_for_it() -> None:
     assert not any(isinstance(campaign.next_job(left=30), Live) for _ in range(100))
 
 
-def test_a_seed_that_fails_is_told_kept_and_made_smaller(tmp_path: Path) -> None:
+def test_a_failing_seed_is_reported_kept_and_shrunk(tmp_path: Path) -> None:
     file = tmp_path / "corpus.toml"
     file.write_text("")
-    told: list[str] = []
+    reported: list[str] = []
     plan = Plan(seconds=60, processes=1, include_live=False, extend_corpus=True, folder=tmp_path, corpus=file)
-    campaign = Campaign(plan, told.append, lambda figures: None)
+    campaign = Campaign(plan, reported.append, lambda figures: None)
     campaign.on_done(
         Seed("leader", 7, 20), Outcome(what="leader seed 7", figures=Figures(), violation="lost: k1", command="so")
     )
-    assert "lost: k1" in told[0] and "so" in told[0]
+    assert "lost: k1" in reported[0] and "so" in reported[0]
     assert [(kept.mode, kept.seed, kept.what, kept.fixed_in) for kept in read_corpus(file)] == [
         ("leader", 7, "lost: k1", "")
     ]
@@ -54,7 +54,7 @@ def test_a_seed_that_fails_is_told_kept_and_made_smaller(tmp_path: Path) -> None
     assert [bug.again for bug in campaign.figures.bugs] == ["so"]
 
 
-def test_it_ends_in_time_with_a_verdict(tmp_path: Path) -> None:
+def test_a_campaign_ends_in_time_with_a_verdict(tmp_path: Path) -> None:
     file = tmp_path / "figures.json"
     options = ["--minutes", "0.05", "--processes", "1", "--no-live", "--figures", str(file)]
     result = CliRunner().invoke(main, ["campaign", *options])
@@ -63,16 +63,16 @@ def test_it_ends_in_time_with_a_verdict(tmp_path: Path) -> None:
     assert read_totals(file).campaigns == 1
 
 
-def test_interrupted_it_tells_the_same_and_leaves_no_process(tmp_path: Path) -> None:
+def test_an_interrupted_campaign_reports_and_leaves_no_process(tmp_path: Path) -> None:
     file = tmp_path / "figures.json"
     command = [sys.executable, "-m", "chaos", "campaign", "--no-live", "--processes", "2", "--figures", str(file)]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
     while not file.exists():
         time.sleep(0.05)
     os.killpg(process.pid, signal.SIGINT)
-    told, _ = process.communicate()
-    assert told.splitlines()[-1].startswith("valid")
-    assert "interrupted" in told
+    reported, _ = process.communicate()
+    assert reported.splitlines()[-1].startswith("valid")
+    assert "interrupted" in reported
     while _members(process.pid):  # the tracker of resources, which Python starts, ends just after us
         time.sleep(0.05)
 

@@ -1,4 +1,4 @@
-"""Seeds that ever failed hold, and new ones can be added."""
+"""The seeds of the corpus pass, and new ones can be added."""
 
 from datetime import date
 from pathlib import Path
@@ -16,7 +16,7 @@ KEPT = read_corpus()
 
 
 @pytest.mark.parametrize("kept", [kept for kept in KEPT if kept.quick], ids=lambda kept: f"{kept.mode}-{kept.seed}")
-def test_what_once_went_wrong_does_not_any_more(kept: KnownSeed) -> None:
+def test_a_corpus_seed_passes(kept: KnownSeed) -> None:
     report = run_guarded(kept.seed, kept.seconds, kept.mode)
     assert report.valid, f"{report.message}\nonce: {kept.what}"
 
@@ -26,7 +26,7 @@ def test_a_seed_would_find_its_fault_again(kept: KnownSeed) -> None:
     assert reproduces(kept)
 
 
-def test_every_seed_can_be_played_and_is_there_once() -> None:
+def test_every_seed_has_a_known_mode_and_is_listed_once() -> None:
     assert len({kept.parameters for kept in KEPT}) == len(KEPT) > 0
     assert {kept.mode for kept in KEPT} <= set(DRAW_FUNCTIONS)
 
@@ -41,14 +41,14 @@ def test_a_seed_is_added_once(tmp_path: Path) -> None:
     assert file.read_text().startswith("# a line for people\n")
 
 
-def test_a_file_with_something_else_is_refused(tmp_path: Path) -> None:
+def test_a_malformed_corpus_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "corpus.toml"
     file.write_text("[[seed]]\nmode = 'leader'\n")
     with pytest.raises(ConfigError, match="seed"):
         read_corpus(file)
 
 
-def test_the_command_wants_a_mode_that_there_is() -> None:
+def test_the_command_refuses_an_unknown_mode() -> None:
     result = CliRunner().invoke(main, ["corpus", "--mode", "monarchy"])
     assert result.exit_code == 2
     assert "monarchy" in result.output

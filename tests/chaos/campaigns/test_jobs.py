@@ -1,4 +1,4 @@
-"""A run on real processes comes back with its figures."""
+"""A job on real processes returns its totals."""
 
 from pathlib import Path
 
@@ -19,6 +19,6 @@ def test_a_live_run_is_counted(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_a_run_that_cannot_be_played_is_a_doubt(tmp_path: Path) -> None:
+def test_a_run_that_cannot_start_is_inconclusive(tmp_path: Path) -> None:
     outcome = Live("leader", "no such thing", "kill", 1, 2, tmp_path).apply()
     assert outcome.unknown_reason and not outcome.violation

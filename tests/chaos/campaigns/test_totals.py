@@ -1,4 +1,4 @@
-"""Figures of campaigns only grow."""
+"""Totals accumulate over campaigns."""
 
 from pathlib import Path
 
@@ -23,12 +23,12 @@ def test_figures_accumulate_over_campaigns(tmp_path: Path) -> None:
     both = add_to_file(file, OTHER)
     assert both == read_totals(file)
     assert (both.campaigns, both.seeds, both.bugs) == (2, {"leader": 3, "crdt": 4}, OTHER.bugs)
-    told = "\n".join(both.lines())
-    assert "7 seeds (crdt 4, leader 3), 2.0 virtual hours" in told
-    assert "1 runs (leader 1), 1.0 minutes" in told and "violations: 1" in told
+    result = "\n".join(both.lines())
+    assert "7 seeds (crdt 4, leader 3), 2.0 virtual hours" in result
+    assert "1 runs (leader 1), 1.0 minutes" in result and "violations: 1" in result
 
 
-def test_what_is_no_file_of_figures_is_refused_and_kept(tmp_path: Path) -> None:
+def test_a_malformed_totals_file_is_refused_and_kept(tmp_path: Path) -> None:
     file = tmp_path / "figures.json"
     file.write_text("important")
     with pytest.raises(ConfigError, match="not a file of campaign totals"):

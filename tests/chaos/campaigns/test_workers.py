@@ -1,4 +1,4 @@
-"""Jobs are done side by side, and nobody is left behind."""
+"""Workers run jobs in parallel, and exit with their parent."""
 
 import os
 import signal
@@ -46,14 +46,14 @@ def test_each_worker_does_one_job_at_a_time() -> None:
 
 
 @pytest.mark.parametrize(("what", "error"), (("stumble", LookupError), ("die", RuntimeError)))
-def test_what_goes_wrong_is_raised_here(what: str, error: type[Exception]) -> None:
+def test_the_exception_of_a_job_is_raised_in_the_parent(what: str, error: type[Exception]) -> None:
     with Workers(1) as workers:
         workers.submit(*workers.idle, Errand(what))  # type: ignore[arg-type]
         with pytest.raises(error):
             workers.wait_results(60)
 
 
-def test_workers_end_when_who_gave_them_jobs_was_killed() -> None:
+def test_workers_exit_when_their_parent_is_killed() -> None:
     code = "import os; from chaos.campaigns.workers import Workers; Workers(2); print('made', flush=True); os._exit(9)"
-    told = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=100, check=False)
-    assert told.stdout == "made\n"  # and its end was reached: nobody holds the pipe any more
+    result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=100, check=False)
+    assert result.stdout == "made\n"  # and its end was reached: no process holds the pipe any more

@@ -1,4 +1,4 @@
-"""The checkers accept whatever replicas that keep to `core.causality` can do, and notice when these do not."""
+"""The checkers accept every history of replicas that follow `core.causality`, and reject those of faulty ones."""
 
 from dataclasses import dataclass, field
 from random import Random
@@ -50,8 +50,8 @@ class Play:
         return self
 
     def read(self, at: int, now: int) -> None:
-        self.history.append(read(now, *told(self.known[at])))
-        self.seen.append((tuple(name for name, _, _ in told(self.known[at])), "", self.known[at].context))
+        self.history.append(read(now, *versions_of(self.known[at])))
+        self.seen.append((tuple(name for name, _, _ in versions_of(self.known[at])), "", self.known[at].context))
 
     def write(self, at: int, now: int) -> None:
         names, after, context = self.rng.choice(self.seen[-6:])
@@ -72,28 +72,28 @@ class Play:
         return everything
 
 
-def told(versions: Versions) -> tuple[Version, ...]:
+def versions_of(versions: Versions) -> tuple[Version, ...]:
     return tuple((f"w{each.sequence}", each.stamp, each.value is None) for each in versions.siblings)
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_replicas_that_keep_to_the_rules_are_believed(seed: int) -> None:
+def test_histories_of_correct_replicas_are_valid(seed: int) -> None:
     play = Play(Random(f"rules {seed}")).play(60)
     history = KeyHistory("k", play.history)
     assert check_siblings([history]).answer is Answer.VALID
-    verdict = check_kept([history], {"k": told(play.healed())})
+    verdict = check_kept([history], {"k": versions_of(play.healed())})
     assert verdict.answer is Answer.VALID, str(verdict)
 
 
 def test_writes_that_do_not_merge_are_noticed() -> None:
     plays = [Play(Random(f"overwrites {seed}"), skip_merge=0.2).play(30) for seed in range(20)]
-    verdicts = [check_kept([KeyHistory("k", play.history)], {"k": told(play.healed())}) for play in plays]
+    verdicts = [check_kept([KeyHistory("k", play.history)], {"k": versions_of(play.healed())}) for play in plays]
     assert sum(verdict.answer is Answer.INVALID for verdict in verdicts) > 10
 
 
 def test_of_blind_writes_the_newest_is_all_that_lww_keeps() -> None:
     history = [write("w1", 1), write("w3", 3)]
     one, other = (Versions({actor: 1}, (Sibling(actor, 1, stamp, b"", 1, stamp),)) for actor, stamp in ((1, 1), (2, 3)))
-    final = {"k": told(newest_only(merged(one, other)))}
+    final = {"k": versions_of(newest_only(merged(one, other)))}
     assert check_kept([KeyHistory("k", history)], final, lww=True).answer is Answer.VALID
-    assert check_kept([KeyHistory("k", history)], {"k": told(one)}, lww=True).answer is Answer.INVALID
+    assert check_kept([KeyHistory("k", history)], {"k": versions_of(one)}, lww=True).answer is Answer.INVALID

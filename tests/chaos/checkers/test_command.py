@@ -21,7 +21,7 @@ def run(*arguments: str, text: str | bytes = "") -> Result:
     return CliRunner().invoke(main, ["check", *arguments], input=text)
 
 
-def last_word(result: Result) -> str:
+def last_line(result: Result) -> str:
     return result.stdout.rstrip("\n").rsplit("\n", 1)[-1].split(":")[0]
 
 
@@ -38,13 +38,13 @@ ENDLESS = "".join(f"{{:process {n} :type :invoke :f :acquire}}" for n in range(4
 
 def test_valid_is_status_0() -> None:
     result = run("--model", "cas-register", "-", text=STALE.replace(":ok\t:read\tnil", ":ok\t:read\t1"))
-    assert (result.exit_code, last_word(result)) == (0, "valid")
+    assert (result.exit_code, last_line(result)) == (0, "valid")
     assert "2 operations" in result.stdout and "1 key" in result.stdout
 
 
-def test_invalid_is_status_1_with_the_story() -> None:
+def test_invalid_is_status_1_with_an_explanation() -> None:
     result = run("--model", "cas-register", "-", text=STALE)
-    assert (result.exit_code, last_word(result)) == (1, "invalid")
+    assert (result.exit_code, last_line(result)) == (1, "invalid")
     assert "state then: 1" in result.stdout
     assert "process 1: read -> None" in result.stdout.splitlines()[-1]
 
@@ -54,13 +54,13 @@ def test_a_history_that_another_program_saved(encoding: str) -> None:
     events = [("invoke", "write", 0, 1), ("ok", "write", 0, 1), ("invoke", "read", 1, None), ("ok", "read", 1, 4)]
     history = [dict(zip(("type", "f", "process", "value"), event, strict=True)) for event in events]
     result = run("--model", "cas-register", "-", text=json.dumps(history, indent=1).encode(encoding))
-    assert (result.exit_code, last_word(result)) == (1, "invalid")
+    assert (result.exit_code, last_line(result)) == (1, "invalid")
 
 
 def test_unknown_is_status_3() -> None:
     log = STALE.replace(":ok\t:read\tnil", ":ok\t:read\t1")
     result = run("--model", "cas-register", "--time-limit", "0", "-", text=log)
-    assert (result.exit_code, last_word(result)) == (3, "unknown")
+    assert (result.exit_code, last_line(result)) == (3, "unknown")
     assert "time limit" in result.stdout
 
 
@@ -68,13 +68,16 @@ def test_unknown_is_status_3() -> None:
 @pytest.mark.parametrize("model", ("cas-register", "bank", "list-append"))
 def test_of_an_empty_history_nothing_is_known(text: str, model: str) -> None:
     result = run("--model", model, "-", text=text)
-    assert (result.exit_code, last_word(result)) == (3, "unknown")
+    assert (result.exit_code, last_line(result)) == (3, "unknown")
     assert "no operation was read" in result.stdout
 
 
 WROTE_3, READ_4 = (
-    [{"type": type_, "f": f, "process": process, "value": value} for type_, value in (("invoke", asked), ("ok", told))]
-    for f, process, asked, told in (("write", 0, 3, 3), ("read", 1, None, 4))
+    [
+        {"type": type_, "f": f, "process": process, "value": value}
+        for type_, value in (("invoke", asked), ("ok", reported))
+    ]
+    for f, process, asked, reported in (("write", 0, 3, 3), ("read", 1, None, 4))
 )
 
 
@@ -102,7 +105,7 @@ def with_processes(name: Callable[[int], object]) -> list[dict[str, Any]]:
 )
 def test_a_wrong_answer_is_found_however_the_file_is_written(text: str) -> None:
     result = run("--model", "cas-register", "-", text=text)
-    assert (result.exit_code, last_word(result)) == (1, "invalid")
+    assert (result.exit_code, last_line(result)) == (1, "invalid")
 
 
 @pytest.mark.parametrize(
@@ -117,7 +120,7 @@ def test_a_wrong_answer_is_found_however_the_file_is_written(text: str) -> None:
         ("INFO  jepsen.core - starting\n", 3, "1 lines about other things"),
     ),
 )
-def test_what_is_not_read_is_not_valid(text: str, status: int, because: str) -> None:
+def test_an_unread_history_is_not_valid(text: str, status: int, because: str) -> None:
     result = run("--model", "cas-register", "-", text=text)
     assert result.exit_code == status and because in result.output
     assert not result.stdout.endswith("\nvalid\n")
@@ -182,7 +185,7 @@ def test_our_own_recordings_are_read(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     file.write_text("\n".join(lines) + "\n")
     result = run("--model", "register", str(file))
-    assert (result.exit_code, last_word(result)) == (1, "invalid")
+    assert (result.exit_code, last_line(result)) == (1, "invalid")
     assert str(file) in result.stdout
 
 
@@ -200,13 +203,13 @@ def test_a_value_with_line_ends_does_not_break_the_last_line() -> None:
         }
     )
     result = run("--model", "register", "-", text=text)
-    assert (result.exit_code, last_word(result)) == (1, "invalid")
+    assert (result.exit_code, last_line(result)) == (1, "invalid")
     assert len(result.stdout.splitlines()[-1]) < 200
 
 
 def test_forty_holders_of_one_lock_are_refused_at_once() -> None:
     result = run("--model", "mutex", "-", text=ENDLESS)
-    assert (result.exit_code, last_word(result)) == (1, "invalid")
+    assert (result.exit_code, last_line(result)) == (1, "invalid")
 
 
 SAMPLE = {
@@ -230,7 +233,7 @@ def test_recorded_histories_through_the_command(name: str, file: str) -> None:
     model = verdict["model"].replace("kv-put-append-get", "kv")
     result = run("--model", model, str(path))
     expected = (0, "valid") if verdict["expected"] else (1, "invalid")
-    assert (result.exit_code, last_word(result)) == expected, result.output
+    assert (result.exit_code, last_line(result)) == expected, result.output
 
 
 SKEW = """\
@@ -244,7 +247,7 @@ SKEW = """\
 def test_transactions_are_judged_at_the_level_that_is_asked_for() -> None:
     assert run("--model", "list-append", "--level", "snapshot-isolation", "-", text=SKEW).exit_code == 0
     result = run("--model", "list-append", "-", text=SKEW)
-    assert (result.exit_code, last_word(result)) == (1, "invalid")
+    assert (result.exit_code, last_line(result)) == (1, "invalid")
     assert "G2-item: 2 transactions" in result.stdout and "operations a second" in result.stdout
 
 
@@ -272,10 +275,10 @@ def test_histories_of_elle_cli(file: str, status: int) -> None:
 def test_sessions_in_a_directory(tmp_path: Path) -> None:
     (tmp_path / "T1.log").write_bytes(b"S" + bytes(8) + b"C" + bytes(8))
     result = run("--model", "rw-register", str(tmp_path))
-    assert (result.exit_code, last_word(result)) == (0, "valid")
+    assert (result.exit_code, last_line(result)) == (0, "valid")
 
 
-def test_what_a_rule_does_not_know_is_status_2() -> None:
+def test_an_operation_unknown_to_the_checker_is_status_2() -> None:
     result = run("--model", "rw-register", "-", text=SKEW)
     assert (result.exit_code, result.stdout.count("valid")) == (2, 0)
     assert "line 1: not a part" in result.stderr

@@ -9,7 +9,7 @@ def test_equal_replicas_converged() -> None:
     assert check({}).answer is Answer.VALID
 
 
-def test_the_partition_and_the_camps_are_named() -> None:
+def test_the_partition_and_the_differing_replicas_are_named() -> None:
     verdict = check({0: {"n1": b"\x0a", "n2": b"\x0b", "n3": b"\x0a"}, 1: {"n1": 1, "n2": 1}})
     assert verdict.answer is Answer.INVALID
     assert verdict.findings == ("partition 0: replicas differ: n1, n3 (0a) and n2 (0b)",)

@@ -44,9 +44,9 @@ def explained(read: Operation, adds: list[Operation]) -> bool:
 
 
 @given(st.lists(counts(), max_size=7), st.lists(reads(), max_size=5))
-def test_one_pass_finds_what_trying_every_choice_finds(adds: list[Operation], told: list[Operation]) -> None:
-    wrong = list(counter_bounds.impossible_reads(KeyHistory("k", counts=adds, reads=told), N))
-    expected = [read for read in told if not explained(read, adds)]
+def test_one_pass_finds_what_trying_every_choice_finds(adds: list[Operation], result: list[Operation]) -> None:
+    wrong = list(counter_bounds.impossible_reads(KeyHistory("k", counts=adds, reads=result), N))
+    expected = [read for read in result if not explained(read, adds)]
     assert len(wrong) == len(expected)
     assert all(any(line.startswith(f"{read}: ") for line in wrong) for read in expected)
 

@@ -1,4 +1,4 @@
-"""The story blames the first operation that has no place, not an earlier one the search gave up at."""
+"""A counterexample blames the first operation that cannot be linearized, not an earlier one."""
 
 from random import Random
 
@@ -10,16 +10,16 @@ from tests.chaos import naive
 from tests.chaos.made_histories import Recipe, atomic_history, with_a_wrong_answer
 
 
-def test_the_beginning_before_the_stuck_operation_works_and_with_it_does_not() -> None:
+def test_the_prefix_is_valid_without_the_blamed_operation_and_invalid_with_it() -> None:
     rng = Random(11)
-    told = 0
-    while told < 60:
+    result = 0
+    while result < 60:
         recipe = Recipe(operations=rng.randrange(4, 12), clients=rng.randrange(2, 6), unknown=0.2)
         history = with_a_wrong_answer(rng, atomic_history(rng, recipe))
         verdict = check(history, RegisterModel())
         if verdict.answer is Answer.VALID:
             continue
-        told += 1
+        result += 1
         assert verdict.counterexample is not None
         stuck = verdict.counterexample.stuck
         assert stuck.returned_at is not None
@@ -28,7 +28,7 @@ def test_the_beginning_before_the_stuck_operation_works_and_with_it_does_not() -
         naive.assert_is_order(verdict.counterexample.placed, naive.register, None)
 
 
-def test_a_stale_read_is_told_with_its_surroundings() -> None:
+def test_a_stale_read_is_reported_with_nearby_operations() -> None:
     writes = [Operation("w", "put", "k", value, None, 10 * value, 10 * value + 5, Outcome.OK) for value in (1, 2)]
     lost = Operation("x", "put", "k", 3, None, 21, None, Outcome.UNKNOWN)
     beside = Operation("y", "get", "k", None, 3, 26, 40, Outcome.OK)
@@ -41,7 +41,7 @@ def test_a_stale_read_is_told_with_its_surroundings() -> None:
     assert set(verdict.counterexample.concurrent) == {lost, beside}
 
 
-def test_the_story_may_be_that_nothing_comes_before() -> None:
+def test_a_counterexample_may_have_an_empty_prefix() -> None:
     verdict = check([Operation("c", "get", "k", None, 1, 1, 2, Outcome.OK)], RegisterModel())
     assert verdict.counterexample is not None
     assert (verdict.counterexample.placed, verdict.counterexample.states, verdict.counterexample.concurrent) == (

@@ -1,4 +1,4 @@
-"""The judge of counters and sets: what it must not let pass, and what it must."""
+"""The checker of counters and sets, on valid and invalid histories."""
 
 from typing import Any
 
@@ -14,13 +14,13 @@ ALWAYS = (2, False)
 """Two disks, strictly."""
 
 
-class Told:
+class HistoryBuilder:
     """A history of one key, one operation after the other; each takes two instants."""
 
     def __init__(self) -> None:
         self.recorder, self.now = HistoryRecorder(), 0
 
-    def __call__(self, kind: str, asked: Any, output: Any = None, *, outcome: str = "ok") -> "Told":
+    def __call__(self, kind: str, asked: Any, output: Any = None, *, outcome: str = "ok") -> "HistoryBuilder":
         handle = self.recorder.invoke("c", kind, "k", asked, self.now)
         self.now += 1
         if outcome == "ok":
@@ -35,9 +35,9 @@ class Told:
         return key_histories(self.recorder.operations())
 
 
-def counted() -> Told:
-    told = Told()("count", (5, *ALWAYS))("count", (-100, *ALWAYS), outcome="unknown")
-    return told("count", (1000, *ALWAYS), outcome="failed")("count", (30, *ALWAYS), outcome="unknown")
+def counted() -> HistoryBuilder:
+    result = HistoryBuilder()("count", (5, *ALWAYS))("count", (-100, *ALWAYS), outcome="unknown")
+    return result("count", (1000, *ALWAYS), outcome="failed")("count", (30, *ALWAYS), outcome="unknown")
 
 
 @pytest.mark.parametrize("value", [5, 35, -95, -65])
@@ -51,9 +51,9 @@ def test_a_counter_is_nothing_else(value: int | None) -> None:
     assert verdict.answer is Answer.INVALID and "no subset of 2 more adds" in str(verdict)
 
 
-def shopped(*, again: bool = False) -> Told:
-    told = Told()("include", ("milk", *ALWAYS), again)("include", ("tea", *ALWAYS), False)
-    return told("exclude", (("milk",), *ALWAYS), False)("include", ("salt", *ALWAYS), outcome="unknown")
+def shopped(*, again: bool = False) -> HistoryBuilder:
+    result = HistoryBuilder()("include", ("milk", *ALWAYS), again)("include", ("tea", *ALWAYS), False)
+    return result("exclude", (("milk",), *ALWAYS), False)("include", ("salt", *ALWAYS), outcome="unknown")
 
 
 @pytest.mark.parametrize("value", [("tea",), ("salt", "tea")])
@@ -75,7 +75,7 @@ def test_a_set_is_nothing_else(value: Value | None, words: str) -> None:
     assert verdict.answer is Answer.INVALID and words in str(verdict)
 
 
-def test_what_was_tried_twice_may_come_back() -> None:
+def test_a_retried_include_may_reappear() -> None:
     assert crdt.check_final(shopped(again=True).histories, {"k": ("milk", "tea")}).answer is Answer.VALID
 
 
@@ -83,27 +83,29 @@ def test_what_was_tried_twice_may_come_back() -> None:
     ("asked", "quorum", "fresh"), [((2, False), 2, True), ((1, False), 2, False), ((2, True), 2, False)]
 )
 def test_a_read_must_be_fresh_if_the_quorums_meet(asked: tuple[int, bool], quorum: int, fresh: bool) -> None:
-    stale = Told()("count", (5, *asked))("read", quorum, 0)
+    stale = HistoryBuilder()("count", (5, *asked))("read", quorum, 0)
     verdict = crdt.check_reads(stale.histories, N)
     assert (verdict.answer is Answer.INVALID) == fresh
-    assert crdt.check_reads(Told()("count", (5, *asked))("read", quorum, 5).histories, N).answer is Answer.VALID
+    assert (
+        crdt.check_reads(HistoryBuilder()("count", (5, *asked))("read", quorum, 5).histories, N).answer is Answer.VALID
+    )
 
 
 @pytest.mark.parametrize(("copies", "stale"), [(1, Answer.VALID), (3, Answer.INVALID)])
 def test_an_element_in_a_later_value_is_as_old_as_that(copies: int, stale: Answer) -> None:
-    """Somebody replaces what is on all disks by a value on `copies` disks, and a reader of one may miss that one."""
-    told = Told()("include", ("milk", 3, False), False)("include", ("tea", copies, False, ("milk",)), False)
-    assert crdt.check_reads(told("read", 1, ()).histories, N).answer is stale
-    assert crdt.check_final(told.histories, {"k": ("tea",)}).answer is Answer.INVALID
+    """A client replaces what is on all disks by a value on `copies` disks, and a reader of one may miss that one."""
+    result = HistoryBuilder()("include", ("milk", 3, False), False)("include", ("tea", copies, False, ("milk",)), False)
+    assert crdt.check_reads(result("read", 1, ()).histories, N).answer is stale
+    assert crdt.check_final(result.histories, {"k": ("tea",)}).answer is Answer.INVALID
 
 
 def test_a_read_does_not_see_the_future() -> None:
-    verdict = crdt.check_reads(Told()("read", 2, ("milk",))("include", ("milk", *ALWAYS), False).histories, N)
+    verdict = crdt.check_reads(HistoryBuilder()("read", 2, ("milk",))("include", ("milk", *ALWAYS), False).histories, N)
     assert "milk was added later" in str(verdict)
 
 
 def test_operations_of_another_workload() -> None:
     with pytest.raises(ValueError, match="not an operation on a counter or set"):
-        assert Told()("write", "v").histories
+        assert HistoryBuilder()("write", "v").histories
     with pytest.raises(ValueError, match="included twice"):
-        assert Told()("include", ("a", *ALWAYS))("include", ("a", *ALWAYS)).histories
+        assert HistoryBuilder()("include", ("a", *ALWAYS))("include", ("a", *ALWAYS)).histories

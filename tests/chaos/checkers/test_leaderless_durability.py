@@ -6,7 +6,7 @@ from chaos.checkers.leaderless_durability import check
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.models.causal_register import Version
-from tests.chaos.leaderless_histories import delete, seen, told, unknown, write
+from tests.chaos.leaderless_histories import delete, histories_of, seen, unknown, write
 
 A, B, C = write("a", 1), write("b", 3, read=("a",)), write("c", 3)
 D = delete("d", 5, read=("b",))
@@ -31,8 +31,8 @@ REFUSED = write("f", 1, outcome=Outcome.FAILED)
         ((A, U, write("x", 6, read=("u",))), (seen("x", 6),)),
     ),
 )
-def test_what_nobody_replaced_is_left(operations: tuple[Operation, ...], final: tuple[Version, ...]) -> None:
-    assert check(told(*operations), {"k": final}).answer is Answer.VALID
+def test_a_version_that_was_not_replaced_remains(operations: tuple[Operation, ...], final: tuple[Version, ...]) -> None:
+    assert check(histories_of(*operations), {"k": final}).answer is Answer.VALID
 
 
 @pytest.mark.parametrize(
@@ -52,22 +52,22 @@ def test_what_nobody_replaced_is_left(operations: tuple[Operation, ...], final: 
         ((A,), (seen("a", 1), seen("z", 1)), "never written"),
     ),
 )
-def test_what_is_lost_or_comes_back(
+def test_lost_and_resurrected_versions_are_found(
     operations: tuple[Operation, ...], final: tuple[Version, ...], because: str
 ) -> None:
-    verdict = check(told(*operations), {"k": final})
+    verdict = check(histories_of(*operations), {"k": final})
     assert verdict.answer is Answer.INVALID
     assert because in "; ".join(verdict.findings)
 
 
 def test_a_write_that_was_tried_twice_may_come_back_but_not_go_missing() -> None:
     twice = write("a", 1, repeated=True)
-    assert check(told(twice, B), {"k": (seen("a", 1), seen("b", 3))}).answer is Answer.VALID
-    assert check(told(twice), {"k": ()}).answer is Answer.INVALID
+    assert check(histories_of(twice, B), {"k": (seen("a", 1), seen("b", 3))}).answer is Answer.VALID
+    assert check(histories_of(twice), {"k": ()}).answer is Answer.INVALID
 
 
 def test_with_lww_a_larger_stamp_will_do() -> None:
-    both = told(A, C)
+    both = histories_of(A, C)
     assert check(both, {"k": (seen("c", 3),)}, lww=True).answer is Answer.VALID
     assert check(both, {"k": (seen("c", 3),)}).answer is Answer.INVALID
     assert check(both, {"k": (seen("a", 1),)}, lww=True).answer is Answer.INVALID
@@ -76,22 +76,24 @@ def test_with_lww_a_larger_stamp_will_do() -> None:
 
 def test_with_lww_a_delete_is_undone_only_by_a_larger_stamp() -> None:
     ahead = (write("a", 1, stamp=90), delete("d", 3, read=("a",)))
-    assert check(told(*ahead), {"k": (seen("a", 90),)}, lww=True).answer is Answer.VALID
-    assert check(told(*ahead), {"k": (seen("d", 3, True),)}, lww=True).answer is Answer.VALID
-    assert check(told(A, delete("d", 3, read=("a",))), {"k": (seen("a", 1),)}, lww=True).answer is Answer.INVALID
+    assert check(histories_of(*ahead), {"k": (seen("a", 90),)}, lww=True).answer is Answer.VALID
+    assert check(histories_of(*ahead), {"k": (seen("d", 3, True),)}, lww=True).answer is Answer.VALID
+    assert (
+        check(histories_of(A, delete("d", 3, read=("a",))), {"k": (seen("a", 1),)}, lww=True).answer is Answer.INVALID
+    )
 
 
-def test_a_key_that_nobody_wrote_is_not_there() -> None:
-    verdict = check(told(A), {"k": (seen("a", 1),), "other": (seen("a", 1),)})
+def test_an_unwritten_key_is_absent() -> None:
+    verdict = check(histories_of(A), {"k": (seen("a", 1),), "other": (seen("a", 1),)})
     assert verdict.answer is Answer.INVALID and "'other'" in verdict.findings[0]
 
 
-def test_what_has_expired_may_be_replaced_by_anybody() -> None:
+def test_an_expired_version_may_be_replaced_by_any_write() -> None:
     """With all that it had replaced itself; but not before its time."""
     first, brief = write("a", 1, stamp=1 << 16), write("b", 2, read=["a"], stamp=2 << 16, ttl_ms=5)
     for at, lost in ((6, True), (7, False)):
         later = write("c", 3, stamp=at << 16)
-        verdict = check(told(first, brief, later), {"k": (seen("c", at << 16),)})
+        verdict = check(histories_of(first, brief, later), {"k": (seen("c", at << 16),)})
         assert (verdict.answer is Answer.INVALID) is lost
         assert not lost or "lost" in verdict.findings[0]
 
@@ -99,4 +101,4 @@ def test_what_has_expired_may_be_replaced_by_anybody() -> None:
 def test_a_value_that_expires_may_be_seen_as_a_tombstone_and_no_other() -> None:
     for ttl_ms, answer in ((5, Answer.VALID), (0, Answer.INVALID)):
         written = write("a", 1, stamp=1 << 16, ttl_ms=ttl_ms)
-        assert check(told(written), {"k": (seen("a", 1 << 16, tombstone=True),)}).answer is answer
+        assert check(histories_of(written), {"k": (seen("a", 1 << 16, tombstone=True),)}).answer is answer

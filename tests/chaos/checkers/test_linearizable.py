@@ -1,4 +1,4 @@
-"""The checker against its slow twin, against atomic objects, and on the small cases everybody should get right."""
+"""The linearizability checker against the naive one, against atomic objects, and on small cases."""
 
 from collections.abc import Hashable, Sequence
 from random import Random
@@ -45,7 +45,7 @@ def test_a_read_during_a_write_sees_either() -> None:
         assert answer(ok("put", 1, None, 1, 4), ok("get", None, seen, 2, 3)) is Answer.VALID
 
 
-def test_nobody_reads_backwards() -> None:
+def test_a_later_read_cannot_return_an_older_value() -> None:
     write = ok("put", 1, None, 1, 9)
     assert answer(write, ok("get", None, 1, 2, 3), ok("get", None, None, 4, 5)) is Answer.INVALID
     assert answer(write, ok("get", None, None, 2, 3), ok("get", None, 1, 4, 5)) is Answer.VALID
@@ -82,7 +82,7 @@ def test_only_one_of_two_swaps_succeeds() -> None:
 
 
 def test_an_unknown_write_of_the_same_value_may_cover_up_another_write() -> None:
-    """Here "b" was put, and nobody saw it because "a" was put once more before anyone looked."""
+    """Here "b" was put, and never read because "a" was put once more before the next read."""
     history = (
         ok("append", "a", None, 1, 1),
         lost("put", "a", 0),
@@ -93,7 +93,7 @@ def test_an_unknown_write_of_the_same_value_may_cover_up_another_write() -> None
     assert answer(*history, model=KvModel()) is Answer.VALID
 
 
-def test_keys_are_judged_each_alone_and_the_guilty_one_is_named() -> None:
+def test_keys_are_checked_separately_and_the_invalid_one_is_named() -> None:
     verdict = check(
         [ok("put", 1, None, 1, 2, key="a"), ok("get", None, 1, 3, 4, key="a"), ok("get", None, 1, 3, 4, key="b")],
         RegisterModel(),
@@ -170,7 +170,7 @@ def agrees_with_twin(operations: Sequence[Operation], model: Model, twin: naive.
         order = find_order(operations, model)
         assert order is not None
         naive.assert_is_order(order, twin, start)
-        assert {id(one) for one in operations if one.outcome is Outcome.OK and _says_something(one)} <= set(
+        assert {id(one) for one in operations if one.outcome is Outcome.OK and _has_information(one)} <= set(
             map(id, order)
         )
     else:
@@ -179,31 +179,31 @@ def agrees_with_twin(operations: Sequence[Operation], model: Model, twin: naive.
         naive.assert_is_order(verdict.counterexample.placed, twin, start)
 
 
-def _says_something(operation: Operation) -> bool:
+def _has_information(operation: Operation) -> bool:
     return operation.kind != "txn"  # a transaction of reads that saw None is left out
 
 
 @settings(max_examples=600, deadline=None)
 @given(st.lists(register_operation(), max_size=9))
-def test_registers_agree_with_the_slow_twin(operations: list[Operation]) -> None:
+def test_registers_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, RegisterModel(), naive.register, None)
 
 
 @settings(max_examples=400, deadline=None)
 @given(st.lists(string_operation(), max_size=8))
-def test_strings_agree_with_the_slow_twin(operations: list[Operation]) -> None:
+def test_strings_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, KvModel(), naive.string, "")
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(mutex_operation(), max_size=9))
-def test_mutexes_agree_with_the_slow_twin(operations: list[Operation]) -> None:
+def test_mutexes_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, MutexModel(), naive.mutex, "free")
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(registers_operation(), max_size=7))
-def test_many_registers_agree_with_the_slow_twin(operations: list[Operation]) -> None:
+def test_many_registers_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, MultiRegisterModel(start_of_others=0), naive.registers, frozenset())
 
 
@@ -211,7 +211,7 @@ MIXES = (("get", "put"), ("get", "put", "cas"), ("get", "get", "put", "cas", "de
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_nearly_right_histories_agree_with_the_slow_twin(seed: int) -> None:
+def test_nearly_valid_histories_agree_with_the_naive_checker(seed: int) -> None:
     """Random operations are mostly nonsense; these come from an atomic register, some with one answer changed."""
     rng = Random(seed)
     invalid = 0

@@ -1,4 +1,4 @@
-"""What could come from what."""
+"""Which states are reachable from which."""
 
 from chaos.checkers.reachable_states import PrefixLineage, SwapLineage
 

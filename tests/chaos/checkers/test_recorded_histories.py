@@ -64,5 +64,5 @@ def test_the_blamed_operation_is_the_one_the_source_blames(file: str, event: int
     if not path.exists():
         pytest.skip(f"{path} is not on this machine")
     reading = read_history(path.read_text())
-    story = check(reading.operations, RegisterModel(0)).counterexample
-    assert story is not None and story.stuck.returned_at == event + 1
+    explanation = check(reading.operations, RegisterModel(0)).counterexample
+    assert explanation is not None and explanation.stuck.returned_at == event + 1

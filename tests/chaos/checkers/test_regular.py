@@ -8,7 +8,7 @@ from chaos.checkers.regular import RequiredWrites, check, check_monotonic
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.models.causal_register import Version
-from tests.chaos.leaderless_histories import delete, read, seen, told, unknown, write
+from tests.chaos.leaderless_histories import delete, histories_of, read, seen, unknown, write
 
 N = 3
 A, B, C = write("a", 1), write("b", 3, read=("a",)), write("c", 3)
@@ -36,7 +36,7 @@ D = delete("d", 3, read=("a",))
     ),
 )
 def test_a_fresh_read_finds_the_latest_or_what_is_concurrent(operations: tuple[Operation, ...]) -> None:
-    assert check(told(*operations), N).answer is Answer.VALID
+    assert check(histories_of(*operations), N).answer is Answer.VALID
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_a_fresh_read_finds_the_latest_or_what_is_concurrent(operations: tuple[O
     ),
 )
 def test_a_stale_read_is_noticed(operations: tuple[Operation, ...]) -> None:
-    verdict = check(told(*operations), N)
+    verdict = check(histories_of(*operations), N)
     assert verdict.answer is Answer.INVALID
     assert "misses a write acknowledged before" in verdict.findings[0]
 
@@ -65,12 +65,12 @@ def test_the_context_of_an_answer_may_hide_what_others_replaced_if_its_write_is_
     """u replaced a where x was written; x's context covers a. A read that need not meet x need not find u either."""
     x = write("x", 5, quorum=quorum)
     y = write("y", 7, after="x")
-    assert check(told(A, unknown("u", 3, read=("a",)), x, y, read(9, seen("y", 7))), N).answer is answer
+    assert check(histories_of(A, unknown("u", 3, read=("a",)), x, y, read(9, seen("y", 7))), N).answer is answer
 
 
 def test_with_lww_a_larger_stamp_is_fresh_enough() -> None:
-    assert check(told(A, C, read(5, seen("c", 3))), N, lww=True).answer is Answer.VALID
-    assert check(told(A, C, read(5, seen("a", 1))), N, lww=True).answer is Answer.INVALID
+    assert check(histories_of(A, C, read(5, seen("c", 3))), N, lww=True).answer is Answer.VALID
+    assert check(histories_of(A, C, read(5, seen("a", 1))), N, lww=True).answer is Answer.INVALID
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_with_lww_a_larger_stamp_is_fresh_enough() -> None:
     ),
 )
 def test_reads_that_never_go_back(operations: tuple[Operation, ...]) -> None:
-    assert check_monotonic(told(*operations), N, 2).answer is Answer.VALID
+    assert check_monotonic(histories_of(*operations), N, 2).answer is Answer.VALID
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_reads_that_never_go_back(operations: tuple[Operation, ...]) -> None:
     ),
 )
 def test_reads_that_go_back_are_noticed(operations: tuple[Operation, ...]) -> None:
-    verdict = check_monotonic(told(*operations), N, 2)
+    verdict = check_monotonic(histories_of(*operations), N, 2)
     assert verdict.answer is Answer.INVALID
     assert "misses a write read before" in verdict.findings[0]
 
@@ -109,16 +109,16 @@ def test_a_scan_finds_what_was_read_and_leaves_nothing_for_others() -> None:
         return replace(read(begin, *versions), kind="scan")
 
     u = seen("u", 1)
-    assert check_monotonic(told(unknown("u", 1), read(2, u), scan(5)), N, 2).answer is Answer.INVALID
-    assert check_monotonic(told(unknown("u", 1), scan(2, u), read(5)), N, 2).answer is Answer.VALID
-    assert check(told(A, scan(3)), N).answer is Answer.INVALID
+    assert check_monotonic(histories_of(unknown("u", 1), read(2, u), scan(5)), N, 2).answer is Answer.INVALID
+    assert check_monotonic(histories_of(unknown("u", 1), scan(2, u), read(5)), N, 2).answer is Answer.VALID
+    assert check(histories_of(A, scan(3)), N).answer is Answer.INVALID
 
 
 def test_with_lww_reads_go_forward_in_stamps() -> None:
     forward = (A, C, read(2, seen("a", 1)), read(5, seen("c", 3)))
     back = (A, C, read(4, seen("c", 3)), read(6, seen("a", 1)))
-    assert check_monotonic(told(*forward), N, 2, lww=True).answer is Answer.VALID
-    assert check_monotonic(told(*back), N, 2, lww=True).answer is Answer.INVALID
+    assert check_monotonic(histories_of(*forward), N, 2, lww=True).answer is Answer.VALID
+    assert check_monotonic(histories_of(*back), N, 2, lww=True).answer is Answer.INVALID
 
 
 def test_debts_add_up_and_are_owed_to_larger_quorums_only() -> None:

@@ -1,11 +1,11 @@
-"""What may be seen together, and what may not."""
+"""Which versions may be siblings."""
 
 import pytest
 
 from chaos.checkers.siblings import check
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
-from tests.chaos.leaderless_histories import delete, read, seen, told, unknown, write
+from tests.chaos.leaderless_histories import delete, histories_of, read, seen, unknown, write
 
 A, B, C = write("a", 1), write("b", 3, read=("a",)), write("c", 3)
 REFUSED = write("f", 1, outcome=Outcome.FAILED)
@@ -29,7 +29,7 @@ CHAINED = write("x", 3, after="a")
     ),
 )
 def test_concurrent_writes_are_siblings(operations: tuple[Operation, ...]) -> None:
-    assert check(told(*operations)).answer is Answer.VALID
+    assert check(histories_of(*operations)).answer is Answer.VALID
 
 
 @pytest.mark.parametrize(
@@ -48,13 +48,13 @@ def test_concurrent_writes_are_siblings(operations: tuple[Operation, ...]) -> No
     ),
 )
 def test_anything_else_is_not(operations: tuple[Operation, ...], because: str) -> None:
-    verdict = check(told(*operations))
+    verdict = check(histories_of(*operations))
     assert verdict.answer is Answer.INVALID
     assert because in verdict.findings[0]
 
 
 def test_the_last_writer_wins_alone() -> None:
     history = (A, C, read(5, seen("a", 1), seen("c", 3)))
-    assert check(told(*history)).answer is Answer.VALID
-    verdict = check(told(*history), lww=True)
+    assert check(histories_of(*history)).answer is Answer.VALID
+    verdict = check(histories_of(*history), lww=True)
     assert verdict.answer is Answer.INVALID and "last writer" in verdict.findings[0]

@@ -1,4 +1,4 @@
-"""How a history is cut: moments, interchangeable calls, and what is left out because nobody could notice."""
+"""The timeline of a history: moments, interchangeable calls, and unobservable calls that are left out."""
 
 from collections.abc import Hashable
 
@@ -38,16 +38,16 @@ def test_equal_unknown_writes_form_one_pool() -> None:
     assert sorted(len(pool.members) for pool in cut.pools) == [1, 2]
 
 
-def test_unknown_writes_that_nobody_saw_are_left_out() -> None:
+def test_unobserved_unknown_writes_are_left_out() -> None:
     assert timeline(*(lost(value) for value in range(9)), ok("get", None, None, 1, 2)).pools == ()
 
 
-def test_they_are_not_if_their_mere_presence_can_be_noticed() -> None:
+def test_unknown_writes_are_kept_if_their_presence_is_observable() -> None:
     """A compare-and-set found that the register did not hold 5: any other value explains that."""
     cut = timeline(lost(1), lost(2), ok("put", 5, None, 1, 2), ok("cas", (5, 6), False, 3, 4))
     assert [len(pool.members) for pool in cut.pools] == [2]
 
 
-def test_overwrites_that_nobody_saw_are_idle() -> None:
+def test_unobserved_overwrites_are_idle() -> None:
     cut = timeline(ok("put", 1, None, 1, 2), ok("put", 2, None, 3, 4), ok("get", None, 2, 5, 6))
     assert [moment.idle for moment in cut.moments] == [1, 0, 0]

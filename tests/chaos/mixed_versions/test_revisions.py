@@ -12,8 +12,8 @@ def test_a_revision_runs_its_own_code() -> None:
     try:
         with checkout("HEAD") as tree:
             command = [*node_command(tree)[:4], "-c", "import kvstore; print(kvstore.__file__)"]
-            told = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-            assert told.startswith(f"{tree}/kvstore/")
+            result = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+            assert result.startswith(f"{tree}/kvstore/")
         assert not tree.exists()
     except ConfigError as error:
         pytest.skip(f"no git history here: {error}")

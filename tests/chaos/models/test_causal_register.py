@@ -36,13 +36,13 @@ def test_the_context_of_an_answer_may_leave_the_write_out() -> None:
     assert names(HISTORY.may[4]) == {"a", "b", "c", "d"}
 
 
-def test_readers_tell_the_stamps_of_unknown_writes() -> None:
+def test_reads_reveal_the_stamps_of_unknown_writes() -> None:
     assert HISTORY.stamps[5] == 6
     twice = KeyHistory("k", (write("a", 5, repeated=True), read(7, seen("a", 3))))
     assert twice.stamps == [3], "the other try's"
 
 
-def test_what_is_lacking_is_neither_there_nor_replaced_nor_older() -> None:
+def test_a_missing_version_is_neither_present_nor_replaced_nor_older() -> None:
     owed = 0b11111
     assert HISTORY.find_missing(owed, (seen("e", 5),), lww=False) == 0
     assert names(HISTORY.find_missing(owed, (seen("b", 2), seen("c", 3)), lww=False)) == {"d", "e"}
@@ -50,7 +50,7 @@ def test_what_is_lacking_is_neither_there_nor_replaced_nor_older() -> None:
     assert names(HISTORY.find_missing(owed, (seen("d", 4),), lww=True)) == {"e"}
 
 
-def test_what_a_delete_without_context_replaces_is_known_to_nobody() -> None:
+def test_the_versions_replaced_by_a_blind_delete_are_unknown() -> None:
     sweep = write("s", 3, 6, kind="sweep")
     history = KeyHistory("k", (write("a", 1), sweep, write("b", 5), write("c", 7)))
     assert history.must[1] == 0
@@ -58,14 +58,14 @@ def test_what_a_delete_without_context_replaces_is_known_to_nobody() -> None:
     assert KeyHistory("k", (write("a", 1), unknown("u", 2))).may == [0, 0]
 
 
-def test_what_a_sweep_that_was_tried_twice_replaces_may_be_gone_without_a_trace() -> None:
+def test_versions_replaced_by_a_retried_blind_delete_may_vanish() -> None:
     for repeated in (False, True):
         sweep = write("s", 3, 6, kind="sweep", repeated=repeated)
         history = KeyHistory("k", (write("a", 1), sweep, write("b", 5), write("c", 7)))
         assert history.find_missing(0b1101, (seen("c", 7),), lww=False) == (0 if repeated else 0b101)
 
 
-def test_a_sweep_may_replace_who_replaced_it_and_then_nothing_is_left_of_both() -> None:
+def test_a_blind_delete_and_its_successor_may_replace_each_other() -> None:
     """Its second try found a write that had seen the first one (leaderless seed 13183)."""
     for repeated in (False, True):
         sweep = write("s", 3, 9, kind="sweep", repeated=repeated)
@@ -73,7 +73,7 @@ def test_a_sweep_may_replace_who_replaced_it_and_then_nothing_is_left_of_both() 
         assert history.find_missing(0b111, (seen("c", 10),), lww=False) == (0 if repeated else 0b11)
 
 
-def test_a_version_that_nobody_had_written_yet_is_seen_by_nobody() -> None:
+def test_a_version_is_not_seen_before_it_is_written() -> None:
     history = KeyHistory("k", (write("a", 1, read=("b", "z"), after="b"), write("b", 2)))
     assert history.must == [0, 0] == history.may
 

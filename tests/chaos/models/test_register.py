@@ -30,7 +30,7 @@ def test_step() -> None:
         operation("cas", (1, 1), outcome=Outcome.UNKNOWN),
     ),
 )
-def test_operations_that_say_nothing(silent: Operation) -> None:
+def test_operations_without_information(silent: Operation) -> None:
     assert list(RegisterModel().calls([silent])) == []
 
 

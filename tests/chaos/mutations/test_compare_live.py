@@ -1,4 +1,4 @@
-"""Clients notice broken rules in the simulator; `python -m chaos agree` says the same of real processes."""
+"""Clients detect broken rules in the simulator; `python -m chaos agree` compares that with real processes."""
 
 import pytest
 from click.testing import CliRunner
@@ -24,7 +24,7 @@ def test_simulated_clients_see_that_a_rule_is_broken(sight: compare_live.Agreeme
     assert run_verdict(sight.plan("sim")) is Answer.INVALID
 
 
-def test_the_table_has_rules_that_real_nodes_keep_and_runs_that_can_be_played() -> None:
+def test_the_table_has_only_runnable_rules_of_real_nodes() -> None:
     assert len({sight.rule for sight in RUNS}) == len(RUNS) >= 10
     assert {sight.mode for sight in RUNS} == {"leader", "leaderless", "multileader"}
     for sight in RUNS:
@@ -32,7 +32,7 @@ def test_the_table_has_rules_that_real_nodes_keep_and_runs_that_can_be_played() 
         sight.plan("live").check()
 
 
-def test_worlds_that_differ_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_different_live_and_simulated_results_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Real nodes are not started here: they seem to keep the rule of the second row."""
 
     def found(plan: Plan) -> Answer:
@@ -51,6 +51,6 @@ def test_worlds_that_differ_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
     assert CliRunner().invoke(agree, ["lease-ends"]).output.splitlines()[-1].startswith("valid: ")
 
 
-def test_what_is_not_in_the_table_is_refused() -> None:
+def test_a_rule_that_is_not_in_the_table_is_refused() -> None:
     result = CliRunner().invoke(main, ["agree", "ballot-on-disk"])
     assert result.exit_code == 2 and "lease-ends" in result.output

@@ -1,4 +1,4 @@
-"""Everything on the menu can be drawn, taken back, and written into a schedule."""
+"""Every fault of the catalog can be drawn, undone, and written to a schedule."""
 
 from random import Random
 
@@ -14,7 +14,7 @@ NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 
 @pytest.mark.parametrize("name", FAULTS)
 @pytest.mark.parametrize("seed", range(5))
-def test_every_dish_fits_into_a_schedule(name: str, seed: int) -> None:
+def test_every_fault_of_the_catalog_fits_into_a_schedule(name: str, seed: int) -> None:
     state = ClusterState(NODES, {GroupId(3): NODES[1]} if seed % 2 else {}, Random(seed))
     strike = FAULTS[name].draw_action(state)
     faults = tuple(Planned(float(at), fault) for at, fault in enumerate((*strike.faults, *strike.undo)))

@@ -1,4 +1,4 @@
-"""People are told what is done in their own words."""
+"""Descriptions of faults."""
 
 from random import Random
 
@@ -27,7 +27,7 @@ from kvstore.sim.faults import (
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
-def test_partitions_are_told_by_their_sides() -> None:
+def test_partitions_are_described_by_their_sides() -> None:
     cut = Partition("halves", between([N1], [N2, N3]))
     assert describe(cut) == "the network is cut: n1 | n2 n3"
     bridge = Partition("bridge", between([N1], [N3]))
@@ -39,23 +39,23 @@ def test_partitions_are_told_by_their_sides() -> None:
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_all_that_is_on_the_menu_is_told_in_words_with_its_victim(name: str) -> None:
+def test_every_fault_of_the_catalog_is_described_with_its_node(name: str) -> None:
     fault = FAULTS[name].draw(ClusterState([N1, N2, N3], {GroupId(1): N2}, Random(name)))
-    told, undo = describe(fault), counterpart(fault)
-    assert type(fault).__name__ not in told and len(told) < 80
-    assert getattr(fault, "node", "") in told
-    assert undo is None or describe(undo) != told
+    result, undo = describe(fault), counterpart(fault)
+    assert type(fault).__name__ not in result and len(result) < 80
+    assert getattr(fault, "node", "") in result
+    assert undo is None or describe(undo) != result
 
 
-def test_there_are_words_for_everything() -> None:
-    told = {
+def test_every_fault_type_has_a_description() -> None:
+    result = {
         describe(fault)
         for fault in (
             Heal(), RoomyDisk(N1), BitRot(N1, b"v"), ClockJump(N1, -500), Resume(N1),
             ClockDrift(N1, 1_040_000), LeaderTransfer(GroupId(3), "n2"), SlowDisk(N1, 0, 500_000),
         )
     }  # fmt: skip
-    assert told == {
+    assert result == {
         "all healed", "the disk of n1 has free space again", "a bit flips on the disk of n1", "kill -CONT n1",
         "the clock of n1 jumps by -0.5 s", "the clock of n1 runs at 104 %",
         "the leader of group 3 transfers its leadership to n2",

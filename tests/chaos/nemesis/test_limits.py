@@ -1,4 +1,4 @@
-"""Mercy: one bad disk at a time, and bits flip on one machine only."""
+"""Fault limits: one bad disk at a time, and bits flip on one machine only."""
 
 from chaos.nemesis.limits import FaultLimits, has_all_replicas
 from kvstore.core.commands import Command, Kind, batch_of, encode
@@ -10,48 +10,48 @@ from kvstore.sim.scheduler import SECOND
 
 
 def formed() -> SimCluster:
-    cluster = SimCluster(SimSettings(seed="mercy"))
+    cluster = SimCluster(SimSettings(seed="limits"))
     cluster.start()
     ready = lambda: all(m.node is not None and m.node.is_ready for m in cluster.machines.values())  # noqa: E731
     assert cluster.run_for(30 * SECOND, ready)
     return cluster
 
 
-def test_no_second_disk_is_lost_before_the_first_is_whole_again() -> None:
+def test_no_second_disk_is_lost_before_the_first_has_recovered() -> None:
     cluster = formed()
-    mercy = FaultLimits(cluster)
+    limits = FaultLimits(cluster)
     first, second, _ = cluster.names
     assert has_all_replicas(cluster, cluster.machines[first])
-    assert mercy.may_wipe(first)
+    assert limits.may_wipe(first)
     cluster.inject(WipeDisk(first))
     assert not has_all_replicas(cluster, cluster.machines[first])
-    assert not mercy.may_wipe(second) and not mercy.may_flip_bits(second)
-    assert mercy.may_wipe(first), "it may be lost again: it counts for nothing"
+    assert not limits.may_wipe(second) and not limits.may_flip_bits(second)
+    assert limits.may_wipe(first), "it may be lost again: it counts for nothing"
     cluster.inject(Restart((first,)))
-    assert not mercy.may_wipe(second)
+    assert not limits.may_wipe(second)
     assert cluster.run_for(30 * SECOND, lambda: has_all_replicas(cluster, cluster.machines[first]))
-    assert mercy.may_wipe(second)
+    assert limits.may_wipe(second)
 
 
 def test_bits_flip_on_one_machine_whose_disk_alone_may_then_be_lost() -> None:
     cluster = formed()
-    mercy = FaultLimits(cluster)
+    limits = FaultLimits(cluster)
     first, second, _ = cluster.names
-    assert mercy.node_with_bit_rot is None
-    assert mercy.may_flip_bits(second) and mercy.node_with_bit_rot == second
-    assert not mercy.may_flip_bits(first) and not mercy.may_wipe(first)
-    assert mercy.may_flip_bits(second) and mercy.may_wipe(second)
+    assert limits.node_with_bit_rot is None
+    assert limits.may_flip_bits(second) and limits.node_with_bit_rot == second
+    assert not limits.may_flip_bits(first) and not limits.may_wipe(first)
+    assert limits.may_flip_bits(second) and limits.may_wipe(second)
 
 
-def test_what_only_one_disk_has_is_left_alone() -> None:
+def test_a_disk_with_the_only_copy_is_not_damaged() -> None:
     """A leaderless write may have been acknowledged by one replica, and is nowhere else yet."""
     cluster = formed()
-    mercy, first, told = FaultLimits(cluster), cluster.names[0], list[Answer | None]()
+    limits, first, result = FaultLimits(cluster), cluster.names[0], list[Answer | None]()
 
     def ask(request: Request) -> None:
-        told.clear()
-        cluster.machines[first].request(cluster.new_handle(), request, 10_000, told.append)
-        assert cluster.run_for(30 * SECOND, lambda: bool(told)) and not isinstance(told[0], Failure), told
+        result.clear()
+        cluster.machines[first].request(cluster.new_handle(), request, 10_000, result.append)
+        assert cluster.run_for(30 * SECOND, lambda: bool(result)) and not isinstance(result[0], Failure), result
 
     ask(CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1, write_quorum=1)))
     cluster.run_for(SECOND)
@@ -61,12 +61,12 @@ def test_what_only_one_disk_has_is_left_alone() -> None:
     cluster.inject(cut)
     ask(WriteRequest(group, encode(batch_of(7, 0, [Command(1, Kind.PUT.value, b"k", b"v")]))))
     cluster.run_for(SECOND)
-    assert not mercy.may_flip_bits(first) and not mercy.may_wipe(first)
+    assert not limits.may_flip_bits(first) and not limits.may_wipe(first)
     cluster.inject(Mend(cut))
-    assert cluster.run_for(30 * SECOND, lambda: mercy.may_flip_bits(first) and mercy.may_wipe(first))
+    assert cluster.run_for(30 * SECOND, lambda: limits.may_flip_bits(first) and limits.may_wipe(first))
 
 
-def test_a_machine_whose_place_row_is_flipped_is_not_whole() -> None:
+def test_a_machine_with_damaged_group_metadata_has_not_recovered() -> None:
     cluster = formed()
     name = cluster.names[0]
     cluster.run_for(SECOND)

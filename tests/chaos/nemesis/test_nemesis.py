@@ -1,4 +1,4 @@
-"""The hand that breaks things also mends them, whoever was busy when it did."""
+"""The nemesis undoes its faults, also on nodes that were unreachable at that time."""
 
 import asyncio
 from pathlib import Path
@@ -14,7 +14,7 @@ MENDED = SlowDisk(NodeId("n1"), 0, 0)
 
 
 class Starting(OneNode):
-    """Its node hears nothing until somebody waits for it."""
+    """Its node receives no faults until a caller waits for it."""
 
     is_up = False
 
@@ -27,20 +27,22 @@ class Starting(OneNode):
         self.is_up = True
 
 
-async def test_a_node_that_was_starting_does_not_suffer_for_ever(tmp_path: Path) -> None:
+async def test_a_fault_is_undone_on_a_node_that_was_starting(tmp_path: Path) -> None:
     world = Starting(tmp_path)
-    hand = FaultInjector(world)
-    assert await hand.inject(MENDED) == [MENDED] and not world.injected and hand.refused
-    await hand.undo(MENDED)
-    assert world.injected == [MENDED] and [done.fault for done in hand.injected] == [MENDED]
-    assert not hand.refused
+    injector = FaultInjector(world)
+    assert await injector.inject(MENDED) == [MENDED] and not world.injected and injector.refused
+    await injector.undo(MENDED)
+    assert world.injected == [MENDED] and [done.fault for done in injector.injected] == [MENDED]
+    assert not injector.refused
 
 
-async def test_what_a_schedule_says_is_said_again_to_who_did_not_hear_it(tmp_path: Path) -> None:
+async def test_a_scheduled_fault_is_sent_again_to_a_node_that_missed_it(tmp_path: Path) -> None:
     world = Starting(tmp_path)
-    hand = FaultInjector(world)
+    injector = FaultInjector(world)
     heal = Heal()
-    following = asyncio.create_task(follow_schedule(hand, Schedule((Planned(0.0, MENDED), Planned(0.1, heal)), 0.1)))
+    following = asyncio.create_task(
+        follow_schedule(injector, Schedule((Planned(0.0, MENDED), Planned(0.1, heal)), 0.1))
+    )
     await asyncio.sleep(0.05)
     world.is_up = True
     await following

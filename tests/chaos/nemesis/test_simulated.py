@@ -8,11 +8,11 @@ from chaos.simulation.run_config import DEVICE_FAULT_KINDS, clock_rate_bounds
 from kvstore.sim.cluster import SimSettings
 
 
-def test_days_of_every_mode_draw_every_device() -> None:
+def test_every_mode_draws_every_device_fault() -> None:
     for mode in DRAW_FUNCTIONS:
         kinds = [set(config_of(seed, mode).fault_kinds) & set(DEVICE_FAULT_KINDS) for seed in range(300)]
         assert set.union(*kinds) == set(DEVICE_FAULT_KINDS)
-        assert 50 < sum(map(bool, kinds)) < 100, "one day of four has any"
+        assert 50 < sum(map(bool, kinds)) < 100, "one run of four has any"
 
 
 def test_clocks_drift_no_further_apart_than_is_allowed() -> None:
@@ -21,10 +21,12 @@ def test_clocks_drift_no_further_apart_than_is_allowed() -> None:
         assert slow >= fast * (100 - drift) / 100 - 1
 
 
-def test_all_of_them_are_survived() -> None:
-    day = replace(config_of(1_001, "leader"), cluster=SimSettings(seed="devices"), faults_from_start=False)
-    day = replace(day, fault_kinds=DEVICE_FAULT_KINDS, fault_gap_ms=50, fault_duration_ms=100, concurrent_faults=3)
+def test_a_cluster_survives_all_device_faults() -> None:
+    config = replace(config_of(1_001, "leader"), cluster=SimSettings(seed="devices"), faults_from_start=False)
+    config = replace(
+        config, fault_kinds=DEVICE_FAULT_KINDS, fault_gap_ms=50, fault_duration_ms=100, concurrent_faults=3
+    )
     with forbid_nondeterminism():
-        report = Run(day).execute(6)
+        report = Run(config).execute(6)
     assert report.valid, report.message
     assert {"FullDisk", "FailingDisk", "ClientWeather", "ClockDrift", "Weather"} <= {*report.faults}

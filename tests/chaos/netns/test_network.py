@@ -1,4 +1,4 @@
-"""A real cluster whose network swallows packets."""
+"""A real cluster whose network drops packets."""
 
 import subprocess
 import time
@@ -36,7 +36,7 @@ def network() -> Iterator[Network]:
         yield made
 
 
-def test_writes_go_on_when_a_leader_is_swallowed_and_all_is_well_afterwards(network: Network) -> None:
+def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: Network) -> None:
     with (
         LocalCluster.create(TOPOLOGY, homes=network.node_homes) as cluster,
         Client(cluster.url, timeout=PATIENCE_S) as client,
@@ -47,20 +47,20 @@ def test_writes_go_on_when_a_leader_is_swallowed_and_all_is_well_afterwards(netw
         assert network.inject(cut) is None, "nothing is left to do for the nodes"
         began = time.monotonic()
         client.put("key", b"meanwhile", if_version=version)
-        assert time.monotonic() - began < 20, "somebody waited for a connection that hangs"
+        assert time.monotonic() - began < 20, "a call waited for a connection that hangs"
         assert client.read("key").receipt.node != leader
 
-        def hear_each_other() -> bool:
+        def reach_each_other() -> bool:
             found = [status_of(cluster.node(node).http) or {"peers": {}} for node in NODES]
             return sum(peer["up"] for status in found for peer in status["peers"].values()) == 6
 
-        assert wait_until(lambda: not hear_each_other(), PATIENCE_S)
+        assert wait_until(lambda: not reach_each_other(), PATIENCE_S)
         network.inject(Mend(cut))
-        assert wait_until(hear_each_other, PATIENCE_S)
+        assert wait_until(reach_each_other, PATIENCE_S)
         assert client.get("key") == b"meanwhile"
 
 
-def test_nothing_is_left_of_it() -> None:
+def test_no_namespace_is_left_afterwards() -> None:
     try:
         with Network(TOPOLOGY) as network:
             door = network.interface
@@ -81,7 +81,7 @@ def interfaces() -> str:
         (("sh", "-c", "echo Not permitted >&2"), "Not perm"),
     ],
 )
-def test_who_cannot_have_namespaces_is_told_why(
+def test_the_error_explains_why_namespaces_are_unavailable(
     monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...], why: str
 ) -> None:
     monkeypatch.setattr(namespaces, "_HOLD_COMMAND", command)

@@ -1,4 +1,4 @@
-"""What faults come to, in the words of `ip` and `tc`."""
+"""The commands of `ip` and `tc` for each fault."""
 
 import pytest
 
@@ -31,7 +31,7 @@ def test_a_cut_makes_black_holes_one_way_at_a_time() -> None:
     ]
 
 
-def test_weather_is_made_where_it_is_heard_by_who_speaks() -> None:
+def test_network_faults_are_applied_at_the_receiver_for_each_sender() -> None:
     conditions = InjectedFaults.none(NODES)
     assert queue_commands(LAYOUT, conditions) == {}
     conditions.change(Weather(SLOW, ((N1, N3),)))

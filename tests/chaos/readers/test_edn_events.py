@@ -26,8 +26,8 @@ def test_outcomes() -> None:
         event(4, "info", "write", 9),
         event(5, "invoke", "read"),
     )
-    told = [(one.kind, one.input, one.output, one.outcome) for one in reading.operations]
-    assert told == [
+    result = [(one.kind, one.input, one.output, one.outcome) for one in reading.operations]
+    assert result == [
         ("write", 3, None, Outcome.OK),
         ("cas", (1, 2), None, Outcome.FAILED),
         ("cas", (3, 4), True, Outcome.OK),
@@ -38,7 +38,7 @@ def test_outcomes() -> None:
     assert reading.lines == (1, 2, 3, 7, 9)
 
 
-def test_a_completed_read_of_nil_says_nothing_but_a_get_does() -> None:
+def test_a_read_of_nil_has_no_information_but_a_get_has() -> None:
     reading = read(event(1, "invoke", "read"), event(1, "ok", "read"), event(1, "invoke", "get"), event(1, "ok", "get"))
     assert [one.outcome for one in reading.operations] == [Outcome.UNKNOWN, Outcome.OK]
 
@@ -52,7 +52,7 @@ def test_keys_separate_objects() -> None:
     assert (reading.operations[0].key, reading.operations[0].output) == ("7", "x y")
 
 
-def test_what_is_no_client_is_passed_over() -> None:
+def test_events_of_other_processes_than_clients_are_skipped() -> None:
     reading = read(event(":nemesis", "info", "start"), event('"n1"', "info", "x"), event(1, "invoke", "read"))
     assert len(reading.operations) == 1
     assert reading.notes == ("2 events of processes that are not clients (first: line 1)",)

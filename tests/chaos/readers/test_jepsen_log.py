@@ -13,7 +13,7 @@ def read(*events: str, tab: str = "\t") -> Reading:
 
 
 @pytest.mark.parametrize(
-    ("asked", "heard", "output", "outcome"),
+    ("asked", "completion", "output", "outcome"),
     (
         ("read | nil", "ok | :read | 3", 3, Outcome.OK),
         ("read | nil", "ok | :read | nil", None, Outcome.OK),
@@ -28,8 +28,8 @@ def read(*events: str, tab: str = "\t") -> Reading:
         ("cas | [nil 2]", "info | :cas | :timed-out", None, Outcome.UNKNOWN),
     ),
 )
-def test_what_each_completion_means(asked: str, heard: str, output: Hashable, outcome: Outcome) -> None:
-    (operation,) = read(f"4 | :invoke | :{asked}", f"4 | :{heard}").operations
+def test_what_each_completion_means(asked: str, completion: str, output: Hashable, outcome: Outcome) -> None:
+    (operation,) = read(f"4 | :invoke | :{asked}", f"4 | :{completion}").operations
     assert (operation.output, operation.outcome) == (output, outcome)
 
 

@@ -10,8 +10,8 @@ from chaos.readers.sessions import read_cobra, read_dbcop
 
 def test_text_by_session_and_transaction() -> None:
     reading = read_history("w(1,0,0,0)\nr(1,0,1,1)\nr(2,0,1,1)\nw(2,5,1,2)\n")
-    told = [(operation.process, operation.output) for operation in reading.operations]
-    assert told == [("0", (("w", 1, 0),)), ("1", (("r", 1, 0), ("r", 2, None))), ("1", (("w", 2, 5),))]
+    result = [(operation.process, operation.output) for operation in reading.operations]
+    assert result == [("0", (("w", 1, 0),)), ("1", (("r", 1, 0), ("r", 2, None))), ("1", (("w", 2, 5),))]
     assert reading.lines == (1, 2, 4)
 
 
@@ -35,8 +35,8 @@ def dbcop(*sessions: list[tuple[list[tuple[bool, int, int, bool]], bool]]) -> by
 
 def test_dbcop_leaves_out_what_did_not_happen() -> None:
     content = dbcop([([(True, 1, 7, True), (False, 2, 0, True), (True, 3, 9, False)], True), ([], False)], [([], True)])
-    told = [(operation.process, operation.output) for operation in read_dbcop(content).operations]
-    assert told == [("0", (("w", 1, 7), ("r", 2, None))), ("1", ())]
+    result = [(operation.process, operation.output) for operation in read_dbcop(content).operations]
+    assert result == [("0", (("w", 1, 7), ("r", 2, None))), ("1", ())]
     with pytest.raises(MalformedHistory, match="dbcop"):
         read_dbcop(content[:-5])
 
@@ -45,8 +45,8 @@ def test_cobra_compares_the_numbers_of_writes() -> None:
     one = b"S" + struct.pack(">q", 1) + b"W" + struct.pack(">qqq", 70, 5, 99) + b"C" + struct.pack(">q", 1)
     other = b"S" + struct.pack(">q", 2) + b"R" + struct.pack(">qqqq", 1, 70, 5, 99)
     other += b"R" + struct.pack(">qqqq", 0xBEBEEBEE, 0xBEBEEBEE, 6, 0) + b"C" + struct.pack(">q", 2)
-    told = [(operation.process, operation.output) for operation in read_cobra([one, other]).operations]
-    assert told == [("0", (("w", 5, 70),)), ("1", (("r", 5, 70), ("r", 6, None)))]
+    result = [(operation.process, operation.output) for operation in read_cobra([one, other]).operations]
+    assert result == [("0", (("w", 5, 70),)), ("1", (("r", 5, 70), ("r", 6, None)))]
     for length in range(1, len(one)):
         with pytest.raises(MalformedHistory, match="ends in the middle"):
             read_cobra([one[:length]])

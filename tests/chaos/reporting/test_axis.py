@@ -18,7 +18,7 @@ def test_no_two_in_a_row_overlap_and_no_row_is_in_vain(sorted_spans: list[tuple[
     assert len(set(rows)) == most
 
 
-def test_instants_are_told_in_seconds_or_minutes() -> None:
+def test_instants_are_labelled_in_seconds_or_minutes() -> None:
     assert [name for _, name in TimeAxis(10, 0, 400).ticks()] == ["0 s", "2 s", "4 s", "6 s", "8 s", "10 s"]
     assert list(TimeAxis(3600, 0, 400).ticks())[:2] == [(0, "0 min"), (1200, "20 min")]
     assert (TimeAxis(10, 50, 150).x(5), TimeAxis(10, 50, 150).x(99)) == (100, 150)

@@ -1,4 +1,4 @@
-"""How reports say durations, shares, values and verdicts."""
+"""The formats of durations, shares, values and verdicts in reports."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from chaos.reporting.formatting import duration, format_request, format_result, 
 
 
 @pytest.mark.parametrize(
-    ("seconds", "told"),
+    ("seconds", "result"),
     [
         (None, "–"),
         (0, "0 ms"),
@@ -19,8 +19,8 @@ from chaos.reporting.formatting import duration, format_request, format_result, 
         (3_599.7, "1 h 00 min"),
     ],
 )
-def test_durations(seconds: float | None, told: str) -> None:
-    assert duration(seconds) == told
+def test_durations(seconds: float | None, result: str) -> None:
+    assert duration(seconds) == result
 
 
 def test_nearly_all_is_not_all() -> None:
@@ -49,6 +49,6 @@ def test_operations_in_words() -> None:
     assert (format_request(swap), format_result(swap)) == ("cas nothing → 'b'", "refused")
 
 
-def test_promises_that_are_adjectives_and_others() -> None:
+def test_check_names_with_and_without_adjectives() -> None:
     assert violation_title("strictly serializable") == "not strictly serializable"
     assert violation_title("nothing is lost") == "violated: nothing is lost"

@@ -1,4 +1,4 @@
-"""The page: whole, by itself, and nobody else's words are markup."""
+"""The HTML report is complete and self-contained, and escapes recorded text."""
 
 import re
 from html.parser import HTMLParser
@@ -56,7 +56,7 @@ def test_the_page_is_whole_and_needs_nothing_else(made: object) -> None:
     assert not re.search(r"https?:|//\w|@import|url\((?!#)", text)
 
 
-def test_nobody_breaks_out() -> None:
+def test_recorded_text_is_escaped() -> None:
     text = page(nasty())
     assert "<script>alert" not in text
     assert "\x00" not in text and "\u202e" not in text

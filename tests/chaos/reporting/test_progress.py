@@ -8,7 +8,7 @@ from chaos.history import Outcome
 from chaos.reporting.progress import Progress
 
 
-def test_the_line_says_how_things_stand() -> None:
+def test_the_live_line_shows_the_current_state() -> None:
     now = 100.0
     progress = Progress(20, Console(file=io.StringIO()), clock=lambda: now)
     for _ in range(30):
@@ -25,7 +25,7 @@ def test_the_line_says_how_things_stand() -> None:
     assert progress.line().endswith("no fault")
 
 
-def test_in_a_pipe_only_what_happens_is_told() -> None:
+def test_a_pipe_gets_only_events() -> None:
     stream = io.StringIO()
     now = 0.0
     with Progress(20, Console(file=stream), clock=lambda: now) as progress:

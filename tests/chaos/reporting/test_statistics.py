@@ -21,8 +21,8 @@ def test_operations_are_counted_where_they_began() -> None:
     figures = statistics_of(recording(*HISTORY))
     assert figures.step == 0.1
     assert len(figures.intervals) == 100
-    told = {place: (each.ok, each.failed, each.unknown) for place, each in enumerate(figures.intervals) if each.all}
-    assert told == {0: (1, 0, 0), 1: (2, 0, 0), 50: (0, 1, 0), 99: (0, 0, 1)}
+    result = {place: (each.ok, each.failed, each.unknown) for place, each in enumerate(figures.intervals) if each.all}
+    assert result == {0: (1, 0, 0), 1: (2, 0, 0), 50: (0, 1, 0), 99: (0, 0, 1)}
     assert figures.intervals[1].latency == Latency(pytest.approx(0.2), pytest.approx(0.2), pytest.approx(0.2))
     assert figures.intervals[50].latency is None
 
@@ -35,13 +35,13 @@ def test_kinds_and_totals() -> None:
     assert figures.lost_writes == 0
 
 
-def test_what_was_only_looked_up_later_was_no_answer() -> None:
+def test_an_outcome_looked_up_later_is_no_response() -> None:
     found = Operation("c", "put", "k", "v", None, 1.0, 9.0, Outcome.OK, LOOKED_UP)
     figures = statistics_of(recording(found))
     assert (figures.total.unknown, figures.total.latency, figures.acknowledged_writes) == (1, None, 0)
 
 
-def test_lost_writes_are_counted_by_who_looks_for_them() -> None:
+def test_lost_writes_are_counted_by_the_durability_checks() -> None:
     lost = CheckResult(
         check="nothing acknowledged is lost", verdict=Verdict(Answer.INVALID, ("key 'a' …", "key 'b' …"))
     )

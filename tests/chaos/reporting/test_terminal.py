@@ -10,7 +10,7 @@ from chaos.reporting.terminal import print_report
 from tests.chaos.made_recordings import nasty, operation, recording, stale_read
 
 
-def told(made: Recording, *, terminal: bool = False) -> str:
+def histories_of(made: Recording, *, terminal: bool = False) -> str:
     stream = io.StringIO()
     print_report(
         made, Console(file=stream, force_terminal=terminal, color_system="standard" if terminal else None, width=60)
@@ -19,31 +19,34 @@ def told(made: Recording, *, terminal: bool = False) -> str:
 
 
 def test_the_last_line_is_the_verdict() -> None:
-    lines = told(recording(operation(1.0, 1.25), operation(5.0, 5.25))).splitlines()
+    lines = histories_of(recording(operation(1.0, 1.25), operation(5.0, 5.25))).splitlines()
     assert lines[-1] == "valid: 2 acknowledged writes, 0 lost"
     assert lines[-2] == "again: python -m chaos live --seed 7"
-    assert told(stale_read()).splitlines()[-1] == "INVALID: not linearizable"
+    assert histories_of(stale_read()).splitlines()[-1] == "INVALID: not linearizable"
 
 
 def test_an_unknown_verdict_says_why() -> None:
     judgement = CheckResult(check="linearizable", verdict=Verdict(Answer.UNKNOWN, ("the time ran out",)))
-    assert told(recording(check_results=(judgement,))).splitlines()[-1] == "unknown: linearizable: the time ran out"
-    assert told(recording(check_results=())).splitlines()[-1] == "unknown: nothing was checked"
+    assert (
+        histories_of(recording(check_results=(judgement,))).splitlines()[-1]
+        == "unknown: linearizable: the time ran out"
+    )
+    assert histories_of(recording(check_results=())).splitlines()[-1] == "unknown: nothing was checked"
 
 
 def test_colours_are_for_terminals() -> None:
-    assert "\x1b[" not in told(stale_read())
-    assert "\x1b[" in told(stale_read(), terminal=True)
+    assert "\x1b[" not in histories_of(stale_read())
+    assert "\x1b[" in histories_of(stale_read(), terminal=True)
 
 
-def test_what_others_named_is_shown_as_it_is() -> None:
+def test_foreign_names_are_printed_unchanged() -> None:
     made = recording(notes=("[bold]n1[/bold] :smile: said nothing",))
-    assert "note: [bold]n1[/bold] :smile: said nothing" in told(made)
-    told(nasty())
+    assert "note: [bold]n1[/bold] :smile: said nothing" in histories_of(made)
+    histories_of(nasty())
 
 
 def test_answers_and_faults_stand_above_each_other() -> None:
-    lines = told(recording(operation(0.1, 0.2), operation(2.5, 2.6), operation(9.9, 9.95))).splitlines()
+    lines = histories_of(recording(operation(0.1, 0.2), operation(2.5, 2.6), operation(9.9, 9.95))).splitlines()
     (answered,) = (line for line in lines if line.startswith("answered"))
     (faults,) = (line for line in lines if line.startswith("faults"))
     assert [place for place, mark in enumerate(answered[9:]) if mark == "█"] == [0, 12, 47]
@@ -51,16 +54,18 @@ def test_answers_and_faults_stand_above_each_other() -> None:
 
 
 def test_a_violation_is_explained() -> None:
-    assert "That value was written by c1 (acknowledged at 0.200 s) and had been replaced since." in told(stale_read())
+    assert "That value was written by c1 (acknowledged at 0.200 s) and had been replaced since." in histories_of(
+        stale_read()
+    )
 
 
-def test_of_many_faults_the_worst_are_told_and_of_many_notes_the_first() -> None:
+def test_only_the_worst_faults_and_the_first_notes_are_printed() -> None:
     faults = tuple(
         FaultInterval(what=f"fault {second}", nodes=(), began=second, ended=second + 0.01) for second in range(1, 31)
     )
     writes = (operation(second, second + 0.01 + second / 100) for second in range(1, 31))
     made = recording(*writes, faults=faults, seconds=40.0, notes=tuple(f"note {number}" for number in range(15)))
-    lines = told(made).splitlines()
+    lines = histories_of(made).splitlines()
     assert [line.split()[1] for line in lines if line.startswith("fault ")][1:] == [str(each) for each in range(11, 31)]
     assert "… and 10 more with shorter waits" in lines and "… and 3 more notes, on the page" in lines
     again = (

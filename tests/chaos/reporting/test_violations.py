@@ -10,15 +10,15 @@ from chaos.reporting.violations import OPERATIONS_MAX, violations_of
 from tests.chaos.made_recordings import operation, recording, stale_read
 
 
-def test_a_story_is_told_with_who_wrote_what() -> None:
+def test_an_explanation_names_the_writer_of_each_value() -> None:
     (state,) = violations_of(stale_read())
     (blamed,) = state.blamed
     assert (blamed.process, blamed.kind, blamed.output) == ("c3", "get", "old")
     assert [one.process for one in state.concurrent] == ["c4"]
-    told = " ".join(state.sentences)
-    assert "The get of key 'k' by c3 returned 'old'." in told
-    assert "written by c1 (acknowledged at 0.200 s) and had been replaced since" in told
-    assert "1 operation open at the same time does not explain it" in told
+    result = " ".join(state.sentences)
+    assert "The get of key 'k' by c3 returned 'old'." in result
+    assert "written by c1 (acknowledged at 0.200 s) and had been replaced since" in result
+    assert "1 operation open at the same time does not explain it" in result
 
 
 def test_of_a_long_history_little_is_shown_and_gaps_are_marked() -> None:
@@ -59,6 +59,6 @@ def test_transactions_of_an_anomaly_are_found_again() -> None:
     assert {history[0], history[1]} <= state.blamed
 
 
-def test_a_finding_about_nothing_in_the_history_has_no_scene() -> None:
+def test_a_finding_without_operations_has_no_chart() -> None:
     verdict = durability.check((), {"k": "from nowhere"})
     assert violations_of(recording(check_results=(CheckResult(check="nothing lost", verdict=verdict),))) == ()

@@ -1,4 +1,4 @@
-"""A world of one node inside this process: a run without ports or faults takes no second."""
+"""One node inside this process, for fast runs without ports or faults."""
 
 import time
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""`python -m chaos live`: a short day on real processes, and what it says to wrong words."""
+"""`python -m chaos live`: a short run on real processes, and invalid arguments."""
 
 from pathlib import Path
 
@@ -29,17 +29,20 @@ def test_registers_survive_two_faults(tmp_path: Path) -> None:
     assert crash.at < pause.at
 
 
-def test_clients_of_nodes_that_do_not_keep_a_rule_notice(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_clients_detect_a_broken_rule(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(run, "QUIET_PHASE_S", 0.5)
-    day = ["--mode", "leaderless", "--nodes", "3", "--nemesis", "none", "--seconds", "1", "--seed", "1"]
-    result = CliRunner().invoke(live, [*day, "--broken", "writes-merge", "--save-history", str(tmp_path / "day.jsonl")])
-    assert result.exit_code == 1, result.output
-    told = result.output.splitlines()
-    assert told[0].endswith("--nodes 3 --broken writes-merge --nemesis none --seconds 1 --seed 1")
-    assert (
-        "note: broken on purpose: writes-merge: A write does not replace versions that its client has not seen." in told
+    arguments = ["--mode", "leaderless", "--nodes", "3", "--nemesis", "none", "--seconds", "1", "--seed", "1"]
+    result = CliRunner().invoke(
+        live, [*arguments, "--broken", "writes-merge", "--save-history", str(tmp_path / "day.jsonl")]
     )
-    assert told[-1].startswith("INVALID: ") and "nothing acknowledged is lost" in told[-1]
+    assert result.exit_code == 1, result.output
+    reported = result.output.splitlines()
+    assert reported[0].endswith("--nodes 3 --broken writes-merge --nemesis none --seconds 1 --seed 1")
+    assert (
+        "note: broken on purpose: writes-merge: A write does not replace versions that its client has not seen."
+        in reported
+    )
+    assert reported[-1].startswith("INVALID: ") and "nothing acknowledged is lost" in reported[-1]
 
 
 WANTED = [planned.fault for planned in schedules.parse(
@@ -60,12 +63,12 @@ WANTED = [planned.fault for planned in schedules.parse(
         (["--broken", "lease-ends", "--previous", "HEAD"], "either --previous or --broken"),
     ],
 )
-def test_wrong_words_are_told_what_is_right(words: list[str], complaint: str) -> None:
+def test_invalid_arguments_are_refused_with_the_valid_choices(words: list[str], complaint: str) -> None:
     result = CliRunner().invoke(live, words)
     assert (result.exit_code, complaint in result.output) == (2, True), result.output
 
 
-def test_the_menu_is_shown() -> None:
+def test_the_catalog_is_listed() -> None:
     result = CliRunner().invoke(live, ["--nemesis", "list"])
     assert result.exit_code == 0
     assert "isolate-leader" in result.output

@@ -1,4 +1,4 @@
-"""Several workloads play at once, each is judged by itself, and one recording holds all."""
+"""Several workloads run at once, are checked separately, and share one recording."""
 
 from pathlib import Path
 from random import Random
@@ -17,7 +17,7 @@ from kvstore.sim.faults import Pause
 from tests.chaos.runner.one_node import OneNode
 
 
-async def test_all_are_at_work_when_things_go_wrong(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_all_workloads_run_during_the_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(play, "QUIET_PHASE_S", 0.05)
     world = OneNode(tmp_path)
     async with world.database:
@@ -43,11 +43,11 @@ async def test_all_are_at_work_when_things_go_wrong(tmp_path: Path, monkeypatch:
     assert (recording.mode, recording.workload, recording.seed) == ("leader, multileader", "register, carts", 7)
     assert len(recording.history) == sum(len(what.history) for what in played)
     assert list(recording.history) == sorted(recording.history, key=lambda each: each.invoked_at)
-    assert [(band.what, band.ended is not None) for band in recording.faults] == [("Pause", True)]
+    assert [(interval.what, interval.ended is not None) for interval in recording.faults] == [("Pause", True)]
     assert recording.notes == ("one",)
 
 
-async def test_who_disturbs_and_fails_ends_it_all(tmp_path: Path) -> None:
+async def test_a_failing_nemesis_ends_all_runs(tmp_path: Path) -> None:
     world = OneNode(tmp_path)
     async with world.database:
 

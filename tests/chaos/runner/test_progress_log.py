@@ -1,4 +1,4 @@
-"""People are told what is done in their own words, and what clients noticed of it."""
+"""The log of faults and of their effect on clients."""
 
 import asyncio
 import io
@@ -29,7 +29,7 @@ def put(at: float, partition: int, node: str, outcome: Outcome = Outcome.OK) -> 
     return Operation("c1", "put", f"k{partition}", "v", None, at - 0.1, at, outcome, receipt)
 
 
-def test_the_longest_silence_is_that_of_one_partition() -> None:
+def test_the_longest_outage_is_that_of_one_partition() -> None:
     history = [
         put(0.5, 1, "n1"), put(1.5, 1, "n1"), put(1.6, 2, "n3"), put(2.1, 1, "n1", Outcome.FAILED), put(3.0, 2, "n3"),
         put(4.5, 1, "n2"), put(4.6, 2, "n3"), put(9.0, 1, "n3"),
@@ -39,27 +39,27 @@ def test_the_longest_silence_is_that_of_one_partition() -> None:
     assert longest_write_gap(history, 5.0, 8.0) is None
 
 
-def test_a_partition_that_nobody_tried_was_not_silent() -> None:
+def test_a_partition_without_requests_has_no_outage() -> None:
     silence = longest_write_gap([put(1.0, 1, "n1"), put(5.0, 1, "n2")], 0.0, 9.0)
     assert silence is not None and silence.seconds == pytest.approx(0.1)
 
 
-async def test_what_is_done_is_told_and_what_was_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_faults_are_logged_with_their_effect_on_clients(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(progress_log, "REPORT_DELAY_S", 0.0)
     world, stream = OneNode(tmp_path), io.StringIO()
     with Progress(1.0, Console(file=stream, width=200), clock=lambda: 0.0) as progress:
         run = Run(world, Registers(WorkloadOptions(LEADER, 1, Random(1))), seed=1)
         commentary = ProgressLog(progress, [run])
-        hand = FaultInjector(world, on_fault=commentary)
+        injector = FaultInjector(world, on_fault=commentary)
         pause = Pause(N1)
         undo = counterpart(pause)
         assert undo is not None
-        await hand.inject(pause)
+        await injector.inject(pause)
         handle = run.calls.history.invoke("c1", "put", "k", "v", world.now())
         run.calls.history.ok(handle, world.now(), None, (("node", "n1"), ("partition", 3)))
-        await hand.inject(undo)
+        await injector.inject(undo)
         await asyncio.sleep(0.01)
-        await hand.inject(Heal())
+        await injector.inject(Heal())
     lines = [line[11:] for line in stream.getvalue().splitlines()]
     assert lines[0::3] == ["+ kill -STOP n1", "all healed"] and lines[1] == "- kill -CONT n1"
     assert lines[2].startswith("  longest without a write: leader ")

@@ -1,4 +1,4 @@
-"""What the servers say of a write that nobody answered is taken for what it proves, and no more."""
+"""Writes of unknown outcome are resolved only as far as the servers' verdict proves."""
 
 from random import Random
 

@@ -1,4 +1,4 @@
-"""A run leaves a history that holds; a store that lies about what it has is found out."""
+"""A run records a valid history of a correct store, and an invalid one of a faulty store."""
 
 import asyncio
 from collections.abc import Callable
@@ -71,7 +71,7 @@ def answer(run: Run, what: RunResult) -> Answer:
     return judgement.verdict.answer
 
 
-async def test_an_honest_store_is_valid(tmp_path: Path) -> None:
+async def test_a_correct_store_is_valid(tmp_path: Path) -> None:
     run, what = await played(tmp_path)
     assert len(what.history) > OPERATIONS
     assert answer(run, what) is Answer.VALID
@@ -79,7 +79,7 @@ async def test_an_honest_store_is_valid(tmp_path: Path) -> None:
     assert what.notes == ("WipeDisk: not here",)
 
 
-async def test_a_store_that_lies_about_a_read_is_invalid(tmp_path: Path) -> None:
+async def test_a_store_that_returns_a_wrong_value_is_invalid(tmp_path: Path) -> None:
     run, what = await played(tmp_path, Liar)
     assert answer(run, what) is Answer.INVALID
 
@@ -103,7 +103,7 @@ async def test_background_load_comes_at_its_times_and_is_kept_apart(tmp_path: Pa
     assert begun == sorted(begun)
 
 
-async def test_a_node_that_does_not_come_back_breaks_a_promise(tmp_path: Path) -> None:
+async def test_a_node_that_does_not_restart_fails_a_check(tmp_path: Path) -> None:
     world = OneNode(tmp_path)
 
     async def whole() -> None:

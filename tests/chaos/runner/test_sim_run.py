@@ -1,4 +1,4 @@
-"""The same run in virtual time: it holds its promises, follows from the seed, and its schedule can be played again."""
+"""A run in virtual time passes its checks, is determined by its seed, and can be replayed from its schedule."""
 
 from pathlib import Path
 
@@ -18,28 +18,30 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(run, "QUIET_PHASE_S", 0.5)
 
 
-def test_a_seed_tells_the_whole_run() -> None:
+def test_a_seed_determines_the_whole_run() -> None:
     plan = Plan("sim", "leaderless", "register", "wipe", seconds=2.0, seed=4, nodes=3)
     recording, played = run_simulated(plan)
     assert recording.answer is Answer.VALID, recording.check_results
-    assert [band.what for band in recording.faults] == ["WipeDisk"]
+    assert [interval.what for interval in recording.faults] == ["WipeDisk"]
     assert run_simulated(plan)[1] == played
 
 
-def test_the_command_plays_what_a_file_says(tmp_path: Path) -> None:
-    day, done = tmp_path / "day.toml", tmp_path / "done.toml"
-    day.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.9\ndo = "Pause"\nnode = "n1"\n')
-    words = ["--workload", "deletes", "--seed", "3", "--schedule", str(day), "--save-schedule", str(done)]
+def test_the_command_runs_a_schedule(tmp_path: Path) -> None:
+    schedule_file, done = tmp_path / "day.toml", tmp_path / "done.toml"
+    schedule_file.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.9\ndo = "Pause"\nnode = "n1"\n')
+    words = ["--workload", "deletes", "--seed", "3", "--schedule", str(schedule_file), "--save-schedule", str(done)]
     result = CliRunner().invoke(sim, words)
     assert result.exit_code == 0, result.output
     assert result.output.splitlines()[-1].startswith("valid: ")
-    assert schedules.read(done).faults[0].fault == schedules.read(day).faults[0].fault
+    assert schedules.read(done).faults[0].fault == schedules.read(schedule_file).faults[0].fault
 
 
 def test_nodes_of_an_earlier_revision_take_part(tmp_path: Path) -> None:
-    day = tmp_path / "day.toml"
-    day.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.5\ndo = "Crash"\nnodes = ["n1"]\n')
-    result = CliRunner().invoke(sim, ["--previous", "8bd3eba", "--nodes", "3", "--seed", "3", "--schedule", str(day)])
+    schedule_file = tmp_path / "day.toml"
+    schedule_file.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.5\ndo = "Crash"\nnodes = ["n1"]\n')
+    result = CliRunner().invoke(
+        sim, ["--previous", "8bd3eba", "--nodes", "3", "--seed", "3", "--schedule", str(schedule_file)]
+    )
     if "git does not have it" in result.output:
         pytest.skip("no git history here")
     assert result.exit_code == 0, result.output
@@ -62,7 +64,7 @@ def test_a_broken_rule_is_broken_for_that_run_only() -> None:
     assert CliRunner().invoke(sim, [*words, "--workload", "register"]).exit_code == 0
 
 
-def test_a_node_that_breaks_ends_the_run_with_a_verdict() -> None:
+def test_a_crashing_node_ends_the_run_with_a_verdict() -> None:
     """Killed and started again, each of these nodes gives a write a name that it gave before."""
     plan = Plan("sim", "leaderless", "register", "kill-several", seconds=4.0, seed=4, nodes=3, broken="dots-once")
     recording, played = run_simulated(plan)
@@ -71,6 +73,6 @@ def test_a_node_that_breaks_ends_the_run_with_a_verdict() -> None:
     assert played.history and played.faults
 
 
-def test_a_mode_without_workloads_says_so() -> None:
+def test_a_mode_without_workloads_is_refused() -> None:
     result = CliRunner().invoke(sim, ["--mode", "crdt", "--workload", "carts", "--seed", "1"])
     assert result.exit_code == 2 and "carts is for mode leaderless or multileader" in result.output

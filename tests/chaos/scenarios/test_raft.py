@@ -1,4 +1,4 @@
-"""Plots: each plays to its end, takes back what it did, and a healthy cluster survives it."""
+"""Each scenario ends and undoes its faults, and a correct cluster survives it."""
 
 from dataclasses import replace
 
@@ -22,33 +22,33 @@ from kvstore.sim.scheduler import SECOND
 ALL = (*RAFT_SCENARIOS, *LEADERLESS_SCENARIOS, *TRANSACTION_SCENARIOS)
 
 
-def day_of(name: str) -> RunConfig:
-    """One on which this plot could be played."""
+def config_for(name: str) -> RunConfig:
+    """Return a configuration in which this scenario can run."""
     if name in TRANSACTION_SCENARIOS:
-        day = draw_transaction_config(1_000)
-        return replace(day, keyspace=structs.replace(day.keyspace, partitions=4, history_versions=16))
+        config = draw_transaction_config(1_000)
+        return replace(config, keyspace=structs.replace(config.keyspace, partitions=4, history_versions=16))
     if name not in LEADERLESS_SCENARIOS:
         return draw_config(1_000)
     return replace(draw_leaderless_config(1_000), keyspace=Settings(KEYSPACE, mode="leaderless"))
 
 
-def test_days_draw_the_plots_that_there_are() -> None:
+def test_configurations_draw_all_scenarios() -> None:
     assert set(run_config.SCENARIOS) == set(RAFT_SCENARIOS)
     assert set(leaderless_config.LEADERLESS_SCENARIOS) == set(LEADERLESS_SCENARIOS)
     assert set(transaction_config.TRANSACTION_SCENARIOS) == set(TRANSACTION_SCENARIOS)
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_a_plot_is_survived(name: str) -> None:
-    day = day_of(name)
-    day = replace(
-        day,
-        cluster=SimSettings(seed=name, raft=day.cluster.raft),
+def test_a_cluster_survives_the_scenario(name: str) -> None:
+    config = config_for(name)
+    config = replace(
+        config,
+        cluster=SimSettings(seed=name, raft=config.cluster.raft),
         fault_kinds=("scenario",),
         scenarios=(name,),
         fault_gap_ms=100,
     )
-    run = Run(day)
+    run = Run(config)
     with forbid_nondeterminism():
         report = run.execute(4)
     assert report.valid, report.message
@@ -56,16 +56,16 @@ def test_a_plot_is_survived(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ALL)
-def test_a_plot_takes_everything_back(name: str) -> None:
-    day = replace(day_of(name), cluster=SimSettings(seed=f"{name} alone"), fault_kinds=(), scenarios=(name,))
-    run = Run(day)
+def test_a_scenario_undoes_its_faults(name: str) -> None:
+    config = replace(config_for(name), cluster=SimSettings(seed=f"{name} alone"), fault_kinds=(), scenarios=(name,))
+    run = Run(config)
     cluster, watch = run.cluster, run.invariants
     cluster.start()
     run.traffic.begin()
     assert run.world.run_for(60 * SECOND, lambda: run.traffic.is_set_up)
     over: list[bool] = []
-    plotter = ScenarioRunner(cluster, day, watch.events, FaultLimits(cluster), run.traffic, run.nemesis.recorder)
-    plotter.begin(name, lambda: over.append(True))
+    runner = ScenarioRunner(cluster, config, watch.events, FaultLimits(cluster), run.traffic, run.nemesis.recorder)
+    runner.begin(name, lambda: over.append(True))
     assert run.world.run_for(120 * SECOND, lambda: bool(over)), "it never ended"
     assert not watch.events.subscriptions
     assert all(machine.is_up and not machine.paused for machine in cluster.machines.values())

@@ -1,4 +1,4 @@
-"""Files of cases keep everything that matters, and say what is wrong with them."""
+"""Files of cases are read back unchanged, and malformed ones are refused."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -16,9 +16,9 @@ from kvstore.sim.faults import Crash, Restart
 N1 = NodeId("n1")
 
 
-def test_what_is_written_is_read_back(tmp_path: Path) -> None:
+def test_a_case_is_read_back_unchanged(tmp_path: Path) -> None:
     load = replace(config_of(7, "leader").load, clients=1, mix=(("get", 2), ("put", 1)))
-    deeds = (
+    recorded = (
         RecordedFault(1, Crash((N1,))),
         RecordedFault(1_500_000, ScenarioRequest("write", N1, "bystander3", GroupId(9), 2**61 + 1, 5)),
         RecordedFault(2_000_001, Restart((N1,))),
@@ -27,7 +27,7 @@ def test_what_is_written_is_read_back(tmp_path: Path) -> None:
         mode="leader",
         seed=7,
         seconds=2.5,
-        actions=deeds,
+        actions=recorded,
         load=load,
         random_stream=2,
         check="it holds",

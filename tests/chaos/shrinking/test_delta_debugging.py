@@ -1,4 +1,4 @@
-"""What is left is enough, and nothing of it can go."""
+"""Delta debugging returns a sufficient and minimal subset."""
 
 from random import Random
 
@@ -8,11 +8,11 @@ from chaos.shrinking.delta_debugging import minimize
 
 
 @pytest.mark.parametrize("needed", [set(), {0}, {99}, {7, 31}, {0, 1, 2, 50, 98, 99}])
-def test_exactly_what_is_needed_is_left(needed: set[int]) -> None:
+def test_exactly_the_needed_items_are_left(needed: set[int]) -> None:
     assert set(minimize(range(100), lambda rest: needed <= set(rest))) == needed
 
 
-def test_no_single_item_can_go_from_what_is_left() -> None:
+def test_the_result_is_minimal() -> None:
     rng = Random(5)
     for _ in range(50):
         sets = [set(rng.sample(range(30), rng.randint(1, 5))) for _ in range(4)]
@@ -25,7 +25,7 @@ def test_no_single_item_can_go_from_what_is_left() -> None:
         assert not any(does_it([other for other in left if other != each]) for each in left)
 
 
-def test_it_takes_few_tries_where_little_is_needed() -> None:
+def test_few_needed_items_take_few_tries() -> None:
     tries = 0
 
     def does_it(rest: list[int]) -> bool:

@@ -1,4 +1,4 @@
-"""A seed that fails becomes a short story, and a file that tells it again."""
+"""A failing seed is shrunk to a few faults, and to a file that reproduces it."""
 
 from pathlib import Path
 
@@ -15,7 +15,7 @@ def _shrinker_of_many_faults() -> Shrinker:
     """Which seeds fail after many faults changes with the code."""
     for seed in range(6, 40):
         shrinker = Shrinker(Case(mode="leader", seed=seed, seconds=10, rule="vote-for-longer-logs"), runs=100)
-        faults = [deed for deed in shrinker.case.actions or () if not isinstance(deed.what, ScenarioRequest)]
+        faults = [action for action in shrinker.case.actions or () if not isinstance(action.what, ScenarioRequest)]
         if shrinker.case.check and len(faults) > 50:
             return shrinker
     raise AssertionError("no seed fails")
@@ -29,14 +29,14 @@ def test_of_more_than_fifty_faults_fewer_than_ten_are_left(tmp_path: Path) -> No
     file = tmp_path / "case.toml"
     file.write_text(to_toml(case), "utf-8")
     assert read(file) == case
-    told = "\n".join(summarize(case))
-    assert case.check in told and "faults and requests" in told and "last events" in told
+    reported = "\n".join(summarize(case))
+    assert case.check in reported and "faults and requests" in reported and "last events" in reported
     result = CliRunner().invoke(main, ["sim", "--play", str(file)])
     assert result.exit_code == 1
     assert case.check in result.output
 
 
-def test_a_seed_that_holds_is_left_as_it_is() -> None:
+def test_a_passing_seed_is_not_shrunk() -> None:
     result = CliRunner().invoke(main, ["shrink", "--seed", "1000", "--seconds", "1"])
     assert result.exit_code == 0, result.output
     assert result.output.startswith("valid")

@@ -1,4 +1,4 @@
-"""Scenarios of transactions on bad days: what a level prevents never happens, and what it allows does."""
+"""Isolation scenarios under faults: a level prevents the anomalies that it forbids, and shows the others."""
 
 from pathlib import Path
 
@@ -32,7 +32,7 @@ ON_CALL = Scenario(
 
 
 @pytest.mark.parametrize("locks", [False, True], ids=["optimistic", "pessimistic"])
-def test_nobody_is_on_call_at_level_snapshot_only(locks: bool) -> None:
+def test_write_skew_occurs_only_at_level_snapshot(locks: bool) -> None:
     happened = {}
     for level in ("serializable", "snapshot"):
         with forbid_nondeterminism():
@@ -43,7 +43,7 @@ def test_nobody_is_on_call_at_level_snapshot_only(locks: bool) -> None:
     assert happened["snapshot"] > 10
 
 
-def test_the_command_plays_a_file() -> None:
+def test_the_command_runs_a_file() -> None:
     if not FILE.exists():
         pytest.skip("no isolation_scenarios.json on this machine")
     result = CliRunner().invoke(main, ["scenarios", "--file", str(FILE), "--runs", "1", "--first", "2"])

@@ -1,4 +1,4 @@
-"""The seed is the whole bug report: each mode tells the same story in any interpreter."""
+"""A seed of each mode gives the same trace in any interpreter."""
 
 import os
 import subprocess
@@ -15,7 +15,7 @@ for mode in DRAW_FUNCTIONS:
 """
 
 
-def test_the_same_stories_in_two_interpreters_with_different_hashes() -> None:
+def test_traces_are_equal_in_interpreters_with_different_hash_seeds() -> None:
     def digests(hash_seed: str) -> list[str]:
         path = os.pathsep.join([str(ROOT), *filter(None, sys.path)])
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": path}

@@ -1,4 +1,4 @@
-"""The fence: nothing in a simulated universe sees the outside, and the outside is whole again afterwards."""
+"""The guard forbids sources of nondeterminism during a simulation, and restores them afterwards."""
 
 import os
 import random
@@ -13,7 +13,7 @@ from chaos.simulation.determinism_guard import FORBIDDEN, NondeterministicCall, 
 from chaos.simulation.run import run_seed
 
 
-def test_clocks_dice_threads_and_sockets_are_out_of_bounds() -> None:
+def test_clocks_randomness_threads_and_sockets_are_forbidden() -> None:
     with forbid_nondeterminism():
         for look in (time.time, time.monotonic, time.time_ns, random.random, uuid.uuid4, socket.socket):
             with pytest.raises(NondeterministicCall):
@@ -26,7 +26,7 @@ def test_clocks_dice_threads_and_sockets_are_out_of_bounds() -> None:
             threading.Thread(target=print).start()
 
 
-def test_everything_is_back_in_its_place_afterwards() -> None:
+def test_all_functions_are_restored_afterwards() -> None:
     before = [getattr(owner, name) for owner, name in FORBIDDEN]
     with pytest.raises(ZeroDivisionError), forbid_nondeterminism():
         raise ZeroDivisionError
@@ -34,11 +34,11 @@ def test_everything_is_back_in_its_place_afterwards() -> None:
     assert time.time() > 0
 
 
-def test_seeded_dice_work_inside() -> None:
+def test_seeded_generators_are_allowed() -> None:
     with forbid_nondeterminism():
         assert random.Random("7").random() == random.Random("7").random()
 
 
-def test_a_whole_run_never_looks_over_the_fence() -> None:
+def test_a_whole_run_makes_no_forbidden_call() -> None:
     with forbid_nondeterminism():
         assert run_seed(3, seconds=3).check != "no simulator error"

@@ -1,4 +1,4 @@
-"""Whole days of a keyspace with a merge function: a few seeds, every kind of call."""
+"""Whole runs of a keyspace with a merge function: a few seeds, every kind of call."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -20,7 +20,7 @@ from kvstore.sim.cluster import SimSettings
 
 
 @pytest.mark.parametrize("seed", range(1_000, 1_004))
-def test_a_bad_day_is_survived(seed: int) -> None:
+def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 5, mode="merge")
     assert report.valid, report.message
@@ -43,14 +43,14 @@ def test_replicas_agree_although_some_find_a_function_over_its_budget(monkeypatc
     assert next(tries) > 5
 
 
-def test_clients_get_answers_of_every_kind_on_a_good_day() -> None:
+def test_every_kind_of_call_succeeds_without_faults() -> None:
     keyspace = Settings(KEYSPACE, mode="leaderless", conflicts=f"merge:{FUNCTION}")
-    day = replace(
+    config = replace(
         draw_merge_function_config(1_000), fault_kinds=(), cluster=SimSettings(seed="good"), keyspace=keyspace
     )
-    load = replace(day.load, behavior=ClientBehavior(), own_quorums_per_mille=300, pause_ms=20, clients=3)
+    load = replace(config.load, behavior=ClientBehavior(), own_quorums_per_mille=300, pause_ms=20, clients=3)
     with forbid_nondeterminism():
-        report = Run(replace(day, load=load)).execute(3)
+        report = Run(replace(config, load=load)).execute(3)
     assert report.valid, report.message
     assert {*report.outcomes} == {"read ok", "include ok"}
 

@@ -1,4 +1,4 @@
-"""Whole leaderless days: a few seeds, every kind of call."""
+"""Whole leaderless runs: a few seeds, every kind of call."""
 
 from dataclasses import replace
 
@@ -23,39 +23,39 @@ def play(seed: int, seconds: int) -> Report:
 
 
 @pytest.mark.parametrize("seed", range(1_000, 1_008))
-def test_a_bad_day_is_survived(seed: int) -> None:
+def test_a_run_with_faults_passes(seed: int) -> None:
     report = play(seed, 5)
     assert report.valid, report.message
     assert report.seconds > 5, "it ended early"
 
 
 @pytest.mark.parametrize("conflicts", ("siblings", "lww"))
-def test_clients_get_answers_of_every_kind_on_a_good_day(conflicts: str) -> None:
+def test_every_kind_of_call_succeeds_without_faults(conflicts: str) -> None:
     keyspace = Settings(KEYSPACE, mode="leaderless", conflicts=conflicts)
     cluster = SimSettings(seed="good", leaderless=LeaderlessConfig(exchange_interval_ms=500))
-    day = replace(draw_leaderless_config(1_000), fault_kinds=(), cluster=cluster, keyspace=keyspace)
+    config = replace(draw_leaderless_config(1_000), fault_kinds=(), cluster=cluster, keyspace=keyspace)
     load = replace(
-        day.load, mix=tuple((kind, 1) for kind in KINDS_OF_CALLS), behavior=ClientBehavior(), reader_pause_ms=20
+        config.load, mix=tuple((kind, 1) for kind in KINDS_OF_CALLS), behavior=ClientBehavior(), reader_pause_ms=20
     )
     with forbid_nondeterminism():
-        report = Run(replace(day, load=replace(load, own_quorums_per_mille=300, pause_ms=20))).execute(3)
+        report = Run(replace(config, load=replace(load, own_quorums_per_mille=300, pause_ms=20))).execute(3)
     assert report.valid, report.message
     assert {f"{kind} ok" for kind in ("read", "write", "delete", "sweep", "scan")} <= {*report.outcomes}
 
 
-def test_flipped_bits_are_mended_by_the_other_replicas() -> None:
+def test_flipped_bits_are_repaired_from_other_replicas() -> None:
     keyspace = Settings(KEYSPACE, mode="leaderless")
-    day = draw_leaderless_config(1_000)
-    load = replace(day.load, value_bytes=100, keys=30, behavior=ClientBehavior())
-    day = replace(
-        day,
+    config = draw_leaderless_config(1_000)
+    load = replace(config.load, value_bytes=100, keys=30, behavior=ClientBehavior())
+    config = replace(
+        config,
         fault_kinds=("bitflip",),
         fault_gap_ms=50,
         cluster=SimSettings(seed="bitflip"),
         keyspace=keyspace,
         load=load,
     )
-    run = Run(day)
+    run = Run(config)
     with forbid_nondeterminism():
         report = run.execute(5)
     assert report.valid, report.message
@@ -63,18 +63,18 @@ def test_flipped_bits_are_mended_by_the_other_replicas() -> None:
     assert not any(machine.wipes or machine.has_bit_rot for machine in run.cluster.machines.values())
 
 
-def test_days_are_drawn_from_all_there_is() -> None:
-    days = [draw_leaderless_config(seed) for seed in range(600)]
-    assert draw_leaderless_config(17) == days[17] != days[18]
-    assert {kind for day in days for kind in day.fault_kinds} == {*LEADERLESS_FAULT_KINDS}
-    assert {(day.keyspace.read_quorum, day.keyspace.write_quorum) for day in days} == {
+def test_configurations_cover_all_settings() -> None:
+    configs = [draw_leaderless_config(seed) for seed in range(600)]
+    assert draw_leaderless_config(17) == configs[17] != configs[18]
+    assert {kind for config in configs for kind in config.fault_kinds} == {*LEADERLESS_FAULT_KINDS}
+    assert {(config.keyspace.read_quorum, config.keyspace.write_quorum) for config in configs} == {
         pair for pairs in QUORUMS.values() for pair in pairs
     }
-    assert {day.keyspace.conflicts for day in days} == {"siblings", "lww"}
-    assert "R 2 W 2" in " ".join(map(str, days))
+    assert {config.keyspace.conflicts for config in configs} == {"siblings", "lww"}
+    assert "R 2 W 2" in " ".join(map(str, configs))
 
 
-def test_the_command_plays_leaderless_days() -> None:
+def test_the_command_runs_leaderless_seeds() -> None:
     result = CliRunner().invoke(main, ["sim", "--mode", "leaderless", "--seeds", "1000", "--seconds", "1", "--verbose"])
     assert result.exit_code == 0, result.output
     assert result.output.splitlines()[-1].startswith("valid")

@@ -1,4 +1,4 @@
-"""Whole days of counters and sets: a few seeds, every kind of call."""
+"""Whole runs with counters and sets: a few seeds, every kind of call."""
 
 from dataclasses import replace
 
@@ -13,18 +13,18 @@ from kvstore.sim.cluster import SimSettings
 
 
 @pytest.mark.parametrize("seed", range(1_000, 1_006))
-def test_a_bad_day_is_survived(seed: int) -> None:
+def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 5, mode="crdt")
     assert report.valid, report.message
     assert report.seconds > 5, "it ended early"
 
 
-def test_clients_get_answers_of_every_kind_on_a_good_day() -> None:
+def test_every_kind_of_call_succeeds_without_faults() -> None:
     keyspace = Settings(KEYSPACE, mode="leaderless", conflicts="crdt")
-    day = replace(draw_crdt_config(1_000), fault_kinds=(), cluster=SimSettings(seed="good"), keyspace=keyspace)
-    load = replace(day.load, behavior=ClientBehavior(), own_quorums_per_mille=300, pause_ms=20, clients=3)
+    config = replace(draw_crdt_config(1_000), fault_kinds=(), cluster=SimSettings(seed="good"), keyspace=keyspace)
+    load = replace(config.load, behavior=ClientBehavior(), own_quorums_per_mille=300, pause_ms=20, clients=3)
     with forbid_nondeterminism():
-        report = Run(replace(day, load=load)).execute(3)
+        report = Run(replace(config, load=load)).execute(3)
     assert report.valid, report.message
     assert {*report.outcomes} >= {"read ok", "count ok", "include ok", "exclude ok"}

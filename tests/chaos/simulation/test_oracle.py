@@ -1,4 +1,4 @@
-"""The oracle: the plain meaning of a log, and what it refuses to believe."""
+"""The oracle computes the state of a log, and rejects inconsistent entries."""
 
 import pytest
 
@@ -35,7 +35,7 @@ class Log:
         return [self.oracle.answers[client, command.sequence] for command in commands]
 
 
-def test_it_remembers_every_version() -> None:
+def test_the_oracle_keeps_every_version() -> None:
     log = Log()
     log.take(put(1, b"a"))
     log.take(put(2, b"b"))
@@ -46,7 +46,7 @@ def test_it_remembers_every_version() -> None:
     assert log.oracle.rows(2) == [(KEY, 101, b"b")]
 
 
-def test_conditions_are_judged() -> None:
+def test_conditions_are_evaluated() -> None:
     log = Log()
     assert log.take(put(1, b"a", condition=Condition.ABSENT)) == [(Status.WRITTEN, 100)]
     assert log.take(put(2, b"b", condition=Condition.ABSENT)) == [(Status.FAILED_CONDITION, 100)]
@@ -82,7 +82,7 @@ def test_two_nodes_must_apply_the_same() -> None:
         oracle.add_entry("n3", Entry(Term(2), Index(1), b""), 2)
 
 
-def test_nobody_applies_what_comes_later_first() -> None:
+def test_entries_must_be_applied_in_order() -> None:
     with pytest.raises(Violation, match="log matching"):
         GroupOracle(GroupId(1)).add_entry("n1", Entry(Term(1), Index(2), b""), 1)
 
@@ -95,7 +95,7 @@ def test_stamps_rise() -> None:
         log.take(put(2, b"b"))
 
 
-def test_what_was_decided_before_a_term() -> None:
+def test_the_last_index_committed_before_a_term() -> None:
     """An entry first applied by a node in term 5, before one applied in term 3, was decided by 3 as well."""
     oracle = GroupOracle(GroupId(0))
     for index, term in enumerate((1, 5, 3, 7), 1):

@@ -1,4 +1,4 @@
-"""Processes that share work come to the same as one, and leave nobody behind."""
+"""Several processes give the results of one, and exit with their parent."""
 
 import subprocess
 import sys
@@ -12,15 +12,15 @@ list(map_in_processes(exec, ["print('begun', flush=True); import time; time.slee
 """
 
 
-def test_several_processes_come_to_the_same_as_one() -> None:
+def test_several_processes_give_the_results_of_one() -> None:
     assert list(map_in_processes(abs, range(-9, 9), 2, chunk=2)) == list(map_in_processes(abs, range(-9, 9), 1))
 
 
-def test_they_end_with_who_started_them_also_if_that_is_killed() -> None:
+def test_workers_exit_when_their_parent_is_killed() -> None:
     with subprocess.Popen(
         [sys.executable, "-c", LONG_WORK], cwd=Path(__file__).parents[3], stdout=subprocess.PIPE
     ) as parent:
         assert parent.stdout is not None
         assert [parent.stdout.readline() for _ in range(2)] == [b"begun\n"] * 2
         parent.kill()
-        assert parent.communicate(timeout=50) == (b"", None)  # it ends when nobody can write any more
+        assert parent.communicate(timeout=50) == (b"", None)  # it ends when no process can write any more

@@ -36,20 +36,20 @@ def play(seed: int, seconds: int) -> Report:
 
 
 @pytest.mark.parametrize("seed", range(1_000, 1_012))
-def test_a_bad_day_is_survived(seed: int) -> None:
+def test_a_run_with_faults_passes(seed: int) -> None:
     report = play(seed, QUICK_SECONDS)
     assert report.valid, report.message
     assert report.seconds > QUICK_SECONDS, "it ended early"
 
 
-def test_clients_get_answers_of_every_kind_on_a_good_day() -> None:
-    """On a bad one it may be that nobody does."""
-    day = replace(draw_config(1_000), fault_kinds=(), cluster=SimSettings(seed="good"), keyspace=Settings(KEYSPACE))
+def test_every_kind_of_call_succeeds_without_faults() -> None:
+    """With faults, it may be that no call succeeds."""
+    config = replace(draw_config(1_000), fault_kinds=(), cluster=SimSettings(seed="good"), keyspace=Settings(KEYSPACE))
     load = replace(
-        day.load, mix=tuple((kind, 1) for kind in KINDS_OF_CALLS), behavior=ClientBehavior(), reader_pause_ms=20
+        config.load, mix=tuple((kind, 1) for kind in KINDS_OF_CALLS), behavior=ClientBehavior(), reader_pause_ms=20
     )
     with forbid_nondeterminism():
-        report = Run(replace(day, load=load)).execute(3)
+        report = Run(replace(config, load=load)).execute(3)
     assert report.valid, report.message
     assert {f"{kind} ok" for kind in ("get", "put", "cas", "delete", "weak put", "follower read")} <= {*report.outcomes}
     assert not [outcome for outcome in report.outcomes if not outcome.endswith(" ok")]
@@ -62,7 +62,7 @@ def test_the_command_ends_with_a_verdict() -> None:
     assert "seed 1000: " in result.output and "faults: " in result.output
 
 
-def test_the_command_replays_a_seed_with_its_story() -> None:
+def test_the_command_prints_the_trace_of_a_seed() -> None:
     result = CliRunner().invoke(main, ["sim", "--seed", "1000", "--seconds", "1", "--trace"])
     assert result.exit_code == 0, result.output
     lines = result.output.splitlines()

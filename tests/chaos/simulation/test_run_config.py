@@ -1,38 +1,38 @@
-"""Days: every seed draws one that can be, the same every time, and all kinds come up."""
+"""Each seed draws the same valid configuration every time, and all fault kinds occur."""
 
 from collections import Counter
 
 from chaos.simulation.run_config import FAULT_KINDS, draw_config
 from kvstore.sim.scheduler import TRUE_RATE
 
-DAYS = [draw_config(seed) for seed in range(400)]
+CONFIGS = [draw_config(seed) for seed in range(400)]
 
 
-def test_a_seed_is_a_day() -> None:
-    assert draw_config(17) == DAYS[17] != DAYS[18]
-    assert str(draw_config(17)) == str(DAYS[17])
+def test_a_seed_determines_its_configuration() -> None:
+    assert draw_config(17) == CONFIGS[17] != CONFIGS[18]
+    assert str(draw_config(17)) == str(CONFIGS[17])
 
 
-def test_all_kinds_come_up_and_none_is_in_every_day() -> None:
-    kinds = Counter(kind for day in DAYS for kind in day.fault_kinds)
+def test_every_fault_kind_is_in_some_runs_but_not_in_all() -> None:
+    kinds = Counter(kind for config in CONFIGS for kind in config.fault_kinds)
     assert set(kinds) == set(FAULT_KINDS)
-    assert max(kinds.values()) < 0.75 * len(DAYS)
+    assert max(kinds.values()) < 0.75 * len(CONFIGS)
 
 
 def test_clusters_of_all_sizes_come_up() -> None:
-    assert {day.cluster.nodes for day in DAYS} == {1, 3, 5}
-    assert {(day.cluster.nodes, day.keyspace.replicas) for day in DAYS} == {(1, 1), (3, 3), (5, 3), (5, 5)}
+    assert {config.cluster.nodes for config in CONFIGS} == {1, 3, 5}
+    assert {(config.cluster.nodes, config.keyspace.replicas) for config in CONFIGS} == {(1, 1), (3, 3), (5, 3), (5, 5)}
 
 
 def test_a_lone_node_never_loses_its_disk() -> None:
-    assert not [day for day in DAYS if day.cluster.nodes == 1 and "wipe" in day.fault_kinds]
+    assert not [config for config in CONFIGS if config.cluster.nodes == 1 and "wipe" in config.fault_kinds]
 
 
 def test_clocks_drift_apart_as_much_as_is_allowed_and_no_more() -> None:
     used = []
-    for day in DAYS:
-        rates = day.cluster.clock_rates or (TRUE_RATE,)
-        allowed = 1 - day.cluster.raft.clock_drift_percent / 100
+    for config in CONFIGS:
+        rates = config.cluster.clock_rates or (TRUE_RATE,)
+        allowed = 1 - config.cluster.raft.clock_drift_percent / 100
         assert min(rates) / max(rates) >= allowed - 1e-9
         used.append(min(rates) / max(rates) < allowed + 1e-4)
-    assert sum(used) > len(DAYS) // 5
+    assert sum(used) > len(CONFIGS) // 5

@@ -1,4 +1,4 @@
-"""The grapevine tells each who waits what he waits for, once; and a step's effects are read rightly."""
+"""Step events are derived from effects, and reach each subscriber once."""
 
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
@@ -12,40 +12,40 @@ A, B = NodeId("n1"), NodeId("n2")
 GROUP = GroupId(7)
 
 
-def test_news_goes_to_whom_it_is_for_and_once() -> None:
-    vine, heard = EventBus(), []
-    assert not vine.subscriptions
-    vine.subscribe_once(lambda news: news.name == "x", heard.append)
-    other = vine.subscribe_once(lambda news: True, lambda news: vine.cancel_all())
-    assert vine.subscriptions
-    vine.cancel(other)
-    vine.publish(StepEvent("y", A, GROUP))
-    assert heard == [] and vine.subscriptions
-    vine.publish(StepEvent("x", A, GROUP))
-    vine.publish(StepEvent("x", A, GROUP))
-    assert heard == [StepEvent("x", A, GROUP)] and not vine.subscriptions
+def test_an_event_reaches_each_matching_subscriber_once() -> None:
+    bus, received = EventBus(), []
+    assert not bus.subscriptions
+    bus.subscribe_once(lambda event: event.name == "x", received.append)
+    other = bus.subscribe_once(lambda event: True, lambda event: bus.cancel_all())
+    assert bus.subscriptions
+    bus.cancel(other)
+    bus.publish(StepEvent("y", A, GROUP))
+    assert received == [] and bus.subscriptions
+    bus.publish(StepEvent("x", A, GROUP))
+    bus.publish(StepEvent("x", A, GROUP))
+    assert received == [StepEvent("x", A, GROUP)] and not bus.subscriptions
 
 
-def test_who_is_forgotten_by_another_hears_nothing() -> None:
-    vine, heard = EventBus(), []
+def test_a_subscription_cancelled_by_another_subscriber_gets_no_event() -> None:
+    bus, received = EventBus(), []
     numbers: list[int] = []
-    vine.subscribe_once(lambda news: True, lambda news: vine.cancel(numbers[0]))
-    numbers.append(vine.subscribe_once(lambda news: True, heard.append))
-    vine.publish(StepEvent("x", A, GROUP))
-    assert heard == []
+    bus.subscribe_once(lambda event: True, lambda event: bus.cancel(numbers[0]))
+    numbers.append(bus.subscribe_once(lambda event: True, received.append))
+    bus.publish(StepEvent("x", A, GROUP))
+    assert received == []
 
 
-def test_a_step_is_read() -> None:
+def test_events_are_derived_from_the_effects_of_a_step() -> None:
     batch = Batch()
     hard_state.put_hard_state(batch, GROUP, HardState(Term(3), B))
     entry_log.append(batch, GROUP, [Entry(Term(3), Index(5), b"p")], Index(5))
     beat = Heartbeat(Term(3), Index(4), Index(4), Millis(0))
     effects = Effects()
     effects.send, effects.batch = {B: [(GROUP, beat), (GROUP, TimeoutNow(Term(3)))]}, batch
-    told = [news.name for news in events_in(effects, A)]
-    assert told == [
+    result = [event.name for event in events_in(effects, A)]
+    assert result == [
         "heartbeat sent", "TimeoutNow sent", "hard state written", "vote granted", "entry appended",
     ]  # fmt: skip
-    assert {news.group for news in events_in(effects, A)} == {GROUP}
+    assert {event.group for event in events_in(effects, A)} == {GROUP}
     hard_state.put_hard_state(batch, GROUP, HardState(Term(4), A))
-    assert "election started" in [news.name for news in events_in(effects, A)]
+    assert "election started" in [event.name for event in events_in(effects, A)]

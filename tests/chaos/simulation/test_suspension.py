@@ -9,10 +9,10 @@ SEED = 71
 
 
 def test_a_leader_that_was_suspended_has_no_lease() -> None:
-    day = config_of(SEED, "leader")
-    assert day.suspends and day.cluster.raft.lease_reads
+    config = config_of(SEED, "leader")
+    assert config.suspends and config.cluster.raft.lease_reads
     with forbid_nondeterminism():
-        report = Run(day).execute(2)
+        report = Run(config).execute(2)
     assert report.valid and report.faults["Suspend"], report.message
 
 

@@ -15,7 +15,7 @@ from tests.client.virtual_time import now
 
 
 def shopped(*, forgets: bool) -> list[Operation]:
-    """Somebody fills carts until something is taken out; then perhaps all replicas forget that."""
+    """A client fills carts until it removes an element; then all replicas may lose that removal."""
     calls = Calls(now)
 
     async def state(cluster: FakeCluster, db: AsyncClient) -> None:
@@ -36,7 +36,7 @@ def shopped(*, forgets: bool) -> list[Operation]:
 CARTS = Carts(WorkloadOptions(LEADERLESS, 3, Random(1)))
 
 
-def test_what_was_taken_out_of_a_cart_does_not_come_back() -> None:
+def test_a_removed_element_does_not_reappear() -> None:
     assert {each.verdict.answer for each in CARTS.check_history(shopped(forgets=False), lambda: False)} == {
         Answer.VALID
     }

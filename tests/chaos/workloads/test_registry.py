@@ -1,4 +1,4 @@
-"""Every workload plays in every mode it is for, and an honest store keeps all its promises."""
+"""Every workload runs in each of its modes, and a correct store passes all its checks."""
 
 import asyncio
 from itertools import count
@@ -20,7 +20,7 @@ FEW_LINES = 40
 
 
 @pytest.mark.parametrize("name, mode", [(kind.name, mode) for kind in WORKLOADS for mode in kind.modes])
-async def test_an_honest_store_is_valid(name: str, mode: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(play, "QUIET_PHASE_S", 0.0)
     world, enough, lines = OneNode(tmp_path), asyncio.Event(), count()
 

@@ -1,4 +1,4 @@
-"""What watchers must be told, on histories made by hand."""
+"""The events that watchers must receive, on constructed histories."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -48,7 +48,7 @@ A, B, MAYBE = put("a", 1, 2), put("b", 3, 4), put("maybe", 3, None)
         ((A, put("c", 1, 2), *TWO_ORDERS), "disagree"),
     ],
 )  # fmt: skip
-def test_a_watcher_is_told_everything_in_order(history: tuple[Operation, ...], finding: str) -> None:
+def test_a_watcher_receives_every_write_in_order(history: tuple[Operation, ...], finding: str) -> None:
     if not finding:
         assert check(history, once=True).answer is Answer.VALID
         return
@@ -56,7 +56,7 @@ def test_a_watcher_is_told_everything_in_order(history: tuple[Operation, ...], f
 
 
 @pytest.mark.parametrize("mode, answers", [(LEADER, {Answer.VALID, Answer.UNKNOWN}), (LEADERLESS, {Answer.VALID})])
-def test_who_always_missed_something_proves_nothing_where_a_log_has_it_all(mode: str, answers: set[Answer]) -> None:
+def test_a_watcher_with_only_gaps_is_inconclusive_in_mode_leader(mode: str, answers: set[Answer]) -> None:
     history = (A, seen(None, 2.5), B, seen(None, 5))
     judgements = list(Watches(WorkloadOptions(mode, 3, Random(1))).check_history(history, lambda: False))
     assert {each.verdict.answer for each in judgements} == answers
@@ -64,7 +64,7 @@ def test_who_always_missed_something_proves_nothing_where_a_log_has_it_all(mode:
 
 
 class Forgetful:
-    """A store that takes writes, and loses what it would have told of them when somebody says so."""
+    """A store that takes writes, and drops their events on request."""
 
     def __init__(self) -> None:
         self.forgets = asyncio.Event()
@@ -86,8 +86,8 @@ class Forgetful:
         yield
 
 
-async def test_who_missed_something_is_not_waited_for() -> None:
-    """Nobody owes a watcher what was written before it began anew: each reader waited half a minute for that."""
+async def test_writes_before_a_gap_are_not_awaited() -> None:
+    """A watcher need not receive writes from before its restart: each reader waited half a minute for that."""
     store: Any = Forgetful()
     watching, ready = Watches(WorkloadOptions(LEADERLESS, 3, Random(1))), asyncio.Event()
     watcher, writer = (RecordingClient(name, store, "default", Random(1), Calls(lambda: 0.0)) for name in ("w1", "c1"))

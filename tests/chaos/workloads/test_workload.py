@@ -15,7 +15,7 @@ def last(value: str, outcome: Outcome = Outcome.OK) -> Operation:
 
 
 @pytest.mark.parametrize("name, mode", [(kind.name, mode) for kind in WORKLOADS for mode in kind.modes])
-def test_where_nothing_was_done_nobody_can_say(name: str, mode: str) -> None:
+def test_an_empty_history_is_inconclusive(name: str, mode: str) -> None:
     judgements = workload_for(name, WorkloadOptions(mode, 3, Random(1))).check_history((), lambda: False)
     assert Answer.UNKNOWN in {each.verdict.answer for each in judgements}
 

@@ -41,7 +41,7 @@ def test_several_keys_are_refused_with_a_way_out() -> None:
     assert "2 keys" in result.stderr and "--key" in result.stderr
 
 
-def test_what_cannot_be_told_leaves_no_file(tmp_path: Path) -> None:
+def test_an_inexpressible_history_leaves_no_file(tmp_path: Path) -> None:
     result = run("export", "--to", "elle", "-o", str(tmp_path / "x.edn"), "-", text=recorded())
     assert result.exit_code == 2 and "txn" in result.stderr
     assert not list(tmp_path.iterdir())

@@ -40,15 +40,15 @@ def test_the_verdict_stays(writing: str) -> None:
     verdicts = set()
     for seed in range(150):
         made = history(Random(seed), writing)
-        told = judge(read_history("\n".join(elle.lines(made))).operations)
+        result = judge(read_history("\n".join(elle.lines(made))).operations)
         expected = judge(made)
-        assert told.answer is expected.answer, seed
-        assert {one.name for one in told.anomalies} == {one.name for one in expected.anomalies}
-        verdicts.add(told.answer)
+        assert result.answer is expected.answer, seed
+        assert {one.name for one in result.anomalies} == {one.name for one in expected.anomalies}
+        verdicts.add(result.answer)
     assert len(verdicts) > 1
 
 
-def test_the_words_are_those_of_elle() -> None:
+def test_the_events_have_the_format_of_elle() -> None:
     parts = (("r", "x", (1, 2)), ("append", "x", 3))
     asked = (("r", "x", None), ("append", "x", 3))
     assert list(elle.lines([Operation("c", "txn", None, asked, parts, 1, 2, Outcome.OK)])) == [
@@ -57,6 +57,6 @@ def test_the_words_are_those_of_elle() -> None:
     ]
 
 
-def test_what_is_no_transaction_is_refused() -> None:
+def test_other_operations_than_transactions_are_refused() -> None:
     with pytest.raises(NotExpressible, match="kind txn"):
         list(elle.lines([Operation("c", "get", "k", None, None, 1, 2, Outcome.OK)]))

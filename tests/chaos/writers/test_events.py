@@ -7,32 +7,32 @@ from chaos.writers.events import to_events
 from tests.chaos.made_histories import Recipe, atomic_history, on_a_coarse_clock
 
 
-def told(*calls: tuple[str, int, int | None]) -> str:
-    """A call is who, from when, until when."""
+def histories_of(*calls: tuple[str, int, int | None]) -> str:
+    """A call is its process, its begin and its end."""
     history = [
-        Operation(who, "get", None, None, None, begun, ended, Outcome.OK if ended is not None else Outcome.UNKNOWN)
-        for who, begun, ended in calls
+        Operation(client, "get", None, None, None, begun, ended, Outcome.OK if ended is not None else Outcome.UNKNOWN)
+        for client, begun, ended in calls
     ]
     return " ".join(
         f"{event.operation.process}{event.process}{')' if event.is_return else '('}" for event in to_events(history)
     )
 
 
-def test_what_touches_is_concurrent() -> None:
-    assert told(("a", 1, 2), ("b", 2, 3)) == "a0( b1( a0) b1)"
+def test_touching_intervals_are_concurrent() -> None:
+    assert histories_of(("a", 1, 2), ("b", 2, 3)) == "a0( b1( a0) b1)"
 
 
-def test_who_goes_on_at_once_keeps_its_number() -> None:
-    assert told(("a", 1, 2), ("b", 1, 2), ("a", 2, 3)) == "a0( b1( a0) a0( b1) a0)"
+def test_a_process_that_continues_at_once_keeps_its_number() -> None:
+    assert histories_of(("a", 1, 2), ("b", 1, 2), ("a", 2, 3)) == "a0( b1( a0) a0( b1) a0)"
 
 
-def test_of_two_who_go_on_at_once_one_gets_another_number() -> None:
+def test_of_two_processes_that_continue_at_once_one_gets_another_number() -> None:
     """Otherwise one of them would seem to have begun after the other one had returned."""
-    assert told(("a", 1, 2), ("b", 1, 2), ("a", 2, 3), ("b", 2, 3)) == "a0( b1( b2( a0) a0( b1) a0) b2)"
+    assert histories_of(("a", 1, 2), ("b", 1, 2), ("a", 2, 3), ("b", 2, 3)) == "a0( b1( b2( a0) a0( b1) a0) b2)"
 
 
 def test_a_call_that_never_returns_keeps_its_number() -> None:
-    assert told(("a", 1, None), ("a", 2, 3)) == "a0( a1( a1)"
+    assert histories_of(("a", 1, None), ("a", 2, 3)) == "a0( a1( a1)"
 
 
 def test_intervals_overlap_as_before() -> None:

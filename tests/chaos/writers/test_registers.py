@@ -1,4 +1,4 @@
-"""What other checkers are told is what we know: histories read back from their formats get the same verdict."""
+"""Histories that are exported to other checkers' formats and read back get the same verdict."""
 
 from random import Random
 
@@ -32,9 +32,9 @@ def test_registers_through_porcupines_log() -> None:
     verdicts = set()
     for history in histories(("get", "get", "put", "cas", "delete")):
         reading = read_history("\n".join(porcupine.register_lines(history)))
-        told = check(reading.operations, RegisterModel(reading.initial_value)).answer
-        assert told is check(history, RegisterModel()).answer
-        verdicts.add(told)
+        result = check(reading.operations, RegisterModel(reading.initial_value)).answer
+        assert result is check(history, RegisterModel()).answer
+        verdicts.add(result)
     assert len(verdicts) == 2
 
 
@@ -44,9 +44,9 @@ def test_registers_through_knossos_events() -> None:
     for history in histories(("get", "get", "put", "cas", "delete")):
         history = [one for one in history if one.output is not False]
         reading = read_history("\n".join(knossos.lines(history)))
-        told = check(reading.operations, RegisterModel(reading.initial_value)).answer
-        assert told is check(history, RegisterModel()).answer
-        verdicts.add(told)
+        result = check(reading.operations, RegisterModel(reading.initial_value)).answer
+        assert result is check(history, RegisterModel()).answer
+        verdicts.add(result)
     assert len(verdicts) == 2
 
 
@@ -54,9 +54,9 @@ def test_strings_through_porcupines_log() -> None:
     verdicts = set()
     for history in histories(("get", "get", "put", "append", "append"), start=""):
         reading = read_history("\n".join(porcupine.string_lines(history)))
-        told = check(reading.operations, KvModel()).answer
-        assert told is check(history, KvModel()).answer
-        verdicts.add(told)
+        result = check(reading.operations, KvModel()).answer
+        assert result is check(history, KvModel()).answer
+        verdicts.add(result)
     assert len(verdicts) == 2
 
 
@@ -70,7 +70,7 @@ def test_a_lock_through_knossos_events() -> None:
         assert check(reading.operations, MutexModel()).answer.value == ("valid" if valid else "invalid")
 
 
-def test_the_words_are_those_of_the_sources() -> None:
+def test_the_output_has_the_format_of_each_checker() -> None:
     """Porcupine's parsers compare whole lines."""
     swap = Operation("c", "cas", "k", (None, "v"), False, 1, 2, Outcome.OK)
     assert list(porcupine.register_lines([swap]))[2:] == [

@@ -76,7 +76,7 @@ def test_lists(name: str, operations: list[Operation]) -> None:
     expected = by_every_order(operations, name)
     event(f"valid: {expected}")
     verdict = check_lists(operations, LEVELS[name])
-    if verdict.answer is not Answer.UNKNOWN or "snapshot" not in name:  # appends that nobody saw are blind writes
+    if verdict.answer is not Answer.UNKNOWN or "snapshot" not in name:  # unobserved appends are blind writes
         assert verdict.answer is (Answer.VALID if expected else Answer.INVALID), verdict
 
 

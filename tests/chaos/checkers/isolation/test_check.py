@@ -1,4 +1,4 @@
-"""One hand-made history for each anomaly: what it is called, which levels forbid it, and what the story says."""
+"""One history for each anomaly: its name, the levels that forbid it, and its explanation."""
 
 from collections.abc import Hashable
 from dataclasses import replace
@@ -16,8 +16,8 @@ Part = tuple[str, str, Hashable]
 def txn(*parts: Part, at: int = 0, until: int | None = 9, process: object = None, failed: bool = False) -> Operation:
     """A transaction; all overlap unless times are given, and each has a process of its own unless it is named."""
     outcome = Outcome.FAILED if failed else Outcome.OK if until is not None else Outcome.UNKNOWN
-    who = repr(parts) if process is None else process
-    return Operation(who, "txn", None, parts, parts if outcome is Outcome.OK else None, at, until, outcome)  # type: ignore[arg-type]
+    client = repr(parts) if process is None else process
+    return Operation(client, "txn", None, parts, parts if outcome is Outcome.OK else None, at, until, outcome)  # type: ignore[arg-type]
 
 
 def r(key: str, value: Hashable = None) -> Part:
@@ -79,7 +79,7 @@ def test_each_anomaly_is_forbidden_from_its_level_on(
         assert verdict(history, allowed).answer is Answer.VALID
 
 
-def test_the_story_names_transactions_and_what_they_saw() -> None:
+def test_the_explanation_names_transactions_and_their_reads() -> None:
     (anomaly,) = verdict(WRITE_SKEW, "serializable").anomalies
     assert anomaly.description[0].startswith("2 transactions")
     assert any("T1 is [0, 9]" in line and "r 'x' None" in line for line in anomaly.description)
@@ -88,7 +88,7 @@ def test_the_story_names_transactions_and_what_they_saw() -> None:
     )
 
 
-def test_a_smaller_cycle_is_told_after_a_worse_one() -> None:
+def test_a_smaller_cycle_is_reported_after_a_worse_one() -> None:
     worse = [txn(a("p", 1), r("q", (1,))), txn(a("q", 1), r("s", (1,))), txn(a("s", 1), r("p", (1,)))]
     smaller = [txn(r("x", ()), a("y", 1)), txn(r("y", ()), a("x", 1))]
     assert names(worse + smaller) == ["G1c", "G2-item"]
@@ -116,7 +116,7 @@ def test_anomalies_without_a_cycle(history: list[Operation], name: str) -> None:
     assert verdict(history, "serializable").answer is Answer.INVALID
 
 
-def test_who_read_its_own_write_too_early_did_not_come_before_itself() -> None:
+def test_reading_an_own_write_too_early_makes_no_cycle() -> None:
     history = [txn(r("x", 1), w("x", 1)), txn(r("x", 1), w("x", 2))]
     assert names(history) == ["future-read"]
     assert names([txn(r("x", (1,)), a("x", 1)), txn(a("y", 2))], "snapshot-isolation") == ["future-read"]
@@ -127,7 +127,7 @@ def test_versions_that_replace_each_other_in_a_circle() -> None:
     assert names(history, "serializable") == ["G1c"]
 
 
-def test_an_unknown_transaction_happened_if_somebody_saw_it() -> None:
+def test_an_unknown_transaction_committed_if_its_write_was_read() -> None:
     unknown = txn(w("x", 1), w("y", 1), until=None)
     assert verdict([unknown, txn(r("x"), r("y"))], "serializable").answer is Answer.VALID
     assert verdict([unknown, txn(r("x", 1), r("y", 1))], "serializable").answer is Answer.VALID
@@ -140,7 +140,7 @@ def test_an_unknown_transaction_may_happen_after_what_its_client_asked_next() ->
     assert verdict([*history, later], "strict-serializable").answer is Answer.VALID
 
 
-def test_so_may_one_whose_outcome_was_looked_up_later() -> None:
+def test_a_transaction_resolved_later_may_follow_the_next_one_of_its_client() -> None:
     given_up = txn(a("x", 1), at=0, until=90, process="p")
     history = [given_up, txn(r("x", ()), at=5, until=6, process="p"), txn(r("x", (1,)), at=50, until=51)]
     assert names(history) != []
@@ -148,7 +148,7 @@ def test_so_may_one_whose_outcome_was_looked_up_later() -> None:
 
 
 def test_blind_writes_are_put_in_the_only_order_that_explains_the_reads() -> None:
-    """Nobody read between the writes of x. But who read 1 had to come after who wrote 2."""
+    """No transaction read between the writes of x. But the reader of 1 must follow the writer of 2."""
     after = [txn(w("x", 2), w("y", 1)), txn(w("x", 1)), txn(r("y", 1), r("x", 1))]
     assert verdict(after, "serializable").answer is Answer.VALID
     contradiction = [*after, txn(r("x", 2), w("z", 1)), txn(r("x", 1), r("z"))]
@@ -161,7 +161,7 @@ def test_two_equal_writes_leave_it_open() -> None:
     assert "'x' became 1 more than once" in str(found)
 
 
-def test_what_is_no_transaction_is_refused() -> None:
+def test_other_operations_than_transactions_are_refused() -> None:
     with pytest.raises(ValueError, match="kind txn"):
         check_lists([Operation(1, "get", "k", None, "v", 0, 1, Outcome.OK)])
     with pytest.raises(ValueError, match="not a part"):

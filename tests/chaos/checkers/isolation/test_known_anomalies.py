@@ -27,7 +27,7 @@ NOT_IN_LEVELS = {("G1a-final", "read-uncommitted")}
 """That an aborted write is undone at all is more than the formal level says, which has no word for aborted reads."""
 
 
-def is_told_by_keys(scenario: Scenario) -> bool:
+def is_reported_by_keys(scenario: Scenario) -> bool:
     how = scenario.anomaly_when
     return not (how.final_not_equal or how.read_not_equal or how.same_session) and not any(
         step.op in NOT_IN_KEYS for step in scenario.schedule
@@ -35,7 +35,7 @@ def is_told_by_keys(scenario: Scenario) -> bool:
 
 
 def shows_at(scenario: Scenario, level: str) -> bool:
-    """Who comes last may read what is old at the weakest levels: there it does not show what there is in the end."""
+    """At the weakest levels the last transaction may read old values, so it does not show the final state."""
     return not scenario.anomaly_when.final_any_of or LEVELS[level].forbids_lost_updates
 
 
@@ -54,19 +54,19 @@ def history(scenario: Scenario, reads: Mapping[str, Number], final: Mapping[str,
     spans: dict[str, list[int]] = {}
     aborted = {step.txn for step in scenario.schedule if step.op == "abort"}
     for now, step in enumerate(scenario.schedule, start=2):
-        told = parts.setdefault(step.txn, [])
+        result = parts.setdefault(step.txn, [])
         spans.setdefault(step.txn, []).append(now)
         if step.op == "read" and step.name in reads:
-            told.append(("r", step.key, reads[step.name]))
+            result.append(("r", step.key, reads[step.name]))
         elif step.op == "write":
-            told.append(("w", step.key, step.value))
+            result.append(("w", step.key, step.value))
         elif step.op == "write_from":
-            told.append(("w", step.key, (reads.get(step.read) or 0) + step.add))
+            result.append(("w", step.key, (reads.get(step.read) or 0) + step.add))
     last = len(scenario.schedule) + 2
     made = [operation("before", [("w", key, value) for key, value in scenario.initial.items()], 0, 1)]
-    for name, told in parts.items():
+    for name, result in parts.items():
         outcome = Outcome.FAILED if name in aborted else Outcome.OK
-        made.append(operation(name, told, spans[name][0], spans[name][-1], outcome))
+        made.append(operation(name, result, spans[name][0], spans[name][-1], outcome))
     return [*made, operation("after", [("r", key, value) for key, value in final.items()], last, last + 1)]
 
 
@@ -84,7 +84,7 @@ def cases() -> list[Any]:
     found = [
         pytest.param(scenario, level, word, id=f"{scenario.id}/{level}")
         for scenario in SCENARIOS.values()
-        if is_told_by_keys(scenario)
+        if is_reported_by_keys(scenario)
         for level, word in scenario.expected.items()
         if level in LEVELS and word != "unspecified" and shows_at(scenario, level)
         if (scenario.id, level) not in NOT_IN_LEVELS
@@ -108,7 +108,7 @@ def cells() -> list[Any]:
         level = row["actual_level"].replace(" ", "-")
         for anomaly, word in row["prevents"].items():
             scenario = SCENARIOS.get(anomaly)
-            if level in LEVELS and word == "no" and scenario is not None and is_told_by_keys(scenario):
+            if level in LEVELS and word == "no" and scenario is not None and is_reported_by_keys(scenario):
                 case = f"{row['database']}, {row['claimed_level']}/{anomaly}"
                 found.append(pytest.param(scenario, level, id=case))
     skip = pytest.mark.skip(reason="no hermitage_matrix.json on this machine")
@@ -116,5 +116,5 @@ def cells() -> list[Any]:
 
 
 @pytest.mark.parametrize(("scenario", "level"), cells())
-def test_what_databases_let_happen_is_allowed_at_their_level(scenario: Scenario, level: str) -> None:
+def test_anomalies_of_databases_are_allowed_at_their_level(scenario: Scenario, level: str) -> None:
     assert Answer.INVALID not in answers(scenario, level)

@@ -18,7 +18,7 @@ DATA = Path(__file__).parents[5] / "shared" / "data"
 OUTCOMES = {"ok": Outcome.OK, "fail": Outcome.FAILED, "info": Outcome.UNKNOWN}
 CYCLES = {"G0": "G0", "G1c": "G1", "G-single": "G2", "G-nonadjacent": "G2", "G2-item": "G2", "lost-update": "G2"}
 
-# Checks whose "valid" means that elle was told not to look, or which tell it what our histories do not hold.
+# Checks whose "valid" means that elle was configured not to look, or which give it facts that our histories lack.
 NOT_ASKED = {
     ("writes-follow-reads-inference", '{"wfr_keys": false}'): "without an inference that serializability allows",
     ("g2-item-needs-version-order", '{"transaction_order": {"0": 1, "1": 4, "2": 2, "3": 3}}'): "needs commit stamps",
@@ -112,10 +112,10 @@ SESSION_LEVELS = {
 def register_cases() -> list[Any]:
     found = []
     for case in loaded("register_txn_cases/cases.json"):
-        told = {**case["also_computed_here"], **case["expected"]}
+        result = {**case["also_computed_here"], **case["expected"]}
         found += [
             pytest.param(case["sessions"], SESSION_LEVELS[level], valid, id=f"{case['id']}/{level}")
-            for level, valid in told.items()
+            for level, valid in result.items()
             if level in SESSION_LEVELS
         ]
     return skipped_without(found, "register_txn_cases")
