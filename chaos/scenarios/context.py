@@ -11,6 +11,7 @@ from chaos.simulation.step_events import StepEvent
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.faults import (
+    ClientWeather,
     Crash,
     Fault,
     Mend,
@@ -54,6 +55,7 @@ class ScenarioContext:
         self.undo: list[Callable[[], None]] = []
         self.set_group(self._some_group())
         self._client, self._writes = rng.getrandbits(62), 0
+        self._client_network = config.load.behavior.network
         self._fsync_us, self._suspends = config.cluster.fsync_us, config.suspends
 
     def _some_group(self) -> GroupId:
@@ -150,6 +152,11 @@ class ScenarioContext:
         faults = self.cluster.network.faults
         self.inject(Weather(replace(faults, repeat_per_mille=400, repeat_us_max=6 * self.heartbeat_interval)))
         self._once(Weather(faults))
+
+    def drop_client_messages(self) -> None:
+        """Lose all requests of the workload and their responses, until the end of the scenario."""
+        self.inject(ClientWeather(replace(self._client_network, loss_per_mille=1000)))
+        self._once(ClientWeather(self._client_network))
 
     def hang_disk(self, node: NodeId) -> Callable[[], None]:
         self.inject(SlowDisk(node, 2 * self.election_timeout_max, 2 * self.election_timeout_max + SECOND))

@@ -142,19 +142,28 @@ def confirmation_across_transfer(context: ScenarioContext, leader: NodeId) -> Sc
 
 
 def campaign_without_link(context: ScenarioContext) -> ScenarioSteps:
-    """A follower loses its link to the leader and campaigns; then the leader is isolated, and others may restart."""
+    """A follower loses its link to the leader and campaigns; then the leader is isolated, and others may restart.
+
+    The clients are held off, so that the follower's log stays up to date: only the lease forbids a vote for it. Its
+    vote requests arrive when the leader has just been isolated.
+    """
     rng, leader = context.rng, context.leader
     if leader is None:
         return
     rival, *others = context.others(leader)
+    context.drop_client_messages()
+    yield Trigger(context.heartbeat_interval + 2 * context.round_trip_max)
     context.cut(Partition("one link", between([leader], [rival])))
-    yield context.when("leader elected", rng.uniform(0, 2), by=rival)
+    deliver = context.one_way([(rival, node) for node in others], holds=True)
+    for _ in range(8):
+        context.read(leader)  # the group must not quiesce, because that ends the lease
+        if (yield context.when("vote requested", 0.25, by=rival)):
+            break
+    yield Trigger(context.round_trip_max // 2 + 1)
     context.isolate(leader)
     if rng.random() < 0.6:
-        for node in others:
-            restart = context.crash(node)
-            yield Trigger(rng.randint(0, 3) * MILLI)
-            restart()
+        context.crash(*others)()
+    deliver()
     yield from context.write_new_read_old(leader, rng.uniform(0.5, 1.5))
 
 
@@ -163,6 +172,8 @@ def interrupted_transfer(context: ScenarioContext) -> ScenarioSteps:
     leader = context.leader
     if leader is None:
         return
+    context.read(leader)  # a quiescent group wakes up, and its leader gets a lease
+    yield Trigger(2 * context.round_trip_max)
     context.inject(LeaderTransfer(context.group, context.rng.choice(("", *context.others(leader)))))
     yield context.when("election started", 1, not_by=leader)
     context.isolate(leader)

@@ -4,6 +4,7 @@ What must hold at any moment (Ongaro's thesis, figure 3.2, and the guarantees of
 
 - one leader per term and group; a new leader has everything that was committed in earlier terms;
 - entries are applied in order, and are the same on all nodes at each index;
+- entries that a follower has truncated are deleted from its disk;
 - a state that is read back from disk, or installed from a snapshot, is that of its applied index, neither more nor
   less, and has the outcomes of the latest operations;
 - stamps rise, operations are applied once, responses are those of the log (all by comparison with the oracle);
@@ -243,6 +244,7 @@ class Invariants:
         if last.applied < last.consistent_from <= applied:
             self._check_state(machine, host, RESTORED_STATE)
         last.applied = applied
+        _check_log_end(machine, host)
         if isinstance(host.state, SharedState) and applied == oracle.length:
             check_partitions(oracle, host.state, machine.name)
 
@@ -471,6 +473,18 @@ def has_entry(raft: RaftReplica, oracle: GroupOracle, index: int) -> bool:
     if index <= raft.log_start.index:
         return True
     return raft.log.term_at(Index(index)) == oracle.entries[index - 1][0]
+
+
+def _check_log_end(machine: Machine, host: RaftGroup) -> None:
+    """Check that the log on an idle disk ends where the one in memory does."""
+    if machine.node is None or machine.node.batches_open or machine.has_bit_rot or machine.wipes:
+        return
+    last = host.raft.last
+    if machine.disk.engine.get(log_key(host.group, Index(last.index + 1))) is not None:
+        raise Violation(
+            "conflicting entries are deleted",
+            f"group {host.group}: the log of {machine.name} ends at {last}, but its disk has later entries",
+        )
 
 
 def _check_snapshot_on_disk(machine: Machine, oracle: GroupOracle, index: int) -> None:

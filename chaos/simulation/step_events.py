@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import NODE_LEVEL, Effects
-from kvstore.replication.raft.messages import Heartbeat, TermQuery, TimeoutNow
+from kvstore.replication.raft.messages import Heartbeat, TermQuery, TimeoutNow, VoteRequest
 from kvstore.storage import hard_state
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import GROUP_METADATA, HARD_STATE, LOG, META
@@ -33,6 +33,8 @@ def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
                 yield StepEvent("heartbeat sent", node, group)
             elif type(message) is TimeoutNow:
                 yield StepEvent("TimeoutNow sent", node, group)
+            elif type(message) is VoteRequest:
+                yield StepEvent("vote requested", node, group)
             elif type(message) is TermQuery:
                 yield StepEvent("recovery started", node, group)
     if effects.batch is not None:
