@@ -72,8 +72,7 @@ class Shrinker:
         clients = case.load.clients if case.load is not None else 0
         return f"{len(case.actions or ())} of {self.actions_before} actions, {clients} clients, {case.seconds:.2f} s"
 
-    # --- reductions
-    # -------------------------------------------------------------------------------------------------------
+    # --- reductions ---------------------------------------------------------------------------------------------------
 
     def _try_without(self, what: str, without: Callable[[Sequence[RecordedFault]], Sequence[RecordedFault]]) -> None:
         rest = tuple(without(self.case.actions or ()))
@@ -103,8 +102,7 @@ class Shrinker:
             if not self._still_fails(replace(self.case, seconds=self.case.seconds / 2)):
                 break
 
-    # --- runs
-    # -------------------------------------------------------------------------------------------------------------
+    # --- runs ---------------------------------------------------------------------------------------------------------
 
     def _still_fails(self, case: Case) -> bool:
         """Return whether the case fails the same check, with its own or other random numbers. If so, keep it."""

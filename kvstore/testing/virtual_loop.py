@@ -175,6 +175,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
     def abandon(self) -> None:
         """Cancel all tasks and close the loop, without letting time pass."""
         self._is_frozen = True
+        self.set_exception_handler(lambda loop, context: None)  # cancelled calls leave errors that no task retrieves
         for _ in range(ABANDON_ROUNDS):
             tasks = self._tasks()
             if not tasks:

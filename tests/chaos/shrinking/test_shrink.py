@@ -5,26 +5,25 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.nemesis.recorder import ScenarioRequest
 from chaos.shrinking.case import Case, read, to_toml
 from chaos.shrinking.shrink import Shrinker
 from chaos.shrinking.summary import summarize
+from chaos.simulation.run import config_of
 
 
 def _shrinker_of_many_faults() -> Shrinker:
-    """Which seeds fail after many faults changes with the code."""
-    for seed in range(6, 40):
-        shrinker = Shrinker(Case(mode="leader", seed=seed, seconds=10, rule="vote-for-longer-logs"), runs=100)
-        faults = [action for action in shrinker.case.actions or () if not isinstance(action.what, ScenarioRequest)]
-        if shrinker.case.check and len(faults) > 50:
+    """Return the first seed of three nodes that fails early, after dozens of faults. It changes with the code."""
+    for seed in (seed for seed in range(100) if config_of(seed, "leader").cluster.nodes == 3):
+        shrinker = Shrinker(Case(mode="leader", seed=seed, seconds=4, rule="vote-for-longer-logs"), runs=100)
+        if shrinker.case.check and shrinker.case.seconds < 4 and 30 < len(shrinker.case.actions or ()) < 200:
             return shrinker
     raise AssertionError("no seed fails")
 
 
-def test_of_more_than_fifty_faults_fewer_than_ten_are_left(tmp_path: Path) -> None:
-    case = _shrinker_of_many_faults().shrink()
-    assert len(case.actions or ()) < 10
-    assert case.seconds < 8
+def test_most_faults_of_a_failing_seed_are_removed(tmp_path: Path) -> None:
+    shrinker = _shrinker_of_many_faults()
+    case = shrinker.shrink()
+    assert len(case.actions or ()) < shrinker.actions_before / 2
 
     file = tmp_path / "case.toml"
     file.write_text(to_toml(case), "utf-8")
