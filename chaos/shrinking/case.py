@@ -86,7 +86,7 @@ def to_toml(case: Case, head: tuple[str, ...] = ()) -> str:
     load = {} if case.load is None else {k: v for k, v in asdict(case.load).items() if v != default_load[k]}
     facts = {"mode": case.mode, "seed": case.seed, "dice": case.random_stream, "check": case.check, "rule": case.rule}
     lines = [schedules.to_toml(Schedule(faults, case.seconds), head), "[simulator]"]
-    lines += [f"{name} = {_value(value)}" for name, value in facts.items() if value]
+    lines += [f"{name} = {_value(value)}" for name, value in facts.items() if value or name == "seed"]
     lines += [f"load = {_value(load)}"] if load else []
     if requests:
         request_lines = (
