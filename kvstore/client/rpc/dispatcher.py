@@ -46,6 +46,7 @@ from kvstore.core.errors import (
     ClientClosed,
     Corruption,
     DeadlineExceeded,
+    HistoryGone,
     InvalidRequest,
     KvError,
     MalformedFrame,
@@ -347,7 +348,7 @@ class RequestDispatcher:
         if batch.is_unretriable and batch.maybe_applied:
             self._fail(batch, as_unknown_outcome(error, True))
             return
-        if not batch.prune() or (isinstance(error, RequestTooLarge) and self._split(batch)):
+        if not batch.prune() or (isinstance(error, RequestTooLarge | HistoryGone) and self._split(batch)):
             self.finish(batch)
             return
         if batch.maybe_applied and self.clock() - batch.first_sent > OPERATION_ID_S:
@@ -369,7 +370,7 @@ class RequestDispatcher:
             batch.retry_timer = self.loop.call_later(decision.wait_s, self._retry, batch)
 
     def _split(self, batch: RequestBatch) -> bool:
-        """Replace a batch whose response would be too large by two halves. Returns whether it can be split."""
+        """Replace a batch by two halves, of which one or both may succeed. Returns whether it can be split."""
         halves = batch.split()
         self._enqueue_parts(batch, halves)
         return bool(halves)

@@ -181,7 +181,7 @@ class RequestBatch:
         return bool(self.futures)
 
     def split(self) -> Sequence["RequestBatch"]:
-        """Split into two batches, for when one response would be too large. Empty if it cannot be split."""
+        """Split into two batches, because the response is too large or some key lacks history. Empty if impossible."""
         return ()
 
     def split_by_partition(self) -> Sequence["RequestBatch"]:

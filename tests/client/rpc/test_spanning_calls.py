@@ -7,7 +7,7 @@ import pytest
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import DeadlineExceeded, OutcomeUnknown, PreconditionFailed, StorageFull
+from kvstore.core.errors import DeadlineExceeded, OutcomeUnknown, PreconditionFailed, StorageFull, TransactionConflict
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
@@ -108,6 +108,25 @@ def test_each_write_keeps_its_condition_and_its_place_among_those_of_its_key():
         assert set((await db.get_many(KEYS)).values()) == {b"2"}
 
     with SimCluster(seed=4) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_a_key_without_history_fails_only_the_transaction_that_reads_it():
+    async def read(db, key):
+        async with db.transaction() as tx:
+            await tx.get("first")
+            await asyncio.sleep(2)
+            return await tx.get(key)
+
+    async def work(db):
+        await db.put_many(dict.fromkeys(KEYS, b"v"))
+        reads = asyncio.gather(*(read(db, key) for key in KEYS), return_exceptions=True)
+        await asyncio.sleep(0.1)
+        await asyncio.gather(*(db.put(KEYS[0], b"w") for _ in range(40)))
+        conflict, *others = await reads
+        assert isinstance(conflict, TransactionConflict) and set(others) == {b"v"}
+
+    with SimCluster(seed=7, settings={"storage": {"flush_interval_ms": 100}}) as cluster:
         cluster.run(work(cluster.async_client()))
 
 
