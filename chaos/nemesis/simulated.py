@@ -56,6 +56,8 @@ TRIGGER_EVENTS: Final = (
     "hard state written",
     "group metadata written",
     "flush completed",
+    "rows written",
+    "rows written",
     "entry appended",
 )
 """Events that may trigger a fault; `chaos/simulation/step_events.py` publishes them."""

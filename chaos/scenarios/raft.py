@@ -19,7 +19,7 @@ from chaos.simulation.traffic import Traffic
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.faults import LeaderTransfer, Partition, Restart, between
-from kvstore.sim.scheduler import MILLI
+from kvstore.sim.scheduler import MILLI, Micros
 
 # --- scenarios --------------------------------------------------------------------------------------------------------
 
@@ -289,6 +289,8 @@ def restarting_forwarder(context: ScenarioContext) -> ScenarioSteps:
     context.repeat_frames()
     for _ in range(rng.randint(3, 10)):
         node = context.others(*([context.leader] if context.leader is not None else []))[0]
+        for _ in range(rng.choice((0, 2, 3))):  # the first crash often interrupts a flush
+            yield _until_rows_written(node, context.election_timeout_max)
         for _ in range(2):
             restart = context.crash(node)
             yield Trigger(rng.randint(0, 2) * MILLI)
@@ -297,6 +299,10 @@ def restarting_forwarder(context: ScenarioContext) -> ScenarioSteps:
             for _ in range(rng.randint(1, 3)):
                 rng.choice((context.write, context.read))(node)
             yield Trigger(rng.randint(0, context.round_trip_max))
+
+
+def _until_rows_written(node: NodeId, timeout: Micros) -> Trigger:
+    return Trigger(timeout, lambda event: event.name == "rows written" and event.node == node)
 
 
 RAFT_SCENARIOS: dict[str, Callable[[ScenarioContext], ScenarioSteps]] = {

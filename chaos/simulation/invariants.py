@@ -545,11 +545,12 @@ def _check_outcomes(oracle: GroupOracle, state: PartitionState, name: str) -> No
     applied = ((operation, at) for operation, at in reversed(oracle.answered_at.items()) if at <= state.applied.index)
     for (client, sequence), at in islice(applied, OUTCOMES_CHECKED):
         is_recent = oracle.stamp_at(at) > state.stamp - WINDOW_STAMPS // 2
-        if is_recent and state.recorded_answer(client, sequence) is None:
+        found, expected = state.recorded_answer(client, sequence), oracle.answers[client, sequence]
+        if is_recent and (found is None or found[:2] != expected):
             raise Violation(
                 "outcomes are retained",
-                f"group {oracle.group}: the state of {name} at {state.applied} lacks the outcome of operation "
-                f"{client}-{sequence}, which entry {at} decided",
+                f"group {oracle.group}: the state of {name} at {state.applied} has {found} for operation "
+                f"{client}-{sequence}, but entry {at} decided {expected}",
             )
 
 

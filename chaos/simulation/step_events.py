@@ -37,6 +37,8 @@ def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
                 yield StepEvent("vote requested", node, group)
             elif type(message) is TermQuery:
                 yield StepEvent("recovery started", node, group)
+    if effects.rows is not None:
+        yield StepEvent("rows written", node, NODE_LEVEL)
     if effects.batch is not None:
         yield from _disk_events(effects.batch, node)
 
