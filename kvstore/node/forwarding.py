@@ -99,8 +99,10 @@ class Forwards:
             recent.popitem(last=False)
         return False
 
-    def on_peer_restarted(self, peer: NodeId) -> None:
+    def on_peer_restarted(self, out: StepOutput, peer: NodeId) -> None:
+        """Handle a new process of a peer. After a quick restart, the old one may never have counted as down."""
         self._recent.pop(peer, None)
+        self.fail_requests_to(out, peer)
 
     def add_peer_request(self, peer: NodeId, number: int) -> int:
         """Return a handle for a peer's request. It is negative, so that it differs from the handles of clients."""

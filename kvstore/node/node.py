@@ -326,7 +326,7 @@ class Node:
         if heartbeat.seen is not None and is_rolled_back(self.history, heartbeat.seen):
             out.effects.rollback_proof = describe_rollback(self.history, sender, heartbeat.seen)
         if self.liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
-            self.forwards.on_peer_restarted(sender)
+            self.forwards.on_peer_restarted(out, sender)
             self.groups.on_peer_up(out, sender, restarted=True)
         was_founded = self.identity.founded
         founding = self.liveness.founding()

@@ -520,6 +520,17 @@ def test_the_end_of_a_connection_of_an_earlier_process_does_not_mark_the_peer_do
     assert not cluster.nodes[peer].liveness.peers[leader].up
 
 
+def test_a_forwarded_request_fails_if_its_node_restarts_before_it_counts_as_down(cluster: SteppedCluster) -> None:
+    """The long poll of a watch would wait for a minute."""
+    leader = cluster.leader_of(b"key")
+    follower = next(name for name in cluster.names if name != leader)
+    handle = cluster.request(follower, cluster.put(b"key", b"value"), deadline_ms=60_000)
+    cluster.crash(leader)
+    cluster.start(leader)
+    cluster.run(1_000)
+    assert cluster.answers[handle].code == "OutcomeUnknown"
+
+
 def test_a_forwarded_write_whose_frame_is_repeated_is_answered_once(cluster: SteppedCluster) -> None:
     """The node could refuse one copy and execute the other."""
     leader = cluster.leader_of(b"key")
