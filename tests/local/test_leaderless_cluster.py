@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from kvstore.client.sync.client import Client
-from kvstore.core.errors import KvError, QuorumUnreachable, SiblingsExceeded
+from kvstore.core.errors import KvError, OutcomeUnknown, QuorumUnreachable, SiblingsExceeded
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.health_checks import status_of
 from kvstore.local.process import wait_until
@@ -73,7 +73,8 @@ def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: LocalC
         put_at(cluster, "n2", b"film", b"r" * (9 << 20))
         cluster.heal()
         assert wait_until(lambda: len(carts.read("film", read="all").siblings) == 2, TIMEOUT_S)
-        with pytest.raises(SiblingsExceeded):
+        # A slow attempt is repeated at another replica; the refusal of that one leaves the first one's outcome open.
+        with pytest.raises((SiblingsExceeded, OutcomeUnknown), match="2 unresolved siblings"):
             carts.put("film", b"m" * (9 << 20))
         record = carts.read("film")
         assert sorted(sibling.value[:1] for sibling in record.siblings) == [b"l", b"r"]
