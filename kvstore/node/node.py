@@ -248,9 +248,9 @@ class Node:
             if isinstance(host, RaftGroup):
                 host.on_snapshot_stored(out)
         for group, end in done.log_ends.items():
-            keeper = self.groups.touch(group) or self.groups.touch_hint_store(group)
-            if keeper is not None:
-                keeper.on_persisted(out, end)
+            receiver = self.groups.touch(group) or self.groups.touch_hint_store(group)
+            if receiver is not None:
+                receiver.on_persisted(out, end)
 
     def _on_rows_written(self, out: StepOutput, number: int) -> None:
         for group in self._pending_writes.on_rows_written(number):

@@ -270,13 +270,13 @@ class ReplicaFactory:
         Then the rest of its log is deleted, too. Otherwise it could be taken for the continuation of new entries.
         """
         try:
-            ballot: HardState = hard_state.load_hard_state(self._engine, group)
+            stored_hard_state: HardState = hard_state.load_hard_state(self._engine, group)
             entries: list[Entry] = entry_log.load(self._engine, group, group_metadata.log_start.index)
             voter_status = VoterStatus(int(group_metadata.voter_status))
         except Corruption:
             if len(voters) == 1:
                 raise
-            ballot, entries, voter_status = INITIAL_HARD_STATE, [], VoterStatus.RECOVERING
+            stored_hard_state, entries, voter_status = INITIAL_HARD_STATE, [], VoterStatus.RECOVERING
             group_metadata = group_metadata.with_voter_status(voter_status)
             put_metadata(batch, group, group_metadata)
             entry_log.reset(batch, group)
@@ -285,7 +285,7 @@ class ReplicaFactory:
             group=group,
             voters=voters,
             settings=self._settings,
-            hard_state=ballot,
+            hard_state=stored_hard_state,
             log_start=group_metadata.log_start,
             entries=entries,
             voter_status=voter_status,

@@ -88,19 +88,19 @@ class AsyncBatch(View[V]):
         """
         self._buffer(_BufferedWrite(key, Write(Kind.DELETE, self._stored_key(key)), False, if_version, context))
 
-    def _buffer(self, wish: _BufferedWrite) -> None:
+    def _buffer(self, item: _BufferedWrite) -> None:
         if self._sent:
             raise InvalidRequest("this batch was already sent: create a new one")
-        earlier = self._buffered.get(wish.write.key)
-        if earlier is not None and (earlier.is_conditional or wish.is_conditional):
+        earlier = self._buffered.get(item.write.key)
+        if earlier is not None and (earlier.is_conditional or item.is_conditional):
             raise InvalidRequest(
-                f"{wish.original_key!r} is already in this batch, and one of the two writes is conditional"
+                f"{item.original_key!r} is already in this batch, and one of the two writes is conditional"
             )
         if self._atomic:
-            size = self._size + wish.write.weight - (earlier.write.weight if earlier is not None else 0)
+            size = self._size + item.write.weight - (earlier.write.weight if earlier is not None else 0)
             check_atomic_size(len(self._buffered) + (earlier is None), size)
             self._size = size
-        self._buffered[wish.write.key] = wish
+        self._buffered[item.write.key] = item
 
     async def __aenter__(self) -> Self:
         return self
@@ -126,32 +126,32 @@ class AsyncBatch(View[V]):
         route = await self._route(deadline)
         way = self._options.write_mode(route.info)
         seen = await self._read_before_deletes(route, deadline) if route.is_leaderless else {}
-        wishes, writes, every = [], [], list(self._buffered.values())
+        items, writes, every = [], [], list(self._buffered.values())
         async for some in in_slices(self._dispatcher, every, deadline):
-            for wish in some:
-                check_size(route, wish.write.key, wish.write.value)
-                known = seen.get(wish.write.key)
+            for item in some:
+                check_size(route, item.write.key, item.write.value)
+                known = seen.get(item.write.key)
                 if known is not None and known.is_deleted:
-                    self.versions[wish.original_key] = None
+                    self.versions[item.original_key] = None
                     continue
-                write = wish.write
+                write = item.write
                 terms = write_condition_of(
-                    route, write.key, wish.if_absent, wish.if_version, wish.context, write.ttl_ms
+                    route, write.key, item.if_absent, item.if_version, item.context, write.ttl_ms
                 )
                 if known is not None:
                     terms = WriteCondition(context=encode_context(known.context))
-                wishes.append(wish)
+                items.append(item)
                 writes.append(Write(write.kind, write.key, write.value, *terms))
         if writes:
             ended = await Bulk(self._dispatcher, route, deadline).write(
                 WriteColumns.of(writes), way, atomic=self._atomic
             )
-            self._store_outcomes(wishes, ended)
+            self._store_outcomes(items, ended)
 
     async def _read_before_deletes(self, route: Route, deadline: float) -> dict[bytes, Versions]:
         """Read the keys that are deleted unconditionally, to get the contexts for these deletes."""
-        wishes = self._buffered.values()
-        keys = [wish.write.key for wish in wishes if wish.write.kind == Kind.DELETE and not wish.is_conditional]
+        items = self._buffered.values()
+        keys = [item.write.key for item in items if item.write.kind == Kind.DELETE and not item.is_conditional]
         if not keys:
             return {}
         rows = await Bulk(self._dispatcher, route, deadline).read(
@@ -159,13 +159,13 @@ class AsyncBatch(View[V]):
         )
         return {key: row for key, row in zip(keys, rows, strict=True) if isinstance(row, Versions)}
 
-    def _store_outcomes(self, wishes: Sequence[_BufferedWrite], ended: Sequence[Ended]) -> None:
+    def _store_outcomes(self, items: Sequence[_BufferedWrite], ended: Sequence[Ended]) -> None:
         """Store the outcome of each write. Raises an error if some failed."""
-        for wish, end in zip(wishes, ended, strict=True):
+        for item, end in zip(items, ended, strict=True):
             if isinstance(end, KvError):
-                self.failed[wish.original_key] = self._convert_error(end)
+                self.failed[item.original_key] = self._convert_error(end)
             else:
-                self.versions[wish.original_key] = end
+                self.versions[item.original_key] = end
         if self.failed:
             raise combined_error(self.failed, self.versions)
 

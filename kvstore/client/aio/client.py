@@ -96,7 +96,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed, without waiting for
         the timeout.
         """
-        await self._dispatcher.ready(self._deadline(timeout), patient=False)
+        await self._dispatcher.ready(self._deadline(timeout), keeps_trying=False)
         return self
 
     async def close(self) -> None:
@@ -192,10 +192,10 @@ class AsyncClient(AsyncSpace[bytes]):
         if history_seconds is not None:
             request.history_seconds = _check_count("history_seconds", history_seconds)
 
-        async def ask(link: Transport, left_s: float) -> ring_pb2.RingKeyspace:
-            return await link.create_keyspace(request, left_s)
+        async def send(transport: Transport, left_s: float) -> ring_pb2.RingKeyspace:
+            return await transport.create_keyspace(request, left_s)
 
-        made = await self._request(ask, timeout, repeatable=if_absent)
+        made = await self._request(send, timeout, repeatable=if_absent)
         self._dispatcher.cluster_map.add_keyspace(made)
         return KeyspaceInfo.of(made)
 
@@ -225,12 +225,12 @@ class AsyncClient(AsyncSpace[bytes]):
         set.
         """
 
-        async def ask(link: Transport, left_s: float) -> None:
-            await link.drop_keyspace(admin_pb2.DropKeyspaceRequest(name=name), left_s)
+        async def send(transport: Transport, left_s: float) -> None:
+            await transport.drop_keyspace(admin_pb2.DropKeyspaceRequest(name=name), left_s)
 
         dropped = self._dispatcher.cluster_map.id_of(name)
         try:
-            await self._request(ask, timeout, repeatable=if_exists)
+            await self._request(send, timeout, repeatable=if_exists)
         except UnknownKeyspace:
             if not if_exists:
                 raise
@@ -250,10 +250,10 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         request = admin_pb2.StatusRequest(whole_cluster=whole_cluster)
 
-        async def ask(link: Transport, left_s: float) -> admin_pb2.StatusReply:
-            return await link.status(request, left_s)
+        async def send(transport: Transport, left_s: float) -> admin_pb2.StatusReply:
+            return await transport.status(request, left_s)
 
-        reply = await self._request(ask, timeout, repeatable=True)
+        reply = await self._request(send, timeout, repeatable=True)
         return ClusterStatus(tuple(msgspec.json.decode(node, type=dict[str, Any]) for node in reply.nodes_json))
 
     async def repair(
@@ -276,10 +276,10 @@ class AsyncClient(AsyncSpace[bytes]):
         if partition is not None:
             request.partition = _check_count("partition", partition)
 
-        async def ask(link: Transport, left_s: float) -> admin_pb2.RepairReply:
-            return await link.repair(request, left_s)
+        async def send(transport: Transport, left_s: float) -> admin_pb2.RepairReply:
+            return await transport.repair(request, left_s)
 
-        reply = await self._request(ask, timeout, repeatable=True)
+        reply = await self._request(send, timeout, repeatable=True)
         return [RepairResult.of(pair) for pair in reply.pairs]
 
     async def scrub(self, node: str = "", *, timeout: float | str = MAINTENANCE_TIMEOUT_S) -> list[ScrubResult]:
@@ -293,10 +293,10 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         request = admin_pb2.ScrubRequest(node=node)
 
-        async def ask(link: Transport, left_s: float) -> admin_pb2.ScrubReply:
-            return await link.scrub(request, left_s)
+        async def send(transport: Transport, left_s: float) -> admin_pb2.ScrubReply:
+            return await transport.scrub(request, left_s)
 
-        reply = await self._request(ask, timeout, repeatable=True)
+        reply = await self._request(send, timeout, repeatable=True)
         return [ScrubResult.of(each) for each in reply.nodes]
 
     async def nodes(self, *, timeout: float | str | None = None) -> list[NodeInfo]:
@@ -320,10 +320,10 @@ class AsyncClient(AsyncSpace[bytes]):
         await self._transfer(admin_pb2.TransferLeaderRequest(group=group, to=to, hand_over=True), timeout)
 
     async def _transfer(self, request: admin_pb2.TransferLeaderRequest, timeout: float | str | None) -> None:
-        async def ask(link: Transport, left_s: float) -> None:
-            await link.transfer_leader(request, left_s)
+        async def send(transport: Transport, left_s: float) -> None:
+            await transport.transfer_leader(request, left_s)
 
-        await self._request(ask, timeout, repeatable=True)
+        await self._request(send, timeout, repeatable=True)
 
     async def forget_leader(self, name: str, *, timeout: float | str | None = None) -> None:
         """Remove an offline leader that will not return. The cluster then keeps no more changes for it.
@@ -332,10 +332,10 @@ class AsyncClient(AsyncSpace[bytes]):
         if there is no offline leader of that name.
         """
 
-        async def ask(link: Transport, left_s: float) -> None:
-            await link.forget_leader(admin_pb2.ForgetLeaderRequest(name=name), left_s)
+        async def send(transport: Transport, left_s: float) -> None:
+            await transport.forget_leader(admin_pb2.ForgetLeaderRequest(name=name), left_s)
 
-        await self._request(ask, timeout, repeatable=False)
+        await self._request(send, timeout, repeatable=False)
 
     async def hold_level(self, held: bool = True, *, timeout: float | str | None = None) -> list[str]:
         """Hold the format level of the cluster back, so that nodes can go back to an older version; or release it.
@@ -345,19 +345,19 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         request = admin_pb2.HoldLevelRequest(held=held)
 
-        async def ask(link: Transport, left_s: float) -> admin_pb2.HoldLevelReply:
-            return await link.hold_level(request, left_s)
+        async def send(transport: Transport, left_s: float) -> admin_pb2.HoldLevelReply:
+            return await transport.hold_level(request, left_s)
 
-        return list((await self._request(ask, timeout, repeatable=True)).silent)
+        return list((await self._request(send, timeout, repeatable=True)).silent)
 
     def _use_direct_node(self, node: DirectNode) -> None:
         """Read and write single keys through this node where possible."""
         self._dispatcher.direct_node = node
 
     async def _request(
-        self, ask: Callable[[Transport, float], Awaitable[T]], timeout: float | str | None, *, repeatable: bool
+        self, send: Callable[[Transport, float], Awaitable[T]], timeout: float | str | None, *, repeatable: bool
     ) -> T:
-        return await request_any_node(self._dispatcher, ask, self._deadline(timeout), repeatable=repeatable)
+        return await request_any_node(self._dispatcher, send, self._deadline(timeout), repeatable=repeatable)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._target}{' (closed)' if self._dispatcher.closed else ''}>"

@@ -67,10 +67,10 @@ class AsyncConflicts(View[V]):
         """
         request = pb.CountConflictsRequest(keyspace=self._keyspace, prefix=self._prefix + encode_key_part(prefix))
 
-        async def ask(link: Transport, left_s: float) -> pb.CountConflictsReply:
-            return await link.count_conflicts(request, left_s)
+        async def send(transport: Transport, left_s: float) -> pb.CountConflictsReply:
+            return await transport.count_conflicts(request, left_s)
 
-        reply = await request_any_node(self._dispatcher, ask, self._deadline(timeout), repeatable=True)
+        reply = await request_any_node(self._dispatcher, send, self._deadline(timeout), repeatable=True)
         return LostCount(dict(sorted(reply.reasons.items())), tuple(reply.silent))
 
     async def list(
@@ -115,10 +115,10 @@ class AsyncConflicts(View[V]):
         )
 
     async def _fetch_page(self, request: pb.ListConflictsRequest, deadline: float) -> pb.ListConflictsReply:
-        async def ask(link: Transport, left_s: float) -> pb.ListConflictsReply:
-            return await link.list_conflicts(request, left_s)
+        async def send(transport: Transport, left_s: float) -> pb.ListConflictsReply:
+            return await transport.list_conflicts(request, left_s)
 
-        return await request_any_node(self._dispatcher, ask, deadline, repeatable=True)
+        return await request_any_node(self._dispatcher, send, deadline, repeatable=True)
 
     def _to_lost_value(self, value: pb.LostValue) -> LostValue[V]:
         return LostValue(

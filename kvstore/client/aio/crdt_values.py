@@ -6,7 +6,7 @@
 
 Handles raise WrongType if the key has a value of another type, and the errors of `put` and `get`.
 
-Sends updates of CRDT values and reads their state, for asyncio.
+`AsyncCrdtMixin` sends the updates of the handles and reads their state.
 """
 
 from abc import ABC, abstractmethod
@@ -72,9 +72,9 @@ class AsyncCrdtMixin(View[V]):
         """
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = await self._route(deadline)
-        seen, parcels = b"", Writes
+        seen, request_type = b"", Writes
         if route.is_leaderless:
-            parcels = Writes if update.is_repeatable else UnretriableWrites
+            request_type = Writes if update.is_repeatable else UnretriableWrites
             if update.verb == Verb.REMOVE:
                 _, row, _ = await self._read_row_with_receipt(stored, deadline, self._options)
                 assert isinstance(row, Versions), "a leaderless keyspace has no other rows"
@@ -82,7 +82,7 @@ class AsyncCrdtMixin(View[V]):
                     return None
                 seen = encode_context(row.context)
         batcher = self._dispatcher.batchers.writes(
-            route, self._options.write_mode(route.info), full=full, batch_type=parcels
+            route, self._options.write_mode(route.info), full=full, batch_type=request_type
         )
         data = encode(update)
         await acquire_capacity(self._dispatcher, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
@@ -195,7 +195,7 @@ def _has_effect(key: bytes, state: State, update: Update) -> bool:
 Timeout = float | str | None
 
 
-class Place(NamedTuple):
+class CrdtLocation(NamedTuple):
     """Location of a CRDT value: a key of a view, and the path of field names in the map that is stored there."""
 
     view: AsyncCrdtMixin[Any]
@@ -241,8 +241,8 @@ class AsyncValue:
 
     kind: Type
 
-    def __init__(self, place: Place) -> None:
-        self._location = place
+    def __init__(self, location: CrdtLocation) -> None:
+        self._location = location
 
     async def _add(self, verb: Verb, arguments: tuple[Any, ...], timeout: Timeout) -> Version:
         version = await self._location.update(self.kind, verb, arguments, timeout)
@@ -261,11 +261,11 @@ class AsyncCounter(AsyncValue):
 
     kind = Type.COUNTER
 
-    def __init__(self, place: Place, ttl: Ttl | None = None) -> None:
-        super().__init__(place)
+    def __init__(self, location: CrdtLocation, ttl: Ttl | None = None) -> None:
+        super().__init__(location)
         self._ttl_ms = ttl_ms_of(ttl)
-        if self._ttl_ms and place.path:
-            raise InvalidRequest(f"{place} is a field of a map, which expires only as a whole: use a key of its own")
+        if self._ttl_ms and location.path:
+            raise InvalidRequest(f"{location} is a field of a map, which expires only as a whole: use a key of its own")
 
     async def add(
         self, amount: int = 1, *, at_least: int | None = None, at_most: int | None = None, timeout: Timeout = None
@@ -423,7 +423,7 @@ class AsyncValueContainer(ABC):
     """Creates handles of CRDT values, for the keys of a space or the fields of a map."""
 
     @abstractmethod
-    def _location_of(self, name: Any) -> Place: ...
+    def _location_of(self, name: Any) -> CrdtLocation: ...
 
     def counter(self, key: Key, *, ttl: Ttl | None = None) -> AsyncCounter:
         """Return a handle of a counter: `await db.counter("visits").add(3)`.
@@ -473,9 +473,9 @@ class AsyncValueContainer(ABC):
 class AsyncFields(AsyncValueContainer):
     """Creates handles of the fields of a map."""
 
-    _location: Place
+    _location: CrdtLocation
 
-    def _location_of(self, name: Any) -> Place:
+    def _location_of(self, name: Any) -> CrdtLocation:
         check_name(name)
         return self._location._replace(path=(*self._location.path, name))
 

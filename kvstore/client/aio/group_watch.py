@@ -1,6 +1,6 @@
 """AsyncGroupWatch: a watch whose partitions are shared by a group of consumers, for asyncio.
 
-Partition assignment: distributes the partitions of a keyspace among the consumers of a group, with their positions.
+`PartitionAssignment` distributes the partitions of a keyspace among the consumers of a group, with their positions.
 
 The state is stored in the keyspace `watch-groups`, which is created on first use:
 
@@ -238,12 +238,12 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
         request = admin_pb2.CreateKeyspaceRequest(name=KEYSPACE, mode="leader", partitions=1, if_absent=True)
 
-        async def ask(link: Transport, left_s: float) -> ring_pb2.RingKeyspace:
-            return await link.create_keyspace(request, left_s)
+        async def send(transport: Transport, left_s: float) -> ring_pb2.RingKeyspace:
+            return await transport.create_keyspace(request, left_s)
 
         if KEYSPACE not in self._dispatcher.cluster_map.names:
             self._dispatcher.cluster_map.add_keyspace(
-                await request_any_node(self._dispatcher, ask, self._deadline(None), repeatable=True)
+                await request_any_node(self._dispatcher, send, self._deadline(None), repeatable=True)
             )
         return AsyncSpace(self._dispatcher, KEYSPACE, prefix.encode(), codecs.raw, Options())
 

@@ -373,9 +373,9 @@ class AsyncKeys(View[V]):
         `resolver`. This is a function of the key and the list of values, oldest first, or `lww` for the newest write.
         Its result is returned but not stored; `update` stores it.
         """
-        asks_otherwise = consistency is not None or read is not None or max_staleness is not None
-        asks_otherwise = asks_otherwise or resolver is not None or as_of is not None
-        if self._dispatcher.direct_node is not None and not asks_otherwise and timeout is None:
+        has_read_options = consistency is not None or read is not None or max_staleness is not None
+        has_read_options = has_read_options or resolver is not None or as_of is not None
+        if self._dispatcher.direct_node is not None and not has_read_options and timeout is None:
             with suppress(KvError):  # a request is necessary, or reports the same error
                 value = self._read_directly(key, default)
                 await sleep(0)  # other tasks run as during a request
@@ -383,7 +383,7 @@ class AsyncKeys(View[V]):
         data = self._stored_key(key)
         deadline = self._deadline(timeout)
         batcher, options = self._default_read_batcher, self._options
-        if asks_otherwise:
+        if has_read_options:
             options = options.changed(
                 consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
             )
@@ -467,9 +467,9 @@ class AsyncKeys(View[V]):
         records: list[Record[V]] = []
         before, more = 0, True
         while more and left > len(records):
-            ask = HistoryRequest(route, deadline, way, stored, left - len(records), before)
-            answer = ask.create_future(self._dispatcher.loop)
-            self._dispatcher.enqueue(ask)
+            page_request = HistoryRequest(route, deadline, way, stored, left - len(records), before)
+            answer = page_request.create_future(self._dispatcher.loop)
+            self._dispatcher.enqueue(page_request)
             versions, more = await answer
             records += [self._to_record(route, stored, version) for version in versions]
             before = versions[-1].stamp if versions else 0

@@ -100,9 +100,9 @@ class AsyncLock:
 
     async def _try_acquire(self, deadline: float) -> Record[bytes] | None:
         """Try to acquire the lock. Returns None on success, else the record of the current holder."""
-        asked = self._clock()
+        requested_at = self._clock()
         put = self._keys.put(
-            self._name, self._owner, if_absent=True, ttl=self._ttl_s, timeout=max(deadline - asked, 0.001)
+            self._name, self._owner, if_absent=True, ttl=self._ttl_s, timeout=max(deadline - requested_at, 0.001)
         )
         taking = get_running_loop().create_task(put)
         self._dispatch.await_on_close(taking)
@@ -116,7 +116,7 @@ class AsyncLock:
         except BaseException:  # cancelled, for example
             self._dispatch.run_cleanup(self._undo_acquire(taking, self._owner))
             raise
-        self._version, self._fence, self._expires_at = version, version.stamp, asked + self._ttl_s
+        self._version, self._fence, self._expires_at = version, version.stamp, requested_at + self._ttl_s
         self._client = self._dispatch.operation_ids.client
         return None
 
@@ -154,19 +154,19 @@ class AsyncLock:
             wait_s = self._rng.random() * bound_s
             left_s = deadline - self._clock() - wait_s
             if left_s <= 0:
-                who = f" by {holder.value.decode(errors='replace')}" if holder.value else ""
-                raise LockHeld(f"{self._name!r} is held{who}", key=self._name)
+                held_by = f" by {holder.value.decode(errors='replace')}" if holder.value else ""
+                raise LockHeld(f"{self._name!r} is held{held_by}", key=self._name)
             await sleep(wait_s)
             holder = await self._keys.read(self._name, timeout=left_s)
             bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
 
     async def renew(self, *, timeout: float | str | None = None) -> None:
         """Extend the lock: its ttl starts again now. Raises LockLost if it had expired."""
-        asked = self._clock()
+        requested_at = self._clock()
         self._version = await self._change_if_held(
             lambda seen: self._keys.put(self._name, self._owner, if_version=seen, ttl=self._ttl_s, timeout=timeout)
         )
-        self._expires_at = asked + self._ttl_s
+        self._expires_at = requested_at + self._ttl_s
 
     async def release(self, *, timeout: float | str | None = None) -> None:
         """Release the lock, even if this call is cancelled. Raises LockLost if it had expired."""

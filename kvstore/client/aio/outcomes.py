@@ -55,17 +55,17 @@ async def find_outcome(
     # a transaction: its coordinating group, perhaps of another keyspace
     if isinstance(named, KvError) and "group" in named.facts:
         groups = (named.facts["group"],)
-    asks = [(group, node) for group in groups for node in _nodes_to_query(dispatch, route, group)]
-    asked: list[Future[Any]] = []
-    for group, node in asks:
-        ask = OutcomeRequest(route, group, deadline, operation, node)
-        asked.append(ask.create_future(dispatch.loop))
-        dispatch.enqueue(ask)
-    answers = await _wait_for_first_result(asked)
-    for (group, _), answer in zip(asks, answers, strict=True):
+    targets = [(group, node) for group in groups for node in _nodes_to_query(dispatch, route, group)]
+    queries: list[Future[Any]] = []
+    for group, node in targets:
+        query = OutcomeRequest(route, group, deadline, operation, node)
+        queries.append(query.create_future(dispatch.loop))
+        dispatch.enqueue(query)
+    answers = await _wait_for_first_result(queries)
+    for (group, _), answer in zip(targets, answers, strict=True):
         if answer is not None and not isinstance(answer, BaseException):
             return _to_outcome(route, group, stored, answer)
-    for (_, node), answer in zip(asks, answers, strict=True):
+    for (_, node), answer in zip(targets, answers, strict=True):
         if isinstance(answer, KvError) and node:
             raise type(answer)(f"no other node has seen it, but {node} may have: {answer}", **answer.facts) from answer
         if isinstance(answer, BaseException):
@@ -78,19 +78,19 @@ def _nodes_to_query(dispatch: RequestDispatcher, route: Route, group: GroupId) -
     return dispatch.cluster_map.replicas_of(group) if route.is_leaderless else ("",)
 
 
-async def _wait_for_first_result(asked: "list[Future[Any]]") -> list[Any]:
+async def _wait_for_first_result(queries: "list[Future[Any]]") -> list[Any]:
     """Return results and errors. Pending queries are cancelled after the first one that finds the operation."""
     try:
-        for first in as_completed(asked):
+        for first in as_completed(queries):
             try:
                 if await first is not None:
                     break
             except KvError:
                 continue  # errors are handled by the caller
     finally:
-        for future in asked:
+        for future in queries:
             future.cancel()
-    return [None if future.cancelled() else future.exception() or future.result() for future in asked]
+    return [None if future.cancelled() else future.exception() or future.result() for future in queries]
 
 
 def _to_outcome(route: Route, group: GroupId, key: bytes | None, result: Result) -> Outcome:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Literal, TypeVar, overload
 
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.aio.conflicts import AsyncConflicts
-from kvstore.client.aio.crdt_values import AsyncCrdtMixin, AsyncValueContainer, Place
+from kvstore.client.aio.crdt_values import AsyncCrdtMixin, AsyncValueContainer, CrdtLocation
 from kvstore.client.aio.keys import AsyncKeys
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.aio.outcomes import OperationReference, find_outcome
@@ -369,8 +369,8 @@ class AsyncSpace(
 
     # --- CRDTs --------------------------------------------------------------------------------------------------------
 
-    def _location_of(self, name: Key) -> Place:
-        return Place(self, name)
+    def _location_of(self, name: Key) -> CrdtLocation:
+        return CrdtLocation(self, name)
 
     # --- other views --------------------------------------------------------------------------------------------------
 
@@ -542,10 +542,10 @@ class AsyncSpace(
         """
         request = admin_pb2.WhyNotGcRequest(keyspace=self._keyspace, key=self._stored_key(key))
 
-        async def ask(link: Transport, left_s: float) -> admin_pb2.WhyNotGcReply:
-            return await link.why_not_gc(request, left_s)
+        async def send(transport: Transport, left_s: float) -> admin_pb2.WhyNotGcReply:
+            return await transport.why_not_gc(request, left_s)
 
-        return WhyNotGc.of(await request_any_node(self._dispatcher, ask, self._deadline(timeout), repeatable=True))
+        return WhyNotGc.of(await request_any_node(self._dispatcher, send, self._deadline(timeout), repeatable=True))
 
     async def outcome(
         self, operation: OperationReference, *, key: Key | None = None, timeout: float | str | None = None

@@ -1,6 +1,6 @@
 """AsyncTransaction: several reads and writes that succeed or fail together, for asyncio.
 
-Starts transactions and retries them after conflicts, for asyncio.
+`AsyncTransactionMixin` starts transactions and retries them after conflicts.
 """
 
 from asyncio import sleep
@@ -304,9 +304,9 @@ eventually.
 """
 
 
-def retry_delay_s(tries: int, dice: Random) -> float:
+def retry_delay_s(tries: int, rng: Random) -> float:
     """Return a random delay in seconds after a number of conflicts, as in `rpc.retry_policy`."""
-    return dice.random() * min(RETRY_DELAY_S_MAX, RETRY_DELAY_S_FIRST * 2.0 ** min(tries, 30))
+    return rng.random() * min(RETRY_DELAY_S_MAX, RETRY_DELAY_S_FIRST * 2.0 ** min(tries, 30))
 
 
 def strategy_after(tries: int, chosen: TransactionStrategy | None) -> TransactionStrategy | None:

@@ -218,6 +218,6 @@ def combined_error(failed: Mapping[Any, KvError], versions: Mapping[Any, Version
     error = min(errors, key=lambda one: (one.definite, not one.facts.get("reason", True)))
     more = f" ({len(failed)} of {len(failed) + len(versions)} failed)" if len(failed) + len(versions) > 1 else ""
     facts: dict[str, Any] = {**error.facts, "failed": failed, "versions": versions}
-    told = type(error)(f"{error}{more}", **facts)
-    vars(told)["failed"] = facts["failed"]
-    return told
+    extended = type(error)(f"{error}{more}", **facts)
+    vars(extended)["failed"] = facts["failed"]
+    return extended

@@ -152,13 +152,13 @@ class AsyncWatch(View[V]):
             return
         if answered is None:
             return
-        source, told = answered
-        if told is None:
+        source, page = answered
+        if page is None:
             left = {each: position for each, position in cursor.positions.items() if each != source}
             self._cursor = cursor._replace(positions=left)
         else:
-            events = self._events_of(cursor, source, told)
-            self._cursor = cursor.with_position(source, told.position)
+            events = self._events_of(cursor, source, page)
+            self._cursor = cursor.with_position(source, page.position)
             self._events.extend(events)
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
@@ -170,20 +170,20 @@ class AsyncWatch(View[V]):
         self._cursor = await self._current_cursor(polls, b"")
         self._events.append(Event(EventKind.COMPACTED, place=partial(_return_cursor, self._cursor)))
 
-    def _events_of(self, cursor: Cursor, source: Source, told: FeedPage) -> list[Event[V]]:
+    def _events_of(self, cursor: Cursor, source: Source, page: FeedPage) -> list[Event[V]]:
         """Convert a response to events. Within a group of changes that were written together, cursors point to its
         beginning.
         """
         events: list[Event[V]] = []
-        if told.behind_s < LAGGING_S:
+        if page.behind_s < LAGGING_S:
             self._lagging.discard(source)
         elif source not in self._lagging:
             self._lagging.add(source)
-            events.append(Event(EventKind.LAGGING, behind=told.behind_s, place=partial(_return_cursor, cursor)))
+            events.append(Event(EventKind.LAGGING, behind=page.behind_s, place=partial(_return_cursor, cursor)))
         before = cursor.positions.get(source, b"")
-        for after, rows in told.feed:
-            news = [(key, row) for key, row in rows if not source[1] or self._is_new(key, row)]
-            for left, (key, row) in zip(range(len(news) - 1, -1, -1), news, strict=True):
+        for after, rows in page.feed:
+            new_rows = [(key, row) for key, row in rows if not source[1] or self._is_new(key, row)]
+            for left, (key, row) in zip(range(len(new_rows) - 1, -1, -1), new_rows, strict=True):
                 place = partial(cursor.with_position, source, before if left else after)
                 events.append(self._event(key, row, place, more=left > 0))
                 if cursor.scanned is not None and key > cursor.scanned:

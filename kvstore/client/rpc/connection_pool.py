@@ -204,11 +204,11 @@ class Bootstrap:
         self._waiting: list[Future[None]] = []
         self._connect_timer: TimerHandle | None = None
 
-    async def wait(self, deadline: float, patient: bool) -> None:
+    async def wait(self, deadline: float, keeps_trying: bool) -> None:
         """Wait until the ring is known. Raises NotConnected at the deadline, or the refusal if all endpoints refused
         the client.
 
-        With `patient=False` it raises as soon as every endpoint has failed once.
+        With `keeps_trying=False` it raises as soon as every endpoint has failed once.
         """
         while not self._cluster_map.is_known:
             change: Future[None] = self._loop.create_future()
@@ -221,14 +221,14 @@ class Bootstrap:
                         await change
             finally:
                 self._waiting.remove(change)
-            self._raise_if_hopeless(deadline, patient)
+            self._raise_if_final(deadline, keeps_trying)
 
-    def _raise_if_hopeless(self, deadline: float, patient: bool) -> None:
+    def _raise_if_final(self, deadline: float, keeps_trying: bool) -> None:
         if self._cluster_map.is_known:
             return
         error = self._pool.unreachable_error()
-        hopeless = self._pool.all_failed and not (patient and error.retryable)
-        if hopeless or self._clock() >= deadline:
+        gives_up = self._pool.all_failed and not (keeps_trying and error.retryable)
+        if gives_up or self._clock() >= deadline:
             raise error
 
     def _connect_to_seeds(self) -> None:

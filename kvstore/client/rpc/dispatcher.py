@@ -187,10 +187,10 @@ class RequestDispatcher:
         if not self.closed and self.loop is not _get_running_loop():
             raise RuntimeError(WRONG_LOOP) from None
 
-    async def ready(self, deadline: float, patient: bool = True) -> None:
+    async def ready(self, deadline: float, keeps_trying: bool = True) -> None:
         """Wait until the ring is known, connecting if necessary. Raises ClientClosed, NotConnected or a node's refusal.
 
-        With `patient=False` it fails as soon as every endpoint has failed once, otherwise only at the deadline.
+        With `keeps_trying=False` it fails as soon as every endpoint has failed once, otherwise only at the deadline.
         """
         if self.closed:
             raise ClientClosed()
@@ -198,7 +198,7 @@ class RequestDispatcher:
         if not self._running:
             self._start()
         if not self.cluster_map.is_known:
-            await self._bootstrap.wait(deadline, patient)
+            await self._bootstrap.wait(deadline, keeps_trying)
 
     async def close(self) -> None:
         """Close all connections. Pending calls fail with ClientClosed, or OutcomeUnknown for a write that may have

@@ -133,10 +133,10 @@ class LongPolls:
         self._changed.set()
         self._unread += size
         if self._unread >= UNREAD_BYTES_MAX:
-            for other, asked in list(self._pending.items()):
-                if not asked.done():
+            for other, pending in list(self._pending.items()):
+                if not pending.done():
                     del self._pending[other]
-                    asked.cancel()
+                    pending.cancel()
 
     def pop_response(self) -> tuple[Source, FeedPage | None] | None:
         """Return the next response; None in its place if the source must restart from the beginning.
@@ -176,10 +176,10 @@ class LongPolls:
 
     def close(self) -> None:
         """Cancel all requests."""
-        asked, self._pending = self._pending, {}
+        pending, self._pending = self._pending, {}
         self._ready.clear()
         self._unread = 0
-        for future in asked.values():
+        for future in pending.values():
             future.cancel()
 
 

@@ -55,7 +55,7 @@ class PlainChannel:
     def unary_unary(
         self, path: str, request_serializer: Encode, response_deserializer: Decode, **_: Any
     ) -> Callable[..., Coroutine[Any, Any, Any]]:
-        async def ask(request: Any, timeout: float) -> Any:
+        async def send(request: Any, timeout: float) -> Any:
             stream = self._channel.request(path, Cardinality.UNARY_UNARY, bytes, bytes, timeout=timeout)
             with _as_grpc_errors(stream):
                 async with stream:
@@ -64,7 +64,7 @@ class PlainChannel:
                     reply = await stream.recv_message()
             return response_deserializer(reply or b"")
 
-        return ask
+        return send
 
     def stream_stream(
         self, path: str, request_serializer: Encode, response_deserializer: Decode, **_: Any

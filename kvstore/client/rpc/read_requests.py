@@ -327,16 +327,16 @@ class FeedRequest(RequestBatch):
         call.feed.CopyFrom(self.feed)
 
     def settle(self, reply: pb.Reply) -> None:
-        told = reply.feed
+        body = reply.feed
         feed: list[tuple[bytes, list[FeedRow]]]
         if self.route.is_leaderless:
             decode = decode_merged if self.route.info.merges else decode_siblings
-            records = decode_records(told.feed)
+            records = decode_records(body.feed)
             feed = [(position, [(key, decode(known)) for key, known in rows]) for position, rows in records]
         else:
-            changes = decode_changes(told.feed)
+            changes = decode_changes(body.feed)
             feed = [(position, [(change.key, change) for change in rows]) for position, rows in changes]
         if self.futures and not self.futures[0].done():
             self.futures[0].set_result(
-                FeedPage(feed, told.position, told.behind_ms / 1_000, reply.receipt.node, len(told.feed))
+                FeedPage(feed, body.position, body.behind_ms / 1_000, reply.receipt.node, len(body.feed))
             )

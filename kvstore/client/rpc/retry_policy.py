@@ -75,11 +75,11 @@ def retry_decision(
         return Fail(as_unknown_outcome(error, maybe_applied))
     wait_s = delay_s(error, attempts, node, rng)
     if isinstance(error, Overloaded):
-        hopeless = wait_s >= left_s
+        gives_up = wait_s >= left_s
     else:
         wait_s = min(wait_s, left_s / 2)  # a last attempt before the deadline is better than none
-        hopeless = left_s < (ATTEMPT_S_MIN if isinstance(error, QuorumUnreachable) else DELAY_S_FIRST)
-    return Fail(as_unknown_outcome(error, maybe_applied)) if hopeless else Retry(wait_s)
+        gives_up = left_s < (ATTEMPT_S_MIN if isinstance(error, QuorumUnreachable) else DELAY_S_FIRST)
+    return Fail(as_unknown_outcome(error, maybe_applied)) if gives_up else Retry(wait_s)
 
 
 def delay_s(error: KvError, attempts: int, node: str, rng: Random) -> float:

@@ -128,14 +128,14 @@ class Session:
         ]
         if info.mode != "leaderless":
             return found
-        asked = receipt.acknowledged
+        acknowledged = receipt.acknowledged
         for name, row in found:
             seen = state.keys.get(name)
             if seen is None or includes(row.context, seen.context):
                 continue
-            if asked + seen.copies <= info.replicas:
+            if acknowledged + seen.copies <= info.replicas:
                 raise NotReady(
-                    f"{asked} of {info.replicas} replicas do not have the writes yet that this session has seen"
+                    f"{acknowledged} of {info.replicas} replicas do not have the writes yet that this session has seen"
                 )
             del state.keys[name]  # one of them had it and has removed it since
         return found

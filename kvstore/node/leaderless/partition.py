@@ -185,8 +185,8 @@ class LeaderlessPartition(CausalPartition):
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         sloppy = self._is_sloppy(request)
-        asked = WriteRequested(handle, batch.client, commands, needed, deadline, sloppy, batch.atomic)
-        self._collected_writes.append((asked, len(request.commands)))
+        event = WriteRequested(handle, batch.client, commands, needed, deadline, sloppy, batch.atomic)
+        self._collected_writes.append((event, len(request.commands)))
 
     @property
     def has_proposed(self) -> bool:
