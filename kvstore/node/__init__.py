@@ -7,14 +7,13 @@ of its groups, with the state that it has applied. One rule connects messages an
     effects.py           events, messages of peers, effects      environment.py      carries out effects; failpoints
     node.py              the step of a node                      step_output.py      collects its effects
     requests.py          requests of clients, and answers        request_router.py   which replica or node answers
-    open_requests.py     admission, limits, deadlines            forwarding.py       requests for other nodes
+    open_requests.py     admission, limits, deadlines            usage.py            operations of each keyspace
     replicas.py          all replicas of the node                replica_factory.py  creates them from their rows
     replica_lifecycle.py opens and removes them, by the ring     write_gathering.py  when their writes are proposed
     causal_partition.py  leaderless, multileader: common part    pending_writes.py   messages that await the disk
     conflict_ledger.py   values that conflicts dropped           liveness.py         heartbeats, peers that are up
     readiness.py         keyspaces that can be served            status.py           status report
     config.py            configuration of a node                 config_schema.py    checks of its values
-    usage.py             operations of each keyspace
 
     leader/       partitions in leader mode, transactions
     leaderless/   partitions in leaderless mode, hints

@@ -36,7 +36,6 @@ from kvstore.node.effects import (
     TimePassed,
 )
 from kvstore.node.feeds.watchers import Feeds
-from kvstore.node.forwarding import HOPS_MAX, Forwarded, Forwards
 from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
@@ -50,7 +49,7 @@ from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
-from kvstore.node.request_router import route_request
+from kvstore.node.request_router import HOPS_MAX, Forwarded, Forwards, route_request
 from kvstore.node.requests import (
     Answer,
     Failure,

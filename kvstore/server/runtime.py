@@ -20,7 +20,6 @@ from kvstore.core.errors import NotReady, VersionSkew
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
-from kvstore.node.direct_reads import read_key
 from kvstore.node.effects import (
     Addressed,
     ClientRequest,
@@ -35,6 +34,7 @@ from kvstore.node.environment import Environment, execute_effects
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node
 from kvstore.node.readiness import can_serve
+from kvstore.node.request_router import read_key
 from kvstore.node.requests import Answer, Request
 from kvstore.node.storage.rollback import recover_if_older
 from kvstore.server.clock import Clock
@@ -261,7 +261,7 @@ class NodeRuntime:
                 self._scheduled = False
 
     def read_key(self, group: GroupId, key: bytes) -> bytes | None:
-        """Read a key without a request, on any thread (`node/direct_reads.py`). Waits for the end of a step."""
+        """Read a key without a request, on any thread (`node/request_router.py`). Waits for the end of a step."""
         if self._node_lock.locked() and get_ident() == self._thread:
             raise NotReady("a merge function reads during a step")
         with self._node_lock:

@@ -27,7 +27,6 @@ from kvstore.client.rpc.batching import BYTES_MAX, OPERATIONS_MAX, Batchers, InF
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.connection_pool import Bootstrap, ConnectionPool
 from kvstore.client.rpc.fork_support import never_finalize, register_fork_aware
-from kvstore.client.rpc.operation_ids import OperationIdAllocator
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
 from kvstore.client.rpc.request_timeouts import BLOCKED_LOOP_S, TIMEOUT_S_MIN, DeadlineTimer, TimeoutMonitor
 from kvstore.client.rpc.retry_policy import (
@@ -42,6 +41,7 @@ from kvstore.client.rpc.retry_policy import (
 )
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.transport import DirectNode, Transport, decode_error, with_address
+from kvstore.client.rpc.write_requests import OperationIdAllocator
 from kvstore.core.errors import (
     ClientClosed,
     Corruption,

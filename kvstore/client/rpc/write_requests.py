@@ -1,16 +1,20 @@
-"""Write requests: batches of this client's commands.
+"""Write requests: batches of this client's commands, and their operation ids.
 
 A batch keeps its commands in columns and assigns their operation numbers when it is closed. So the numbers of a batch
 are consecutive, whatever else the client writes, and the commands can nearly always be encoded as a PutBatch.
+
+An operation id is a random client id and such a number. Each batch also has the number below which all are answered.
 """
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterable, Sequence
 from itertools import repeat
-from typing import Final, Self, TypeVar
+from operator import attrgetter
+from os import urandom
+from typing import Final, Protocol, Self, TypeVar
 
 from kvstore.client.options import Acks, WriteMode
 from kvstore.client.records import Receipt, Record, Written
-from kvstore.client.rpc.operation_ids import OperationIdAllocator
 from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch, copy_error
 from kvstore.client.rpc.retry_policy import as_unknown_outcome
 from kvstore.client.rpc.routing import Route
@@ -36,10 +40,72 @@ from kvstore.core.errors import (
     SiblingsExceeded,
 )
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.placement.hashing import key_hash
 from kvstore.v1 import kv_pb2 as pb
+
+# ── operation ids ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class PendingOperation(Protocol):
+    """A request that waits for answers to writes; `first` is its smallest operation number."""
+
+    first: int
+
+    @property
+    def finished(self) -> bool: ...
+
+
+class OperationIdAllocator:
+    """Allocates operation ids. Client ids are unique: 63 random bits.
+
+    >>> names = OperationIdAllocator(ClientId(7))
+    >>> names.allocate(3), names.allocate(1)
+    (1, 4)
+    """
+
+    __slots__ = ("_unanswered", "client", "last")
+
+    def __init__(self, client: ClientId | None = None) -> None:
+        self.reset(client)
+
+    def reset(self, client: ClientId | None = None) -> None:
+        """Restart the numbers with this client id, by default with a new random one."""
+        self.client = ClientId(int.from_bytes(urandom(8)) >> 1) if client is None else client
+        self.last = 0
+        """The last allocated number."""
+        self._unanswered: deque[PendingOperation] = deque()
+
+    def allocate(self, count: int) -> int:
+        """Allocate `count` consecutive numbers and return the first."""
+        first = self.last + 1
+        self.last += count
+        return first
+
+    def add_pending(self, waiting: PendingOperation) -> None:
+        """Count the numbers from `waiting.first` on as unanswered until `waiting.finished`.
+
+        Must be called in the order of `first`.
+        """
+        assert not self._unanswered or self._unanswered[-1].first < waiting.first, (
+            "writes must be opened in order of their numbers"
+        )
+        self._unanswered.append(waiting)
+
+    def add_parts(self, parts: Iterable[PendingOperation]) -> None:
+        """Count the parts of a request that was split, which have its numbers."""
+        self._unanswered = deque(sorted([*self._unanswered, *parts], key=attrgetter("first")))
+
+    def answered_below(self) -> int:
+        """Return the smallest unanswered number. Smaller ones are never retried, so nodes can forget their results."""
+        waiting = self._unanswered
+        while waiting and waiting[0].finished:
+            waiting.popleft()
+        return waiting[0].first if waiting else self.last + 1
+
+
+# ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 T = TypeVar("T")
 _WRITTEN: Final = int(Status.WRITTEN)

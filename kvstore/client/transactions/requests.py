@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 class OpenOperation:
     """A transaction's operation number, in use until the transaction ends. Implements
-    `operation_ids.PendingOperation`.
+    `write_requests.PendingOperation`.
     """
 
     __slots__ = ("finished", "first")

@@ -2,5 +2,4 @@
 
 Start reading at `node_metrics.py`. It has the counters that the server updates, and reads all other values from the
 node at each scrape. `mode_metrics.py` adds the metrics of replicas in the other modes, transactions and conflicts.
-`loop_metrics.py` has counters and histograms that are cheap enough for every step and every call.
 """

@@ -1,17 +1,22 @@
-"""Metrics of a node: latency, traffic, errors and saturation; its disk, groups and peers."""
+"""Metrics of a node: latency, traffic, errors and saturation; its disk, groups and peers.
 
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+The hot path has counters and histograms of its own, without locks, because only the node's event loop updates them.
+Those of `prometheus_client` take a lock and several calls for each update.
+"""
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator, Sequence
+from itertools import accumulate
+from typing import TYPE_CHECKING, Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from kvstore.core.ids import Instant
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.status import conflicts_status, hints_status, recovers_from_older_disk, transactions_status
-from kvstore.server.metrics.loop_metrics import Count, Durations
 from kvstore.server.metrics.mode_metrics import (
     conflict_metrics,
     group_metrics,
@@ -23,6 +28,60 @@ from kvstore.server.metrics.mode_metrics import (
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node
+
+# ── counters of the event loop ────────────────────────────────────────────────────────────────────────────────────────
+
+BOUNDS_S: Final = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
+"""Upper bounds of the buckets of all histograms."""
+
+
+class Count(Collector):
+    """A counter without labels. Add to its `value`."""
+
+    def __init__(self, name: str, text: str, registry: CollectorRegistry) -> None:
+        self._name, self._text = name, text
+        self.value = 0
+        registry.register(self)
+
+    def collect(self) -> Iterator[Metric]:
+        yield CounterMetricFamily(self._name, self._text, value=self.value)
+
+
+class Buckets:
+    """One series of a histogram."""
+
+    __slots__ = ("counts", "sum_s")
+
+    def __init__(self) -> None:
+        self.counts = [0] * (len(BOUNDS_S) + 1)
+        self.sum_s = 0.0
+
+    def observe(self, seconds: float) -> None:
+        self.counts[bisect_left(BOUNDS_S, seconds)] += 1
+        self.sum_s += seconds
+
+
+class Durations(Collector):
+    """A histogram of seconds."""
+
+    def __init__(self, name: str, text: str, registry: CollectorRegistry, labels: Sequence[str] = ()) -> None:
+        self._name, self._text, self._labels = name, text, labels
+        self._series: dict[tuple[str, ...], Buckets] = {}
+        registry.register(self)
+
+    def labels(self, *values: str) -> Buckets:
+        """Return the series with these label values. It is created on first use."""
+        return self._series.get(values) or self._series.setdefault(values, Buckets())
+
+    def collect(self) -> Iterator[Metric]:
+        family = HistogramMetricFamily(self._name, self._text, labels=self._labels)
+        bounds = [*map(str, BOUNDS_S), "+Inf"]
+        for values, series in list(self._series.items()):
+            family.add_metric(values, list(zip(bounds, accumulate(series.counts), strict=True)), series.sum_s)
+        yield family
+
+
+# ── metrics of the node ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class Metrics:

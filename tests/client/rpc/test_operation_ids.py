@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.rpc.operation_ids import OperationIdAllocator
+from kvstore.client.rpc.write_requests import OperationIdAllocator
 from kvstore.core.ids import ClientId
 
 
