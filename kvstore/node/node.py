@@ -388,7 +388,7 @@ class Node:
         for peer in self.liveness.peers:
             out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now))
         self.open_requests.expire(out)
-        self.forwards.drop_closed()
+        self.forwards.expire(out)
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()
         self._update_capacity()
         if self.open_requests.clock_ahead_ms > self.config.limits.clock_ahead_ms_max:

@@ -75,6 +75,11 @@ HOPS_MAX = 3
 """Number of times that a request is forwarded; then its client gets an error that names the presumed leader."""
 RECENT_MAX = 1_024
 """Number of requests of each peer that are recognized if their frame arrives again."""
+FEED_WAIT_MS_MAX = 8_000
+FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
+"""How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
+around a restart, and a watch would get no events until its deadline.
+"""
 
 
 class Forwarded(NamedTuple):
@@ -84,6 +89,7 @@ class Forwarded(NamedTuple):
     to: NodeId
     request: Request
     hops: int
+    sent_at: Millis
 
 
 class Forwards:
@@ -113,7 +119,9 @@ class Forwards:
             )
             return
         self._number += 1
-        self._open[self._number] = Forwarded(handle, to, request, hops)
+        if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
+            request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
+        self._open[self._number] = Forwarded(handle, to, request, hops, out.now.monotonic)
         left = self._open_requests.remaining_ms(handle, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
@@ -132,9 +140,15 @@ class Forwards:
             handle = self._open.pop(number).handle
             out.reply(handle, Failure.of(OutcomeUnknown(f"the connection to {to} was lost before it answered")))
 
-    def drop_closed(self) -> None:
-        """Drop requests that have been answered in another way, as by their deadline."""
-        self._open = {number: one for number, one in self._open.items() if self._open_requests.is_open(one.handle)}
+    def expire(self, out: StepOutput) -> None:
+        """Drop requests that have been answered in another way, as by their deadline, and fail lost long polls."""
+        lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
+        for number, forwarded in list(self._open.items()):
+            if not self._open_requests.is_open(forwarded.handle):
+                del self._open[number]
+            elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
+                del self._open[number]
+                out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
 
     def new_handle(self) -> int:
         """Return a handle for an internal request. It is negative, and differs from those for requests of peers."""

@@ -13,6 +13,7 @@ from kvstore.node.requests import (
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
+    FeedRequest,
     Found,
     OutcomeFound,
     OutcomeRequest,
@@ -529,6 +530,19 @@ def test_a_forwarded_request_fails_if_its_node_restarts_before_it_counts_as_down
     cluster.start(leader)
     cluster.run(1_000)
     assert cluster.answers[handle].code == "OutcomeUnknown"
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_forwarded_long_poll_ends_within_twelve_seconds(cluster: SteppedCluster, is_lost: bool) -> None:
+    leader, group = cluster.leader_of(b"key"), cluster.group_of(b"key")
+    follower = next(name for name in cluster.names if name != leader)
+    position = cluster.answer(leader, FeedRequest(group)).position
+    handle = cluster.request(follower, FeedRequest(group, position, wait_ms=60_000), deadline_ms=65_000)
+    if is_lost:
+        cluster.inbox.clear()
+    cluster.run(12_000)
+    answer = cluster.answers[handle]
+    assert answer.retryable if is_lost else answer.position == position
 
 
 def test_a_forwarded_write_whose_frame_is_repeated_is_answered_once(cluster: SteppedCluster) -> None:
