@@ -5,4 +5,13 @@ only the history, so the same checkers serve the simulator, live clusters, and h
 (`chaos.readers`). A module of `chaos.models` holds the operations of a workload and their sequential model (the
 responses of one copy without faults). `chaos.workloads` sends them through the client, `chaos.nemesis` injects the
 faults.
+
+`runner`, `simulation`            a run on a real or simulated cluster; runs of seeds, with invariants
+`scenarios`, `schedules`          scripted faults, triggered by events or by time
+`netns`, `mixed_versions`         faults of packets; nodes of another revision
+`checkers`, `writers`             verdicts on histories; exports for other checkers
+`recording`, `recording_files`    the data of one run, and its file
+`reporting`                       reports of a recording, which use `availability` and `fault_intervals`
+`campaigns`, `shrinking`          many runs; a failing run, reduced
+`mutations`                       patches that break safety rules, to test the checks
 """

@@ -8,6 +8,7 @@
 `bank`                   every read of all accounts shows the same total
 `long_fork`              readers agree on the order of writes
 `set_and_counter`        sets and counters lose no acknowledged update
+`locks`                  grants of a lock do not overlap, and a resource accepts no write of an earlier holder
 
 Leaderless keys are checked by what each write's client had read (`chaos.models.causal_register`):
 

@@ -15,6 +15,7 @@ at every step       oracle.py                   the committed log of each group,
                     transaction_oracle.py       the same for transactions
                     invariants.py               Raft's invariants; state and responses compared with the oracle
                     read_invariants.py          change feeds and snapshot reads compared with the oracle
+                    spanning.py                 splits requests that span partitions, so that each part is checked
                     leaderless_invariants.py, multileader_invariants.py
                                                 invariants of these modes
                     leaderless_disk_state.py, multileader_disk_state.py

@@ -12,7 +12,7 @@ recent rows are also in memory, and removed ones are not read again. The first r
 
 Writes that this node refused because its clock was too far ahead (`ClockRefusals`) are lost only if no other node
 accepted them. The client sends such a write to another node, which nearly always accepts it; then this node's replica
-gets to know the operation. So refused values wait in memory until the client must have given up. If the replica still
+receives the operation. So refused values wait in memory until the client must have given up. If the replica still
 does not know the operation, they go to the conflict ledger. A crash loses them, but the client has got an error.
 """
 

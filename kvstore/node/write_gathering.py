@@ -15,7 +15,7 @@ from kvstore.node.step_output import StepOutput
 
 GATHER_COMMANDS = 128
 GATHER_MS = 3
-"""Longer than the commits of a few disks one after the other, and short compared with the latency between cities."""
+"""Longest delay: above the commits of a few disks one after the other, and far below the latency between cities."""
 
 
 class WriteGathering:
@@ -54,6 +54,6 @@ class WriteGathering:
         return end if self._gathering and end > now else None
 
     def remove(self, host: Host) -> None:
-        """Handle that a replica was closed."""
+        """Remove a replica that was closed."""
         self._gathering.pop(host.group, None)
         self._proposed = deque(each for each in self._proposed if each is not host)

@@ -117,7 +117,7 @@ class Disk:
     def _commit_parts(
         self, generation: int, file: int, parts: deque[Batch], ticket: int, then: Callable[[int, float], None]
     ) -> None:
-        """Where there is no room the parts wait for it, and so does whatever comes after them."""
+        """Commit the parts. On a full disk they wait for space, and so do all later writes."""
         if generation != self._generation:
             return
         self._lacking.discard(file)

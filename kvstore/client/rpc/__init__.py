@@ -1,1 +1,10 @@
-"""The client's engine: batches operations by partition, sends them to the right node, and retries."""
+"""The client's engine: batches operations by partition, sends them to the right node, and retries.
+
+batches       `request_batch`, `write_requests`, `read_requests`; `batching` fills them
+sending       `dispatcher`, `connection_pool`, `connection`
+decisions     `routing`, `retry_policy`, `request_timeouts`
+transports    `transport` (the interface), `grpc_transport`, `framed_transport`
+other calls   `bulk`, `scan`, `long_polls`, `admin_requests`, `direct_puts` (to an embedded node)
+sessions      `session_state`
+after a fork  `fork_support`, `pure_python_channel`
+"""

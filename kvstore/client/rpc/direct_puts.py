@@ -1,6 +1,6 @@
 """Puts to a node in this process, each for a thread of the application that waits for it.
 
-The first attempt goes to the node without a batch, a task or a message. If it fails in any way, the dispatcher goes on
+The first attempt goes to the node without a batch, a task or a message. If it fails, the dispatcher continues
 as after the failed attempt of a batch: with the same operation id, deadline and rules for retries.
 """
 
@@ -44,7 +44,7 @@ class DirectPut:
         self._started_at = 0.0
         self._result: Version | None = None
         self._batch: Future[Version | None] | None = None
-        """The result, if the dispatcher had to go on."""
+        """The result, if the first attempt failed."""
         self.done = Lock()
         self.done.acquire()
         dispatcher.direct_puts.add(self)
@@ -73,7 +73,7 @@ class DirectPut:
         self._finish()
 
     def _resume(self, error: KvError) -> None:
-        """Let the dispatcher go on after this error."""
+        """Let the dispatcher continue after this error."""
         dispatcher = self._dispatcher
         batch = Writes(self._route, self._group, self._deadline, self._mode, dispatcher.operation_ids, full=False)
         batch.resume([self._key], [self._value], self.first)
@@ -92,7 +92,7 @@ class DirectPut:
         self.done.release()
 
     def cancel(self) -> None:
-        """Wait no longer. The write may take effect."""
+        """Stop waiting. The write may still take effect."""
         if self._batch is not None:
             self._batch.cancel()
 

@@ -3,7 +3,7 @@
     level         answered by                           result
     linearizable  the leader, by its lease or a round   everything that was answered before the read was sent
     snapshot      the same                              everything that took effect up to a stamp
-    leader        a node that believes to be leader     the state that it has applied
+    leader        a node that considers itself leader   the state that it has applied
     follower      any replica that is fresh enough      the state that it has applied
 
 A leader may have to wait before it can answer: for the log's time, if a value has expired by its clock (see

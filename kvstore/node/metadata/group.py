@@ -5,7 +5,7 @@ for it.
 
 The *recovery floor* is the one fact that a node which lost its disk must keep after it has recovered: an index of group
 0. Replicas that group 0 created at or before it may have been on the lost disk, with votes and acknowledgements. They
-start as RECOVERING whenever the node gets to know them. Later ones are new to the node and vote at once.
+start as RECOVERING whenever the node learns of them. Later ones are new to the node and vote at once.
 """
 
 from collections.abc import Callable

@@ -34,9 +34,9 @@ the loss of a disk, but nothing is deleted that may be the last copy:
   of other replicas, such values would reappear. These records are put aside, as a group whose number has the top bit,
   until the replica has recovered. A multileader replica then applies the writes of that log that no other leader has.
 
-`accept` is the way out if so many disks are older copies that no replica can help the others: it accepts what is there
-for good. Use it for one node at a time, while those with newer logs run: that node votes for them, and the others
-recover. Two that were accepted together could elect one another, and contradict what a third one has committed.
+`accept` is for the case that so many disks are older copies that no replica can recover: it accepts a copy permanently.
+Use it for one node at a time, while those with newer logs run: that node votes for them, and the others recover. Two
+that were accepted together could elect one another, and contradict what a third one has committed.
 
 Limits:
 
@@ -96,7 +96,7 @@ from kvstore.storage.keys import PEER_DISKS, deletion_key, hard_state_key, log_k
 
 SAVE_INTERVAL_MS = 1_000
 _TERMS_SKIPPED = 1 << 32
-"""More than there can have been since the copy was made. It is unknown in which of them this node has voted."""
+"""More terms than can have passed since the copy was made. It is unknown in which of them this node has voted."""
 
 
 def is_rolled_back(history: DiskHistory, seen: DiskSeen) -> bool:
@@ -161,7 +161,7 @@ def _move_log(reader: Reader, batch: Batch, group: GroupId, to: GroupId) -> None
 
 
 def accept(engine: Engine) -> list[GroupId]:
-    """Accept the content of an older copy for good. Return its groups, whose replicas vote and serve at once.
+    """Accept the content of an older copy permanently. Return its groups, whose replicas vote and serve at once.
 
     Writes are lost that were only on this disk, and on others with older copies, after these copies were made. Raises
     Corruption or StorageFull.
