@@ -6,7 +6,7 @@ their replies) come first.
 
 from collections.abc import Callable
 from itertools import chain
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
@@ -18,28 +18,12 @@ from kvstore.node.effects import DiskSeen, Forward, ForwardReply, NodeHeartbeat,
 from kvstore.node.requests import (
     AdminRequest,
     AdminResult,
-    AdmitRequest,
-    ChangeHomeRequest,
-    ConflictsRequest,
-    CreateKeyspaceRequest,
-    DropKeyspaceRequest,
     FeedRequest,
-    ForgetRequest,
-    HandOverReport,
-    HandOverRequest,
     HistoryRequest,
-    HoldLevelRequest,
     OutcomeRequest,
     PageRequest,
     ReadRequest,
-    RepairRequest,
     Request,
-    RingRequest,
-    ScrubRequest,
-    StatusRequest,
-    TransferRequest,
-    UsageReport,
-    WhyNotGcRequest,
     WriteRequest,
 )
 from kvstore.replication.raft import messages as raft
@@ -47,24 +31,7 @@ from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire import leaderless_messages, multileader_messages
 from kvstore.wire.client_messages import decode_answer, decode_request, encode_call, put_reply
 
-_ADMIN: tuple[type[AdminRequest], ...] = (
-    CreateKeyspaceRequest,
-    DropKeyspaceRequest,
-    AdmitRequest,
-    ForgetRequest,
-    ChangeHomeRequest,
-    TransferRequest,
-    RepairRequest,
-    ScrubRequest,
-    WhyNotGcRequest,
-    ConflictsRequest,
-    StatusRequest,
-    RingRequest,
-    HoldLevelRequest,
-    HandOverRequest,
-    HandOverReport,
-    UsageReport,
-)
+_ADMIN: tuple[type[AdminRequest], ...] = get_args(AdminRequest)
 _DATA = (WriteRequest, ReadRequest, PageRequest, HistoryRequest, OutcomeRequest, FeedRequest)
 _UINT32_LIMIT = 1 << 32
 _new_tuple = tuple.__new__

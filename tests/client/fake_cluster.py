@@ -16,6 +16,7 @@ from kvstore.client.rpc.transport import Listener
 from kvstore.core.commands import Command, Condition, Kind, Result, StampRun, Status, decode_batch, encode
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
 from kvstore.placement.hashing import partition_of
+from kvstore.server.grpc_api.admin import CALLS
 from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 
@@ -385,6 +386,9 @@ class FakeTransport:
         if self.node is None or not self.node.up or self.listener is None:
             raise NotConnected(f"{self.address}: connection refused")
         return self.node
+
+    async def call_admin(self, request, timeout_s):
+        return await getattr(self, CALLS[request.DESCRIPTOR.name][0])(request, timeout_s)
 
     async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
         if (await self._admin()).paused:

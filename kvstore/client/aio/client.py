@@ -1,10 +1,11 @@
 """AsyncClient: the asyncio client of a cluster. `Client` runs it on a thread."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 import msgspec
+from google.protobuf.message import Message
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
@@ -21,13 +22,13 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
-from kvstore.client.rpc.admin_requests import fetch_ring, find_route, request_any_node
+from kvstore.client.rpc.admin_requests import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.transport import DirectNode, Transport
 from kvstore.client.url import Target, parse_url
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.placement.nodes import NodeInfo
-from kvstore.v1 import admin_pb2, ring_pb2
+from kvstore.v1 import admin_pb2
 
 T = TypeVar("T")
 
@@ -191,11 +192,7 @@ class AsyncClient(AsyncSpace[bytes]):
             request.history_versions = _check_count("history_versions", history_versions)
         if history_seconds is not None:
             request.history_seconds = _check_count("history_seconds", history_seconds)
-
-        async def send(transport: Transport, left_s: float) -> ring_pb2.RingKeyspace:
-            return await transport.create_keyspace(request, left_s)
-
-        made = await self._request(send, timeout, repeatable=if_absent)
+        made = await self._request(request, timeout, repeatable=if_absent)
         self._dispatcher.cluster_map.add_keyspace(made)
         return KeyspaceInfo.of(made)
 
@@ -224,13 +221,10 @@ class AsyncClient(AsyncSpace[bytes]):
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
         set.
         """
-
-        async def send(transport: Transport, left_s: float) -> None:
-            await transport.drop_keyspace(admin_pb2.DropKeyspaceRequest(name=name), left_s)
-
+        request = admin_pb2.DropKeyspaceRequest(name=name)
         dropped = self._dispatcher.cluster_map.id_of(name)
         try:
-            await self._request(send, timeout, repeatable=if_exists)
+            await self._request(request, timeout, repeatable=if_exists)
         except UnknownKeyspace:
             if not if_exists:
                 raise
@@ -249,11 +243,7 @@ class AsyncClient(AsyncSpace[bytes]):
         print(status.healthy)
         """
         request = admin_pb2.StatusRequest(whole_cluster=whole_cluster)
-
-        async def send(transport: Transport, left_s: float) -> admin_pb2.StatusReply:
-            return await transport.status(request, left_s)
-
-        reply = await self._request(send, timeout, repeatable=True)
+        reply = await self._request(request, timeout, repeatable=True)
         return ClusterStatus(tuple(msgspec.json.decode(node, type=dict[str, Any]) for node in reply.nodes_json))
 
     async def repair(
@@ -275,11 +265,7 @@ class AsyncClient(AsyncSpace[bytes]):
         request = admin_pb2.RepairRequest(keyspace=keyspace, check=check)
         if partition is not None:
             request.partition = _check_count("partition", partition)
-
-        async def send(transport: Transport, left_s: float) -> admin_pb2.RepairReply:
-            return await transport.repair(request, left_s)
-
-        reply = await self._request(send, timeout, repeatable=True)
+        reply = await self._request(request, timeout, repeatable=True)
         return [RepairResult.of(pair) for pair in reply.pairs]
 
     async def scrub(self, node: str = "", *, timeout: float | str = MAINTENANCE_TIMEOUT_S) -> list[ScrubResult]:
@@ -292,11 +278,7 @@ class AsyncClient(AsyncSpace[bytes]):
         its result says so. Raises InvalidRequest if the node does not exist.
         """
         request = admin_pb2.ScrubRequest(node=node)
-
-        async def send(transport: Transport, left_s: float) -> admin_pb2.ScrubReply:
-            return await transport.scrub(request, left_s)
-
-        reply = await self._request(send, timeout, repeatable=True)
+        reply = await self._request(request, timeout, repeatable=True)
         return [ScrubResult.of(each) for each in reply.nodes]
 
     async def nodes(self, *, timeout: float | str | None = None) -> list[NodeInfo]:
@@ -309,7 +291,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
         All partitions that share the Raft group move along, until its preferred leader takes over again.
         """
-        await self._transfer(admin_pb2.TransferLeaderRequest(group=group, to=to), timeout)
+        await self._request(admin_pb2.TransferLeaderRequest(group=group, to=to), timeout, repeatable=True)
 
     async def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
         """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
@@ -317,13 +299,8 @@ class AsyncClient(AsyncSpace[bytes]):
         `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Raises
         Unavailable if a replica is down, InvalidRequest if `to` leads no such group.
         """
-        await self._transfer(admin_pb2.TransferLeaderRequest(group=group, to=to, hand_over=True), timeout)
-
-    async def _transfer(self, request: admin_pb2.TransferLeaderRequest, timeout: float | str | None) -> None:
-        async def send(transport: Transport, left_s: float) -> None:
-            await transport.transfer_leader(request, left_s)
-
-        await self._request(send, timeout, repeatable=True)
+        request = admin_pb2.TransferLeaderRequest(group=group, to=to, hand_over=True)
+        await self._request(request, timeout, repeatable=True)
 
     async def forget_leader(self, name: str, *, timeout: float | str | None = None) -> None:
         """Remove an offline leader that will not return. The cluster then keeps no more changes for it.
@@ -331,11 +308,7 @@ class AsyncClient(AsyncSpace[bytes]):
         `name` is its name in `status()`. If it connects again, it is refused with instructions. Raises InvalidRequest
         if there is no offline leader of that name.
         """
-
-        async def send(transport: Transport, left_s: float) -> None:
-            await transport.forget_leader(admin_pb2.ForgetLeaderRequest(name=name), left_s)
-
-        await self._request(send, timeout, repeatable=False)
+        await self._request(admin_pb2.ForgetLeaderRequest(name=name), timeout, repeatable=False)
 
     async def hold_level(self, held: bool = True, *, timeout: float | str | None = None) -> list[str]:
         """Hold the format level of the cluster back, so that nodes can go back to an older version; or release it.
@@ -344,20 +317,14 @@ class AsyncClient(AsyncSpace[bytes]):
         the level.
         """
         request = admin_pb2.HoldLevelRequest(held=held)
-
-        async def send(transport: Transport, left_s: float) -> admin_pb2.HoldLevelReply:
-            return await transport.hold_level(request, left_s)
-
-        return list((await self._request(send, timeout, repeatable=True)).silent)
+        return list((await self._request(request, timeout, repeatable=True)).silent)
 
     def _use_direct_node(self, node: DirectNode) -> None:
         """Read and write single keys through this node where possible."""
         self._dispatcher.direct_node = node
 
-    async def _request(
-        self, send: Callable[[Transport, float], Awaitable[T]], timeout: float | str | None, *, repeatable: bool
-    ) -> T:
-        return await request_any_node(self._dispatcher, send, self._deadline(timeout), repeatable=repeatable)
+    async def _request(self, request: Message, timeout: float | str | None, *, repeatable: bool) -> Any:
+        return await call_admin(self._dispatcher, request, self._deadline(timeout), repeatable=repeatable)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._target}{' (closed)' if self._dispatcher.closed else ''}>"

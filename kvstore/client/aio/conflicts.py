@@ -11,8 +11,7 @@ from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
 from kvstore.client.records import Written, expiry_time
 from kvstore.client.results import LostCount, LostValue, LostValues, LostVersion, time_of_stamp
-from kvstore.client.rpc.admin_requests import request_any_node
-from kvstore.client.rpc.transport import Transport
+from kvstore.client.rpc.admin_requests import call_admin
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
 from kvstore.core.ids import OperationId
 from kvstore.v1 import admin_pb2 as pb
@@ -66,11 +65,7 @@ class AsyncConflicts(View[V]):
         did not respond.
         """
         request = pb.CountConflictsRequest(keyspace=self._keyspace, prefix=self._prefix + encode_key_part(prefix))
-
-        async def send(transport: Transport, left_s: float) -> pb.CountConflictsReply:
-            return await transport.count_conflicts(request, left_s)
-
-        reply = await request_any_node(self._dispatcher, send, self._deadline(timeout), repeatable=True)
+        reply = await call_admin(self._dispatcher, request, self._deadline(timeout), repeatable=True)
         return LostCount(dict(sorted(reply.reasons.items())), tuple(reply.silent))
 
     async def list(
@@ -115,10 +110,8 @@ class AsyncConflicts(View[V]):
         )
 
     async def _fetch_page(self, request: pb.ListConflictsRequest, deadline: float) -> pb.ListConflictsReply:
-        async def send(transport: Transport, left_s: float) -> pb.ListConflictsReply:
-            return await transport.list_conflicts(request, left_s)
-
-        return await request_any_node(self._dispatcher, send, deadline, repeatable=True)
+        page: pb.ListConflictsReply = await call_admin(self._dispatcher, request, deadline, repeatable=True)
+        return page
 
     def _to_lost_value(self, value: pb.LostValue) -> LostValue[V]:
         return LostValue(

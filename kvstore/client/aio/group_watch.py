@@ -29,14 +29,13 @@ from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.events import Event, EventKind
 from kvstore.client.options import Options
 from kvstore.client.records import Record
-from kvstore.client.rpc.admin_requests import request_any_node
+from kvstore.client.rpc.admin_requests import call_admin
 from kvstore.client.rpc.long_polls import LongPolls
-from kvstore.client.rpc.transport import Transport
 from kvstore.core.change_feed import Cursor, Source
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, PreconditionFailed
 from kvstore.core.ids import GroupId
 from kvstore.core.versions import Version
-from kvstore.v1 import admin_pb2, ring_pb2
+from kvstore.v1 import admin_pb2
 
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
@@ -237,13 +236,9 @@ class AsyncGroupWatch(AsyncWatch[V]):
         from kvstore.client.aio.space import AsyncSpace
 
         request = admin_pb2.CreateKeyspaceRequest(name=KEYSPACE, mode="leader", partitions=1, if_absent=True)
-
-        async def send(transport: Transport, left_s: float) -> ring_pb2.RingKeyspace:
-            return await transport.create_keyspace(request, left_s)
-
         if KEYSPACE not in self._dispatcher.cluster_map.names:
             self._dispatcher.cluster_map.add_keyspace(
-                await request_any_node(self._dispatcher, send, self._deadline(None), repeatable=True)
+                await call_admin(self._dispatcher, request, self._deadline(None), repeatable=True)
             )
         return AsyncSpace(self._dispatcher, KEYSPACE, prefix.encode(), codecs.raw, Options())
 

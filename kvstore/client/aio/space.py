@@ -29,13 +29,12 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record
 from kvstore.client.results import WhyNotGc
-from kvstore.client.rpc.admin_requests import request_any_node
+from kvstore.client.rpc.admin_requests import call_admin
 from kvstore.client.rpc.bulk import Bulk, Ended, WriteColumns, in_slices
 from kvstore.client.rpc.read_requests import PageRow, Row
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, Scan
 from kvstore.client.rpc.session_state import Session
-from kvstore.client.rpc.transport import Transport
 from kvstore.core.commands import Kind, Stored
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError
 from kvstore.core.ranges import range_after
@@ -541,11 +540,7 @@ class AsyncSpace(
         Raises WrongMode if the keyspace is not leaderless.
         """
         request = admin_pb2.WhyNotGcRequest(keyspace=self._keyspace, key=self._stored_key(key))
-
-        async def send(transport: Transport, left_s: float) -> admin_pb2.WhyNotGcReply:
-            return await transport.why_not_gc(request, left_s)
-
-        return WhyNotGc.of(await request_any_node(self._dispatcher, send, self._deadline(timeout), repeatable=True))
+        return WhyNotGc.of(await call_admin(self._dispatcher, request, self._deadline(timeout), repeatable=True))
 
     async def outcome(
         self, operation: OperationReference, *, key: Key | None = None, timeout: float | str | None = None

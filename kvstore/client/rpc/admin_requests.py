@@ -2,7 +2,9 @@
 
 from asyncio import sleep
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+
+from google.protobuf.message import Message
 
 from kvstore.client.rpc.connection import State
 from kvstore.client.rpc.dispatcher import RequestDispatcher
@@ -16,7 +18,14 @@ POLL_INTERVAL_S: Final = 0.005
 """Interval in seconds at which a connection in progress is checked."""
 
 
-async def request_any_node(
+async def call_admin(dispatcher: RequestDispatcher, request: Message, deadline: float, *, repeatable: bool) -> Any:
+    """Make a call of admin.proto at any node, as `_request_any_node` does, and return its reply."""
+    return await _request_any_node(
+        dispatcher, lambda transport, left_s: transport.call_admin(request, left_s), deadline, repeatable=repeatable
+    )
+
+
+async def _request_any_node(
     dispatcher: RequestDispatcher,
     request: Callable[[Transport, float], Awaitable[T]],
     deadline: float,
@@ -71,7 +80,7 @@ async def fetch_ring(dispatcher: RequestDispatcher, deadline: float, *, latest: 
     async def get_ring(transport: Transport, left_s: float) -> None:
         dispatcher.update_ring(await transport.get_ring(left_s, latest=latest), is_latest=latest)
 
-    await request_any_node(dispatcher, get_ring, deadline, repeatable=True)
+    await _request_any_node(dispatcher, get_ring, deadline, repeatable=True)
 
 
 async def find_route(dispatcher: RequestDispatcher, keyspace: str, deadline: float) -> Route:

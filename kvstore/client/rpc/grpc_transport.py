@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 import grpc
 import grpc.aio
-from google.protobuf.message import DecodeError
+from google.protobuf.message import DecodeError, Message
 
 from kvstore.client.rpc.fork_support import core_is_unusable, without_fork_handlers
 from kvstore.client.rpc.transport import Listener, decode_error
@@ -151,46 +151,12 @@ class GrpcTransport:
 
     async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
         request = admin_pb2.GetRingRequest(latest=latest, compact=True)
-        return await self._call(self._admin.GetRing(request, timeout=timeout_s))
+        ring: ring_pb2.Ring = await self.call_admin(request, timeout_s)
+        return ring
 
-    async def create_keyspace(
-        self, request: admin_pb2.CreateKeyspaceRequest, timeout_s: float
-    ) -> ring_pb2.RingKeyspace:
-        return await self._call(self._admin.CreateKeyspace(request, timeout=timeout_s))
-
-    async def drop_keyspace(self, request: admin_pb2.DropKeyspaceRequest, timeout_s: float) -> None:
-        await self._call(self._admin.DropKeyspace(request, timeout=timeout_s))
-
-    async def status(self, request: admin_pb2.StatusRequest, timeout_s: float) -> admin_pb2.StatusReply:
-        return await self._call(self._admin.Status(request, timeout=timeout_s))
-
-    async def repair(self, request: admin_pb2.RepairRequest, timeout_s: float) -> admin_pb2.RepairReply:
-        return await self._call(self._admin.Repair(request, timeout=timeout_s))
-
-    async def scrub(self, request: admin_pb2.ScrubRequest, timeout_s: float) -> admin_pb2.ScrubReply:
-        return await self._call(self._admin.Scrub(request, timeout=timeout_s))
-
-    async def why_not_gc(self, request: admin_pb2.WhyNotGcRequest, timeout_s: float) -> admin_pb2.WhyNotGcReply:
-        return await self._call(self._admin.WhyNotGc(request, timeout=timeout_s))
-
-    async def list_conflicts(
-        self, request: admin_pb2.ListConflictsRequest, timeout_s: float
-    ) -> admin_pb2.ListConflictsReply:
-        return await self._call(self._admin.ListConflicts(request, timeout=timeout_s))
-
-    async def count_conflicts(
-        self, request: admin_pb2.CountConflictsRequest, timeout_s: float
-    ) -> admin_pb2.CountConflictsReply:
-        return await self._call(self._admin.CountConflicts(request, timeout=timeout_s))
-
-    async def forget_leader(self, request: admin_pb2.ForgetLeaderRequest, timeout_s: float) -> None:
-        await self._call(self._admin.ForgetLeader(request, timeout=timeout_s))
-
-    async def hold_level(self, request: admin_pb2.HoldLevelRequest, timeout_s: float) -> admin_pb2.HoldLevelReply:
-        return await self._call(self._admin.HoldLevel(request, timeout=timeout_s))
-
-    async def transfer_leader(self, request: admin_pb2.TransferLeaderRequest, timeout_s: float) -> None:
-        await self._call(self._admin.TransferLeader(request, timeout=timeout_s))
+    async def call_admin(self, request: Message, timeout_s: float) -> Any:
+        method = getattr(self._admin, request.DESCRIPTOR.name.removesuffix("Request"))
+        return await self._call(method(request, timeout=timeout_s))
 
     async def _call(self, call: Awaitable[T]) -> T:
         try:

@@ -20,11 +20,12 @@ from collections.abc import Callable
 from typing import Any, Protocol
 
 import msgspec
+from google.protobuf.message import Message
 
 from kvstore.core.errors import KvError, error_from_wire
 from kvstore.core.ids import GroupId
-from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.v1 import ring_pb2
 
 
 class Listener(Protocol):
@@ -67,35 +68,10 @@ class Transport(Protocol):
         """Return the node's ring. With `latest` the node first catches up with the leader of the metadata group."""
         ...
 
-    async def create_keyspace(
-        self, request: admin_pb2.CreateKeyspaceRequest, timeout_s: float
-    ) -> ring_pb2.RingKeyspace: ...
+    async def call_admin(self, request: Message, timeout_s: float) -> Any:
+        """Make the call of admin.proto that takes this request, and return its reply.
 
-    async def drop_keyspace(self, request: admin_pb2.DropKeyspaceRequest, timeout_s: float) -> None: ...
-
-    async def status(self, request: admin_pb2.StatusRequest, timeout_s: float) -> admin_pb2.StatusReply: ...
-
-    async def repair(self, request: admin_pb2.RepairRequest, timeout_s: float) -> admin_pb2.RepairReply: ...
-
-    async def scrub(self, request: admin_pb2.ScrubRequest, timeout_s: float) -> admin_pb2.ScrubReply: ...
-
-    async def why_not_gc(self, request: admin_pb2.WhyNotGcRequest, timeout_s: float) -> admin_pb2.WhyNotGcReply: ...
-
-    async def list_conflicts(
-        self, request: admin_pb2.ListConflictsRequest, timeout_s: float
-    ) -> admin_pb2.ListConflictsReply: ...
-
-    async def count_conflicts(
-        self, request: admin_pb2.CountConflictsRequest, timeout_s: float
-    ) -> admin_pb2.CountConflictsReply: ...
-
-    async def forget_leader(self, request: admin_pb2.ForgetLeaderRequest, timeout_s: float) -> None: ...
-
-    async def hold_level(self, request: admin_pb2.HoldLevelRequest, timeout_s: float) -> admin_pb2.HoldLevelReply: ...
-
-    async def transfer_leader(self, request: admin_pb2.TransferLeaderRequest, timeout_s: float) -> None:
-        """Move the leadership of a partition. Like the other admin calls, this raises a KvError: the node's own,
-        NotConnected or DeadlineExceeded.
+        Raises a KvError: the node's own, NotConnected or DeadlineExceeded.
         """
         ...
 

@@ -6,11 +6,14 @@ the same process.
 
 import asyncio
 import contextlib
+import re
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, NotReady, Unavailable
 from kvstore.core.group_entries import GROUPS_LEVEL
@@ -47,13 +50,25 @@ PROPAGATION_MS_MAX = 3_000
 """Milliseconds to wait until all running nodes have the ring with a created or dropped keyspace."""
 STATUS_MS_MAX = 1_500
 """Milliseconds for other nodes to report their status."""
+SERVICE = pb.DESCRIPTOR.services_by_name["Admin"]
+CALLS = {
+    call.input_type.name: (re.sub(r"\B(?=[A-Z])", "_", call.name).lower(), GetMessageClass(call.output_type))
+    for call in SERVICE.methods
+}
+"""By the name of its request: the method of `AdminApi` that executes a call, and the type of its reply."""
 
 
 class AdminApi:
-    """Implements the calls of proto/kvstore/v1/admin.proto. Every method raises KvError."""
+    """Implements the calls of proto/kvstore/v1/admin.proto: `WhyNotGc` is `why_not_gc`. Every method raises KvError."""
 
     def __init__(self, host: NodeHandle) -> None:
         self._host = host
+
+    async def call(self, request: Message, deadline_ms: int) -> Any:
+        """Execute the call that takes this request. A method that returns None has an empty reply."""
+        name, reply_type = CALLS[request.DESCRIPTOR.name]
+        reply = await getattr(self, name)(request, deadline_ms)
+        return reply_type() if reply is None else reply
 
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
@@ -230,38 +245,8 @@ class InProcessAdmin(ABC):
         ...
 
     async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
-        request = pb.GetRingRequest(latest=latest, compact=True)
-        return await self._run_admin(lambda node, left_ms: node.get_ring(request, left_ms), timeout_s)
+        ring: ring_pb2.Ring = await self.call_admin(pb.GetRingRequest(latest=latest, compact=True), timeout_s)
+        return ring
 
-    async def create_keyspace(self, request: pb.CreateKeyspaceRequest, timeout_s: float) -> ring_pb2.RingKeyspace:
-        return await self._run_admin(lambda node, left_ms: node.create_keyspace(request, left_ms), timeout_s)
-
-    async def drop_keyspace(self, request: pb.DropKeyspaceRequest, timeout_s: float) -> None:
-        await self._run_admin(lambda node, left_ms: node.drop_keyspace(request, left_ms), timeout_s)
-
-    async def status(self, request: pb.StatusRequest, timeout_s: float) -> pb.StatusReply:
-        return await self._run_admin(lambda node, left_ms: node.status(request, left_ms), timeout_s)
-
-    async def repair(self, request: pb.RepairRequest, timeout_s: float) -> pb.RepairReply:
-        return await self._run_admin(lambda node, left_ms: node.repair(request, left_ms), timeout_s)
-
-    async def scrub(self, request: pb.ScrubRequest, timeout_s: float) -> pb.ScrubReply:
-        return await self._run_admin(lambda node, left_ms: node.scrub(request, left_ms), timeout_s)
-
-    async def why_not_gc(self, request: pb.WhyNotGcRequest, timeout_s: float) -> pb.WhyNotGcReply:
-        return await self._run_admin(lambda node, left_ms: node.why_not_gc(request, left_ms), timeout_s)
-
-    async def list_conflicts(self, request: pb.ListConflictsRequest, timeout_s: float) -> pb.ListConflictsReply:
-        return await self._run_admin(lambda node, left_ms: node.list_conflicts(request, left_ms), timeout_s)
-
-    async def count_conflicts(self, request: pb.CountConflictsRequest, timeout_s: float) -> pb.CountConflictsReply:
-        return await self._run_admin(lambda node, left_ms: node.count_conflicts(request, left_ms), timeout_s)
-
-    async def forget_leader(self, request: pb.ForgetLeaderRequest, timeout_s: float) -> None:
-        await self._run_admin(lambda node, left_ms: node.forget_leader(request, left_ms), timeout_s)
-
-    async def hold_level(self, request: pb.HoldLevelRequest, timeout_s: float) -> pb.HoldLevelReply:
-        return await self._run_admin(lambda node, left_ms: node.hold_level(request, left_ms), timeout_s)
-
-    async def transfer_leader(self, request: pb.TransferLeaderRequest, timeout_s: float) -> None:
-        await self._run_admin(lambda node, left_ms: node.transfer_leader(request, left_ms), timeout_s)
+    async def call_admin(self, request: Message, timeout_s: float) -> Any:
+        return await self._run_admin(lambda node, left_ms: node.call(request, left_ms), timeout_s)

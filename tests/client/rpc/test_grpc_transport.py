@@ -194,7 +194,7 @@ async def test_a_request_without_a_connection_fails_definitely() -> None:
     transport, received = GrpcTransport(f"127.0.0.1:{unused_port()}"), RecordingListener()
     transport.open(pb.SessionHello(), received)
     with pytest.raises(NotConnected) as caught:
-        await transport.create_keyspace(admin_pb2.CreateKeyspaceRequest(name="carts"), 30.0)
+        await transport.call_admin(admin_pb2.CreateKeyspaceRequest(name="carts"), 30.0)
     assert not caught.value.maybe_applied
     await transport.close()
 
@@ -207,8 +207,8 @@ async def test_closing_a_transport_cancels_no_caller() -> None:
         transport.open(pb.SessionHello(), received)
         await received.replies.get()
         servicer.node.paused = True
-        asking = asyncio.create_task(transport.status(admin_pb2.StatusRequest(), 60.0))
-        other = asyncio.create_task(transport.status(admin_pb2.StatusRequest(), 60.0))
+        asking = asyncio.create_task(transport.call_admin(admin_pb2.StatusRequest(), 60.0))
+        other = asyncio.create_task(transport.call_admin(admin_pb2.StatusRequest(), 60.0))
         await servicer.requested.wait()
         other.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -294,4 +294,4 @@ def test_a_failed_connection_is_described_without_grpc_terms(details: str, reaso
 async def test_a_status_of_a_dead_node_is_not_connected() -> None:
     transport = GrpcTransport("127.0.0.1:1")
     with pytest.raises(NotConnected):
-        await transport.status(admin_pb2.StatusRequest(), 1)
+        await transport.call_admin(admin_pb2.StatusRequest(), 1)
