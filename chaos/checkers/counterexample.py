@@ -23,9 +23,9 @@ def find_counterexample(
 ) -> Counterexample:
     """Return the counterexample of an invalid history.
 
-    works: a number of returns that some order is known to satisfy; doomed_at: the first return known to be impossible,
-    if any. Where the steps run out, a prefix counts as linearizable. The operation named may then be a later one than
-    necessary, but it is still proven that there is no order up to its return.
+    works: a number of returns that some order is known to satisfy; impossible_at: the first return known to be
+    impossible, if any. Where the steps run out, a prefix counts as linearizable. The operation named may then be a
+    later one than necessary, but it is still proven that there is no order up to its return.
     """
     fails = len(timeline.moments) if impossible_at is None else impossible_at + 1
     works = min(works, fails - 1)

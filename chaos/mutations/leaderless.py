@@ -17,7 +17,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless import range_reads, replica, writes
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.messages import Record, Store
-from kvstore.replication.leaderless.reads import Read, Reads
+from kvstore.replication.leaderless.reads import QuorumReads, Read
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.storage import entry_log
 
@@ -53,7 +53,7 @@ def _whole_context(after: Versions, dot: Dot) -> Context:
 
 
 def _skip_repair(
-    self: Reads, replica: LeaderlessReplica, now: Any, read: Read, ours: Any, missing: Any, out: Effects
+    self: QuorumReads, replica: LeaderlessReplica, now: Any, read: Read, ours: Any, missing: Any, out: Effects
 ) -> None:
     self.finish(read, out)
 
@@ -136,12 +136,12 @@ RULES = (
     Leaderless(
         "reads-ask-r",
         "A read waits for as many replicas as its quorum requires.",
-        wrap_with(Reads, "on_read_requested", _read_one_replica),
+        wrap_with(QuorumReads, "on_read_requested", _read_one_replica),
     ),
     Leaderless(
         "read-repair",
         "Before a read returns, the replicas that it read store every version that it found.",
-        replace_with(Reads, "_repair", _skip_repair),
+        replace_with(QuorumReads, "_repair", _skip_repair),
     ),
     Leaderless(
         "strict-is-strict",

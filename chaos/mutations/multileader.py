@@ -13,7 +13,7 @@ from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits
-from kvstore.replication.multileader.reads import Reads
+from kvstore.replication.multileader.reads import LocalReads
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.state_transfer import StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
@@ -60,7 +60,7 @@ def _send_before_fsync(end_step: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _reply_before_fsync(self: Reads, handle: int, answer: Answer, keys: list[bytes], out: Effects) -> None:
+def _reply_before_fsync(self: LocalReads, handle: int, answer: Answer, keys: list[bytes], out: Effects) -> None:
     out.replies.append((handle, answer))
 
 
@@ -97,7 +97,7 @@ RULES = (
     _multileader_rule(
         "shown-is-on-disk",
         "A read returns only values that are on disk.",
-        replace_with(Reads, "answer", _reply_before_fsync),
+        replace_with(LocalReads, "answer", _reply_before_fsync),
     ),
     _multileader_rule(
         "own-writes-stay",

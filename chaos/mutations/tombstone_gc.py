@@ -8,7 +8,7 @@ import msgspec
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.replication.leaderless.messages import Voted
-from kvstore.replication.leaderless.reads import Reads
+from kvstore.replication.leaderless.reads import QuorumReads
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
 from kvstore.replication.leaderless.write_acks import ReplicatedRecords
@@ -63,6 +63,6 @@ RULES = (
     _leaderless_rule(
         "answers-do-not-outlast-rounds",
         "A read discards responses from before a round of collection.",
-        replace_with(Reads, "drop_responses", do_nothing),
+        replace_with(QuorumReads, "drop_responses", do_nothing),
     ),
 )

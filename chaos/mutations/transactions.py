@@ -48,7 +48,7 @@ def _decide_before_anchor(on_share: Callable[..., list[LogRequest]]) -> Callable
     return broken
 
 
-def _ask_anchor_early(begin: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
+def _decide_before_prepared(begin: Callable[..., list[LogRequest]]) -> Callable[..., list[LogRequest]]:
     def broken(self: Coordinator) -> list[LogRequest]:
         requests = begin(self)
         self._waiting_for.clear()
@@ -131,7 +131,7 @@ RULES = (
     _rule(
         "prepared-before-decided",
         "The anchor is asked to commit after all other participants are prepared.",
-        wrap_with(Coordinator, "begin", _ask_anchor_early),
+        wrap_with(Coordinator, "begin", _decide_before_prepared),
     ),
     _rule(
         "inquiries-decide",

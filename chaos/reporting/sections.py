@@ -101,7 +101,7 @@ def violation(found: Violation) -> Markup:
     )
     return section(
         f"Why: {violation_title(found.check)}",
-        element("p", " ".join(found.sentences), class_="told"),
+        element("p", " ".join(found.sentences), class_="explanation"),
         element("ul", *(element("li", shorten(step, _FINDING_LENGTH)) for step in found.steps), class_="steps")
         if found.steps
         else None,

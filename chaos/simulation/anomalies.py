@@ -46,7 +46,7 @@ TIMEOUT_SECONDS: Final = 600
 RETRY_INTERVAL_S: Final = 0.05
 
 
-class Result(NamedTuple):
+class AnomalyResult(NamedTuple):
     """Result of one run of a scenario."""
 
     scenario: str
@@ -205,7 +205,7 @@ class AnomalyRun:
         may_lock = step.op != "scan" and (step.op != "read" or self.runner.level == "serializable")
         return 200 if self.runner.locks and may_lock else None
 
-    async def finish(self, db: AsyncSpace[bytes]) -> Result:
+    async def finish(self, db: AsyncSpace[bytes]) -> AnomalyResult:
         """Look up unknown outcomes and the final values, after the last fault, and return the result."""
         for transaction in self.transactions.values():
             while transaction.happened is None:
@@ -218,7 +218,7 @@ class AnomalyRun:
             self.results.final[key] = number_of(await db.get(self.prefix + key, timeout=30))
         committed = self.results.committed
         happened = self.scenario.anomaly_when.happened(self.results)
-        return Result(self.scenario.id, happened, committed >= self.scenario.must_commit, bool(committed))
+        return AnomalyResult(self.scenario.id, happened, committed >= self.scenario.must_commit, bool(committed))
 
 
 def number_of(value: bytes | None) -> Number:
@@ -270,15 +270,15 @@ class AnomalyRunner(Traffic):
             left -= event.node == leader and event.name in ("entry appended", "response sent")
             return left <= 0
 
-        def strike(event: StepEvent) -> None:
+        def inject(event: StepEvent) -> None:
             self.cluster.inject(Crash((event.node,), torn=False, in_step=True))
             later = self._rng.choice((1, 50, 500)) * MILLI
             self.cluster.scheduler.after(later, self.cluster.inject, Restart((event.node,)))
 
-        self._events.subscribe_once(fits, strike)
+        self._events.subscribe_once(fits, inject)
 
 
-def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks: bool) -> list[Result]:
+def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks: bool) -> list[AnomalyResult]:
     """Run all scenarios with the configuration of a seed. Raises Violation if an invariant is broken."""
     rng = Random(f"{seed}/scenarios")
     config = draw_transaction_config(seed)
@@ -307,7 +307,7 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
         cluster.inject(Heal())
         _expect(runner, lambda: runner.is_over, "some transactions never end")
         world.run_for(4 * SECOND)  # delayed requests arrive or expire
-        results: list[Result] = []
+        results: list[AnomalyResult] = []
         runner.start(_finish(runner, results))
         _expect(runner, lambda: runner.is_over, "the outcomes of transactions cannot be looked up")
         return results
@@ -315,7 +315,7 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
         world.close()
 
 
-async def _finish(runner: AnomalyRunner, results: list[Result]) -> None:
+async def _finish(runner: AnomalyRunner, results: list[AnomalyResult]) -> None:
     db = runner.admin.keyspace(KEYSPACE)
     results += [await run.finish(db) for run in runner.finished_runs]
 

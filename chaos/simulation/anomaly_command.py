@@ -15,7 +15,7 @@ from typing import NamedTuple
 import click
 
 from chaos.models.scenarios import Scenario, load
-from chaos.simulation.anomalies import Result, run_scenarios
+from chaos.simulation.anomalies import AnomalyResult, run_scenarios
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.oracle import Violation
 from chaos.simulation.process_pool import map_in_processes
@@ -42,7 +42,7 @@ class AnomalyRunConfig(NamedTuple):
     runs: int
 
 
-def run_guarded(config: AnomalyRunConfig, scenarios: list[Scenario]) -> list[Result] | str:
+def run_guarded(config: AnomalyRunConfig, scenarios: list[Scenario]) -> list[AnomalyResult] | str:
     """Run all scenarios with one seed. Return the results, or the message of a violation."""
     with forbid_nondeterminism():
         try:
@@ -63,7 +63,9 @@ def configs_of(modes: list[TransactionStyle], runs: int, first: int) -> list[Ano
     return [AnomalyRunConfig(mode, first + number, size) for mode in modes for number, size in enumerate(sizes)]
 
 
-def run_all(configs: list[AnomalyRunConfig], scenarios: list[Scenario], processes: int) -> Iterator[list[Result] | str]:
+def run_all(
+    configs: list[AnomalyRunConfig], scenarios: list[Scenario], processes: int
+) -> Iterator[list[AnomalyResult] | str]:
     """Yield the results of each configuration, in order."""
     return map_in_processes(partial(run_guarded, scenarios=scenarios), configs, processes)
 
@@ -107,7 +109,7 @@ class Tally:
         self._any_committed: Counter[tuple[str, TransactionStyle]] = Counter()
         self._prevented_anomalies: list[str] = []
 
-    def add(self, config: AnomalyRunConfig, results: list[Result]) -> None:
+    def add(self, config: AnomalyRunConfig, results: list[AnomalyResult]) -> None:
         for name, happened, is_whole, is_alive in results:
             self._happened[name, config.mode] += happened
             self._all_committed[name, config.mode] += is_whole

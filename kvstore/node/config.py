@@ -170,7 +170,7 @@ class StorageConfig(Section):
     journal_bytes: Annotated[int, Meta(ge=0, le=GIB)] = 16 * MIB
     """Size of the journal, where log entries and hard states are written first; 0: they go directly to the data file.
 
-    The disk space is allocated at once and for good. Its rows are copied to the data file in the background, half a
+    The disk space is allocated at once and permanently. Its rows are copied to the data file in the background, half a
     megabyte at a time. When it is full, writes wait for one commit of the data file and it begins again: less often
     with a larger journal. A start after a crash reads it again, which takes 0.3 s for 16 MiB of small entries.
     """

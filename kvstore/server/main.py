@@ -32,7 +32,7 @@ from kvstore.server.merge_functions import admit
 from kvstore.server.offline_sync.service import SyncService
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
-from kvstore.server.sessions.session import Session, SessionStream
+from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
@@ -238,10 +238,10 @@ class Listeners:
         except OSError as error:
             raise _port_error("framed.port", f"port {framed.port} of {host}", error) from error
 
-    def _open_session(self, stream: SessionStream) -> Session:
+    def _open_session(self, stream: SessionStream) -> ServerSession:
         if self.fault_injector is not None:
             return self.fault_injector.client_interceptor.open_session(self._runtime, stream, self.framed)
-        return Session(self._runtime, stream, self.framed)
+        return ServerSession(self._runtime, stream, self.framed)
 
     async def drain(self, seconds: float = DRAIN_S_MAX) -> None:
         """Refuse new calls and wait for running ones, at most `seconds`. Session streams stay open until `close`."""

@@ -93,12 +93,12 @@ class OfflineMachine(Machine):
                 is_answered = True
                 then()
 
-        def ask() -> None:
+        def send() -> None:
             if not is_answered:
                 choose().request(self.cluster.new_handle(), request, REQUEST_TIMEOUT_MS, on_answer)
-                self.cluster.scheduler.after(REQUEST_TIMEOUT_MS * MILLI, ask)
+                self.cluster.scheduler.after(REQUEST_TIMEOUT_MS * MILLI, send)
 
-        ask()
+        send()
 
     def _begin(self, keyspace: str) -> None:
         self.keyspace = keyspace

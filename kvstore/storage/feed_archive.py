@@ -97,7 +97,7 @@ class FeedArchive:
             batch.delete_range(*table_range(ARCHIVE, partition))
             self._headers[partition] = None
 
-    def forget(self, partition: GroupId) -> None:
+    def drop_cached(self, partition: GroupId) -> None:
         """Free the memory for a partition that has left the group, and whose archive was discarded."""
         if self._headers.get(partition) is None:
             self._headers.pop(partition, None)

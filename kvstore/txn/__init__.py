@@ -15,8 +15,8 @@ sends the requests, and `core/transaction_messages.py` defines the bytes.
 
 Crashes do not block a commit. Each participant is a replicated log, and so is the anchor, whose log entry is the
 decision. A participant that has been prepared for a second without a decision queries the anchor, and the query itself
-decides: a transaction that the anchor does not know is aborted for good. So progress needs a majority of the anchor's
-replicas and nothing else.
+decides: a transaction that the anchor does not know is aborted permanently. So progress needs a majority of the
+anchor's replicas and nothing else.
 
 Commits are strictly serializable. From the moment when the last participant is prepared until the decision, no other
 transaction can change what the transaction has read, nor read or write what it writes. It takes effect at that moment.

@@ -29,7 +29,7 @@ FIRST_STEPS: Final = (
 _CONNECTING_MAX: Final = 3
 """Number of endpoints that are tried at the same time until the ring is known."""
 _REFUSED_WAIT_S: Final = 5.0
-"""Seconds before an endpoint is tried again that refused the client for good, for example one of another cluster."""
+"""Seconds before an endpoint is tried again that refused the client permanently, for example one of another cluster."""
 
 
 class ConnectionPool:

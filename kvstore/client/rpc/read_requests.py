@@ -196,7 +196,7 @@ class MultiGetRequest(ReadRequest):
         part.keys = [self.keys[position] for position in positions]
         return part
 
-    def _give_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
+    def _split_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
         def fail(_: Self, error: KvError) -> None:
             raise error
 

@@ -247,10 +247,10 @@ class KeysBatch(RequestBatch):
         for part, some in parts:
             part.size, part.first_sent = self.size * len(some) // len(self.keys), self.first_sent
             part.maybe_applied, part.failed_attempts = self.maybe_applied, self.failed_attempts
-        self._give_futures(parts)
+        self._split_futures(parts)
         return [part for part, _ in parts]
 
-    def _give_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
+    def _split_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
         """Give each part the futures of its operations."""
         for part, positions in parts:
             part.futures = [self.futures[position] for position in positions]

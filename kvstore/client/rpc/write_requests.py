@@ -417,7 +417,7 @@ class BulkWriteRequest(WriteRequest):
         part._take_writes(self, positions)
         return part
 
-    def _give_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
+    def _split_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
         self._join_futures(parts, BulkWriteRequest.errors)
 
     def _outcomes(self, answers: list[Result] | StampRun) -> Sequence[Version | KvError | None]:

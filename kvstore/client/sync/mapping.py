@@ -74,13 +74,13 @@ class SpaceMapping(MutableMapping[Key, V]):
 
     def clear(self) -> None:
         """Delete every key, a thousand at a time."""
-        doomed: list[bytes] = []
+        keys: list[bytes] = []
         for key in self:
-            doomed.append(key)
-            if len(doomed) == CLEAR_KEYS:
-                self._delete_all(doomed)
-                doomed = []
-        self._delete_all(doomed)
+            keys.append(key)
+            if len(keys) == CLEAR_KEYS:
+                self._delete_all(keys)
+                keys = []
+        self._delete_all(keys)
 
     def _delete_all(self, keys: list[bytes]) -> None:
         with self._space.batch() as batch:

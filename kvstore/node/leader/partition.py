@@ -299,7 +299,7 @@ class LeaderPartition(LeaderPartitionReads):
         """Answer all open requests, because the partition was dropped or has left its group."""
         self._is_dropped = True
         self.fail_waiting(out, error)
-        self.carrier.forget(out, self, error)
+        self.carrier.fail_requests_of(out, self, error)
 
     # ── damage ───────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -583,7 +583,7 @@ class PartitionGroup(RaftGroup):
         self._proposed.clear()
         self._awaiting_all_replicas.clear()
 
-    def forget(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+    def fail_requests_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the requests of a dropped partition that are in log entries or wait for a confirmation."""
         for partitions in (self.writing, self.reading, self.blocked, self.active):
             partitions.pop(partition.group, None)

@@ -300,8 +300,8 @@ class SharedGroup(PartitionGroup):
             self.resume_blocked()
         return can_continue
 
-    def forget(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
-        super().forget(out, partition, error)
+    def fail_requests_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+        super().fail_requests_of(out, partition, error)
         for joint in [*self._joints, *self._blocked_joints]:
             if _concerns(joint, partition):
                 partition.fail(out, [joint.handle], error)
@@ -332,7 +332,7 @@ class SharedGroup(PartitionGroup):
         super().on_slice_done(out)
         for partition, row in (self.shared_state.pop_removable() if self.shared_state is not None else {}).items():
             self._remove(out.batch, partition, row)
-            self.archive.forget(partition)
+            self.archive.drop_cached(partition)
 
     def _remove(self, batch: Batch, partition: GroupId, row: PartitionRow) -> None:
         """Delete a partition's row, data and archive."""

@@ -4,7 +4,7 @@
 
     PrepareRequest     validate a share; write it in a single partition or at the anchor, elsewhere lock its keys
     Decision           write or discard the prepared share, and unlock its keys
-    DecisionQuery      answer with the anchor's decision; a transaction without one is aborted for good
+    DecisionQuery      answer with the anchor's decision; a transaction without one is aborted permanently
     DecisionForgotten  delete decisions that every participant has
 
 The result of a transaction is recorded like that of any write (`client_table.py`): (status, stamp, own stamp). So a

@@ -116,7 +116,7 @@ class Read:
         return False
 
 
-class Reads:
+class QuorumReads:
     """All reads that one coordinator has in progress."""
 
     def __init__(self) -> None:

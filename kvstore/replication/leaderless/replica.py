@@ -41,7 +41,7 @@ from kvstore.replication.leaderless.messages import (
     Voted,
 )
 from kvstore.replication.leaderless.range_reads import Pages, ReplicaRebuild, other_replicas_needed
-from kvstore.replication.leaderless.reads import Reads
+from kvstore.replication.leaderless.reads import QuorumReads
 from kvstore.replication.leaderless.record_store import LOG_TERM, StepLog, Table, merge_versions, new_writes_in
 from kvstore.replication.leaderless.settings import LeaderlessSettings
 from kvstore.replication.leaderless.staleness import SiblingCounter
@@ -100,7 +100,7 @@ class LeaderlessReplica:
         self.down: set[NodeId] = set()
         """Replicas and fallback nodes that are unreachable."""
         self.hints = Hints(settings.hints_max)
-        self.write_replicator, self.reads, self.pages = WriteReplicator(), Reads(), Pages()
+        self.write_replicator, self.reads, self.pages = WriteReplicator(), QuorumReads(), Pages()
         self.rebuild: ReplicaRebuild | None = None
         if recovering and self.peers:
             self.rebuild = ReplicaRebuild(other_replicas_needed(len(replicas), settings.write_quorum))

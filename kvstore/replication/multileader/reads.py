@@ -10,7 +10,7 @@ from kvstore.core.ids import Index
 from kvstore.replication.multileader.effects import Answer, Effects
 
 
-class Reads:
+class LocalReads:
     """Changes that are not on disk yet, and results that wait for them."""
 
     def __init__(self) -> None:

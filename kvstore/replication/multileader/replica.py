@@ -33,7 +33,7 @@ from kvstore.replication.multileader.messages import (
     TreeFetched,
     Truncated,
 )
-from kvstore.replication.multileader.reads import Reads
+from kvstore.replication.multileader.reads import LocalReads
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.multileader.state_transfer import (
     COMMITS_PER_STEP,
@@ -88,7 +88,7 @@ class MultileaderReplica:
         self.down: set[NodeId] = set()
         self.set_offline_leaders(offline_relations or {})
         self.causal_buffer, self._applies_left = CausalBuffer(settings.inbox_bytes_max), COMMITS_PER_STEP
-        self.writes, self.reads, self.row_repair = Writes(), Reads(), RowRepair()
+        self.writes, self.reads, self.row_repair = Writes(), LocalReads(), RowRepair()
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
         """Whether the state is not causally consistent, so that no client is served."""
         self.state_transfer = StateTransfer() if self.is_recovering else None

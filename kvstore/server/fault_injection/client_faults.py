@@ -19,7 +19,7 @@ from kvstore.core.errors import KvError
 from kvstore.server.fault_injection.message_faults import DelayQueue, MessageFaultModel
 from kvstore.server.grpc_api.errors import Context, Handler
 from kvstore.server.runtime import NodeRuntime
-from kvstore.server.sessions.session import FramedOffers, Session, SessionStream
+from kvstore.server.sessions.session import FramedOffers, ServerSession, SessionStream
 from kvstore.v1 import kv_pb2, testing_pb2
 from kvstore.v1 import kv_pb2 as pb
 
@@ -28,7 +28,7 @@ from kvstore.v1 import kv_pb2 as pb
 BROKEN = "testing: the connection broke"
 
 
-class FaultySession(Session):
+class FaultySession(ServerSession):
     """A session with a fault model for each direction."""
 
     def __init__(
@@ -144,7 +144,7 @@ class ClientFaultInterceptor(grpc.aio.ServerInterceptor):
         model.conditions = self._conditions
         return model
 
-    def open_session(self, runtime: NodeRuntime, stream: SessionStream, offers: FramedOffers) -> Session:
+    def open_session(self, runtime: NodeRuntime, stream: SessionStream, offers: FramedOffers) -> ServerSession:
         """Return a session whose messages have these faults, on every transport."""
         models = self._new_fault_model(), self._new_fault_model()
         self._fault_models.update(models)

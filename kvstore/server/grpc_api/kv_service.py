@@ -50,7 +50,7 @@ from kvstore.server.grpc_api.scan import Scan
 from kvstore.server.grpc_api.transact import TransactCall
 from kvstore.server.grpc_api.watch import Access, WatchCall
 from kvstore.server.runtime import NodeRuntime
-from kvstore.server.sessions.session import Session, SessionStream
+from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
 from kvstore.wire.client_messages import encode_failure, encode_receipt
@@ -70,7 +70,7 @@ class GrpcSessionStream:
         self._is_closed = False
         self._broken = ""
 
-    async def run(self, session: Session) -> None:
+    async def run(self, session: ServerSession) -> None:
         """Serve until the session or the stream ends."""
         writer = asyncio.ensure_future(self._write(session))
         reader = asyncio.ensure_future(self._read(session))
@@ -87,7 +87,7 @@ class GrpcSessionStream:
         if self._broken:
             await self._context.abort(grpc.StatusCode.UNAVAILABLE, self._broken)
 
-    async def _read(self, session: Session) -> None:
+    async def _read(self, session: ServerSession) -> None:
         while (request := await self._context.read()) is not grpc.aio.EOF:
             session.receive(request)
             while not session.is_reading:
@@ -106,7 +106,7 @@ class GrpcSessionStream:
         self._message = message
         self._has_work.set()
 
-    async def _write(self, session: Session) -> None:
+    async def _write(self, session: ServerSession) -> None:
         while self._message is not None or not self._is_closed:
             if self._message is None:
                 self._has_work.clear()
@@ -141,7 +141,7 @@ _PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)
 class KvService(kv_pb2_grpc.KvServicer):
     """Implements proto/kvstore/v1/kv.proto."""
 
-    def __init__(self, runtime: NodeRuntime, open_session: Callable[[SessionStream], Session]) -> None:
+    def __init__(self, runtime: NodeRuntime, open_session: Callable[[SessionStream], ServerSession]) -> None:
         self._runtime, self._open_session = runtime, open_session
         self._client = secrets.randbits(62) | 1
         self._sequence = 0

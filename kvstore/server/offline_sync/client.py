@@ -253,7 +253,7 @@ class HomeClusterClient:
         self._update_tasks()
 
     async def close(self) -> None:
-        """End all streams for good."""
+        """End all streams permanently."""
         self._runtime.unwatch_ring(self._update_tasks)
         await self.go_offline()
 

@@ -10,7 +10,7 @@ import socket
 from typing import Final, cast
 
 from kvstore.core.errors import KvError
-from kvstore.server.sessions.session import Session
+from kvstore.server.sessions.session import ServerSession
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
 
@@ -32,7 +32,7 @@ class FramedEndpoint:
         self.connections: set[FramedConnection] = set()
         self._grpc_port = 0
         self._servers: list[asyncio.Server] = []
-        self._sessions: dict[bytes, Session] = {}
+        self._sessions: dict[bytes, ServerSession] = {}
 
     async def open(self, host: str, port: int, grpc_port: int) -> None:
         """Listen on the addresses of the host; with port 0, on a port of the kernel's choice. Raises OSError if no
@@ -55,7 +55,7 @@ class FramedEndpoint:
         if not self._servers:
             raise errors[0]
 
-    def offer(self, session: Session) -> pb.FramedOffer | None:
+    def offer(self, session: ServerSession) -> pb.FramedOffer | None:
         """See `kvstore.server.sessions.session.FramedOffers`."""
         if not self.port:
             return None
@@ -63,7 +63,7 @@ class FramedEndpoint:
         self._sessions[ticket] = session
         return pb.FramedOffer(port=self.port, greeting=self.greeting, ticket=ticket, grpc_port=self._grpc_port)
 
-    def withdraw(self, ticket: bytes) -> Session | None:
+    def withdraw(self, ticket: bytes) -> ServerSession | None:
         """Make a ticket invalid. Return its session, if it was valid."""
         return self._sessions.pop(ticket, None)
 
@@ -85,7 +85,7 @@ class FramedConnection(asyncio.Protocol):
     def __init__(self, endpoint: FramedEndpoint) -> None:
         self._endpoint = endpoint
         self._reader = SessionFrameReader(pb.SessionRequest, MESSAGE_BYTES_MAX)
-        self._session: Session | None = None
+        self._session: ServerSession | None = None
         self._is_blocked = False
         self._is_closed = False
 

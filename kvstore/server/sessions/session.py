@@ -52,8 +52,8 @@ KEYSPACES_PER_INTERVAL = 100
 
 
 class SessionStream(Protocol):
-    """A connection that carries the messages of a session. It passes requests to `Session.receive` while the session
-    `is_reading`, and calls `Session.flush` when it becomes writable.
+    """A connection that carries the messages of a session. It passes requests to `ServerSession.receive` while the
+    session `is_reading`, and calls `ServerSession.flush` when it becomes writable.
     """
 
     @property
@@ -77,7 +77,7 @@ class SessionStream(Protocol):
 class FramedOffers(Protocol):
     """The framed endpoint, as a session uses it."""
 
-    def offer(self, session: "Session") -> pb.FramedOffer | None:
+    def offer(self, session: "ServerSession") -> pb.FramedOffer | None:
         """Return an offer with a ticket for the session; None if the endpoint is not open."""
         ...
 
@@ -86,7 +86,7 @@ class FramedOffers(Protocol):
         ...
 
 
-class Session:
+class ServerSession:
     """Submits the calls of a client to the node, and queues the replies until its stream can take them."""
 
     def __init__(self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers) -> None:
