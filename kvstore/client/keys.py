@@ -75,6 +75,12 @@ def write_condition_of(
     return WriteCondition(*_condition_of(route, key, if_absent, if_version), ttl_ms=ttl_ms)
 
 
+def delete_condition_of(route: Route, key: bytes, if_version: Token | None, context: Token | None) -> WriteCondition:
+    """Do the same for a delete. A context that covers nothing is sent, too: without one, a node deletes all it has."""
+    terms = write_condition_of(route, key, False, if_version, context)
+    return WriteCondition(context=NOTHING_SEEN) if context is not None and not terms.context else terms
+
+
 def _condition_of(route: Route, key: bytes, if_absent: bool, if_version: Token | None) -> tuple[int, int]:
     if if_version is None:
         return (Condition.ABSENT if if_absent else Condition.NONE), 0

@@ -286,3 +286,18 @@ def test_a_replaced_leader_of_the_metadata_does_not_deny_a_keyspace() -> None:
         with pytest.raises(KvError) as raised:
             cut_off.get("a")
         assert not isinstance(raised.value, UnknownKeyspace), "the majority may have created it"
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.parametrize("how", ["delete", "erase", "batch"])
+def test_a_delete_with_the_context_of_an_empty_read_keeps_a_later_value(mode: str, how: str) -> None:
+    with SimCluster(nodes=1, seed=1, mode=mode) as cluster:
+        db = cluster.client()
+        nothing = db.read("cart")
+        db.put("cart", b"milk")
+        if how == "batch":
+            with db.batch() as batch:
+                batch.delete("cart", context=nothing)
+        else:
+            getattr(db, how)("cart", context=nothing)
+        assert db.get("cart") == b"milk"

@@ -5,7 +5,7 @@ from types import TracebackType
 from typing import NamedTuple, Self, TypeVar
 
 from kvstore.client.aio.view import View, check_size, combined_error
-from kvstore.client.keys import Key, Token, WriteCondition, write_condition_of
+from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, write_condition_of
 from kvstore.client.options import Options, Ttl, ttl_ms_of
 from kvstore.client.rpc.bulk import Bulk, Ended, Write, WriteColumns, check_atomic_size, in_slices
 from kvstore.client.rpc.routing import Route
@@ -135,11 +135,14 @@ class AsyncBatch(View[V]):
                     self.versions[item.original_key] = None
                     continue
                 write = item.write
-                terms = write_condition_of(
-                    route, write.key, item.if_absent, item.if_version, item.context, write.ttl_ms
-                )
                 if known is not None:
                     terms = WriteCondition(context=encode_context(known.context))
+                elif write.kind == Kind.DELETE:
+                    terms = delete_condition_of(route, write.key, item.if_version, item.context)
+                else:
+                    terms = write_condition_of(
+                        route, write.key, item.if_absent, item.if_version, item.context, write.ttl_ms
+                    )
                 items.append(item)
                 writes.append(Write(write.kind, write.key, write.value, *terms))
         if writes:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import TypeVar, overload
 
 from kvstore.client.aio.view import View, time_limit_of
-from kvstore.client.keys import Key, Token, WriteCondition, context_of, write_condition_of
+from kvstore.client.keys import Key, Token, WriteCondition, context_of, delete_condition_of, write_condition_of
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -162,7 +162,7 @@ class AsyncKeys(View[V]):
             options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
         if batcher is None or not batcher.route.is_valid:
             batcher = await self._write_batcher(deadline, options)
-        terms = write_condition_of(batcher.route, data, False, if_version, context)
+        terms = delete_condition_of(batcher.route, data, if_version, context)
         if batcher.route.is_leaderless and context is None:
             try:
                 known, _ = await self._read_siblings(data, deadline)
@@ -277,7 +277,7 @@ class AsyncKeys(View[V]):
         data = self._stored_key(key)
         deadline = self._deadline(timeout)
         route = await self._route(deadline)
-        terms = write_condition_of(route, data, False, if_version, context)
+        terms = delete_condition_of(route, data, if_version, context)
         if route.is_leaderless and context is None:
             options.write_mode(route.info)
             known, receipt = await self._read_siblings(data, deadline)
