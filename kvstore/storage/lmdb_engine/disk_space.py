@@ -67,9 +67,11 @@ class DiskSpace:
         """Allocate space for live pages of this size and the reserve, or as much as the disk has. Return the size of
         the live pages for which there is space. Does not raise.
         """
-        missing = size_bytes + self.reserve_bytes - self.file_bytes
-        if missing > 0:
+        while (missing := size_bytes + self.reserve_bytes - self.file_bytes) > 0:  # the reserve may grow meanwhile
+            before = self.file_bytes
             self._extend(max(missing, min(_STEP_BYTES_MAX, self.file_bytes // 4)))
+            if self.file_bytes <= before:
+                break
         return self.file_bytes - self.reserve_bytes
 
     def allocate_ahead(self, used_bytes: int) -> None:
