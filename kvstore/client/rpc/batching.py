@@ -8,7 +8,7 @@ Adding an operation costs a hash, a future and four list entries; all other cost
 
 from asyncio import AbstractEventLoop, Future
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -50,7 +50,7 @@ class Batcher:
     def __init__(self, dispatcher: "RequestDispatcher", route: Route, full: bool, may_span: bool) -> None:
         self._dispatcher, self._create_future = dispatcher, dispatcher.loop.create_future
         self.route, self._shift = route, route.shift
-        self._groups: Sequence[GroupId] = route.targets if may_span else route.groups
+        self._groups = route.targets_for(may_span)
         self._full, self._may_span = full, may_span
         self._open_batches: dict[GroupId, Any] = {}
 

@@ -159,8 +159,7 @@ class Bulk:
         return ended
 
     def _target_of(self, key: bytes, may_span: bool) -> GroupId:
-        route = self._route
-        return (route.targets if may_span else route.groups)[route.partition_of(key)]
+        return self._route.targets_for(may_span)[self._route.partition_of(key)]
 
     async def _split_into_calls(self, writes: WriteColumns, atomic: bool, may_span: bool) -> AsyncIterator[list[int]]:
         """Yield the positions of the writes for each call, sorted by partition. A call has one target and a bounded
@@ -173,7 +172,7 @@ class Bulk:
         if atomic or (len(route.groups) == 1 and is_small):
             yield list(range(len(keys)))
             return
-        targets = route.targets if may_span else route.groups
+        targets = route.targets_for(may_span)
         filling: defaultdict[GroupId, list[int]] = defaultdict(list)
         partitions: list[int] = []
         if is_small:  # no call can become too large
@@ -228,7 +227,7 @@ class Bulk:
         """Return the rows of the keys, in order. Raises the first error."""
         rows: list[Row | None] = [None] * len(keys)
         may_span = reads_may_span(self._route, mode)
-        targets = self._route.targets if may_span else self._route.groups
+        targets = self._route.targets_for(may_span)
         by_target: defaultdict[GroupId, list[int]] = defaultdict(list)
         async for positions in in_slices(self._dispatcher, range(len(keys)), self._deadline):
             partitions = self._route.partitions_of([keys[position] for position in positions])

@@ -164,11 +164,10 @@ class Reads(ReadRequest):
         if len(self.keys) < 2:
             return ()
         middle = len(self.keys) // 2
-        first, second = (Reads(self.route, self.group, self.deadline, self.mode, self.full) for _ in range(2))
+        halves = list(range(middle)), list(range(middle, len(self.keys)))
+        first, second = (self._part(self.group, positions) for positions in halves)
+        self._split_futures([(first, halves[0]), (second, halves[1])])
         first.may_span = second.may_span = self.may_span
-        first.keys, second.keys = self.keys[:middle], self.keys[middle:]
-        first.futures, second.futures = self.futures[:middle], self.futures[middle:]
-        first.deadlines, second.deadlines = self.deadlines[:middle], self.deadlines[middle:]
         first.removed_count, first.size = self.removed_count, self.size // 2
         second.size = self.size - first.size
         return first, second

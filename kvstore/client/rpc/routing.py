@@ -8,7 +8,7 @@ A cluster may have thousands of keyspaces. Those that come in the compact form (
 first use, and a delta costs time only for the keyspaces in it.
 """
 
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -38,7 +38,7 @@ class Route:
     """Maps the keys of one keyspace to groups. Valid until the keyspace is dropped."""
 
     __slots__ = (
-        "_has_estimate", "_together", "groups", "info", "is_leaderless", "is_valid", "shift", "targets", "timeline",
+        "_has_estimate", "_targets", "_together", "groups", "info", "is_leaderless", "is_valid", "shift", "timeline",
         "value_bytes",
     )  # fmt: skip
 
@@ -47,7 +47,7 @@ class Route:
         self.is_leaderless = self.info.is_leaderless
         """Whether replies contain siblings and contexts (`core.causality`), and any replica accepts requests."""
         self.groups = _numbers_of(keyspace)
-        self.targets = list(self.groups)
+        self._targets = list(self.groups)
         """For each partition, the one that is named by calls which may span partitions. Changed in place."""
         self._together = self.groups
         self.shift = HASH_BITS + 1 - len(self.groups).bit_length()
@@ -81,7 +81,11 @@ class Route:
 
     def let_calls_span(self, is_allowed: bool) -> None:
         """Let new calls span the partitions of a Raft group, or give each partition its own."""
-        self.targets[:] = self._together if is_allowed else self.groups
+        self._targets[:] = self._together if is_allowed else self.groups
+
+    def targets_for(self, may_span: bool) -> Sequence[GroupId]:
+        """Return for each partition the one that its calls name. The result follows `let_calls_span`."""
+        return self._targets if may_span else self.groups
 
     def group_of(self, key: bytes) -> GroupId:
         return self.groups[key_hash(key) >> self.shift]
