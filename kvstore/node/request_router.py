@@ -226,12 +226,10 @@ def route_request(node: "Node", out: StepOutput, handle: int, request: Request, 
                     out, handle, request, node.open_requests.deadline_of(handle)
                 )
         case ScrubRequest():
-            if not node.identity.founded:
-                raise NotReady("the node has not been founded yet")
+            _check_founded(node)
             node.scrubber.request_pass(handle)
         case RingRequest(epoch=epoch) if epoch == LEADERS_EPOCH:
-            if not node.identity.founded:
-                raise NotReady("the node has not been founded yet")
+            _check_founded(node)
             node.groups.touch(METADATA_GROUP)
             node.groups.metadata_group.read_epoch(out, handle)
         case RingRequest(epoch=epoch):
@@ -244,6 +242,11 @@ def route_request(node: "Node", out: StepOutput, handle: int, request: Request, 
             out.reply(handle, AdminResult(msgspec.json.encode(node_status(node, out.now))))
         case _:
             _change(node, out, handle, request, forwarded)
+
+
+def _check_founded(node: "Node") -> None:
+    if not node.identity.founded:
+        raise NotReady("the node has not been founded yet")
 
 
 def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:

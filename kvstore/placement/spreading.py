@@ -69,6 +69,10 @@ class Trial(msgspec.Struct, frozen=True, array_like=True):
     def goes_back(self) -> bool:
         return len(self.groups) == 1
 
+    def going_back(self) -> "Trial":
+        """Return the trial that brings the keyspace back to its first group."""
+        return Trial(self.keyspace, self.groups[:1], self.throughput)
+
 
 class Move(NamedTuple):
     """A hand-over that a trial needs."""
@@ -143,7 +147,7 @@ class SpreadPolicy:
         if keyspace is None:
             return None
         if not trial.goes_back and now - self._trial_since > TRIAL_MS_MAX:
-            return Trial(trial.keyspace, trial.groups[:1], trial.throughput)
+            return trial.going_back()
         if moves := plan_moves([each.carrier for each in keyspace.partitions], trial.groups):
             self._moved_at = now
             return Move(keyspace.partitions[moves[0][0]], moves[0][1])
@@ -154,7 +158,7 @@ class SpreadPolicy:
         if throughput is None:
             return trial
         has_fallen = throughput < THROUGHPUT_SHARE_MIN * trial.throughput
-        return Trial(trial.keyspace, trial.groups[:1], trial.throughput) if has_fallen else None
+        return trial.going_back() if has_fallen else None
 
     def _rest(self, now: Millis, keyspace: KeyspaceId) -> None:
         end, length = self._rests.get(keyspace, (0, REST_MS_FIRST // 2))

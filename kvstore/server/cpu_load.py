@@ -27,9 +27,8 @@ class _Seconds(NamedTuple):
 def _idle_seconds() -> float:
     names = {f"cpu{number}" for number in os.sched_getaffinity(0)}
     lines = (line.split(maxsplit=6) for line in STAT.read_text().splitlines())
-    return sum(int(words[4]) + int(words[5]) for words in lines if words and words[0] in names) / os.sysconf(
-        "SC_CLK_TCK"
-    )
+    ticks = sum(int(words[4]) + int(words[5]) for words in lines if words and words[0] in names)
+    return ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _container() -> tuple[float, float]:

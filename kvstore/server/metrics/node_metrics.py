@@ -171,6 +171,25 @@ class NodeCollector(Collector):
         yield _gauge("kvstore_format_level_newest", "The newest format level that this node reads.", level.newest)
         yield _gauge("kvstore_format_level_held", "1 if the format level is held back here.", int(level.held))
         yield _gauge("kvstore_disk_batches_open", "Batches that are not yet durable.", node.batches_open)
+        yield from self._peers()
+        yield from self._hints()
+        scrub = node.scrubber.status
+        yield _gauge("kvstore_scrub_running", "1 while a scrub is running.", int(scrub.running))
+        scrubbed = CounterMetricFamily("kvstore_scrub_rows", "Rows read by scrubs, by result.", labels=["result"])
+        scrubbed.add_metric(["sound"], scrub.rows - scrub.damaged)
+        scrubbed.add_metric(["damaged"], scrub.damaged)
+        yield scrubbed
+        yield from conflict_metrics(conflicts_status(node))
+        yield from transaction_metrics(transactions_status(node))
+        yield from self._groups()
+        yield from group_metrics(node.groups)
+        yield from leaderless_metrics(node.groups.leaderless_partitions())
+        yield from hedging_metrics(node.groups.hedging.counts)
+        yield from multileader_metrics(node.groups.multileader_partitions())
+        yield from self._merges()
+
+    def _peers(self) -> Iterator[Metric]:
+        node = self._node
         peers = GaugeMetricFamily("kvstore_peer_up", "1 if heartbeats of the peer arrive.", labels=["peer"])
         for name, peer in node.liveness.peers.items():
             peers.add_metric([name], int(peer.up))
@@ -192,21 +211,6 @@ class NodeCollector(Collector):
         for name in node.liveness.peers:
             refused.add_metric([name], int(name in node.refused_peers))
         yield refused
-        yield from self._hints()
-        scrub = node.scrubber.status
-        yield _gauge("kvstore_scrub_running", "1 while a scrub is running.", int(scrub.running))
-        scrubbed = CounterMetricFamily("kvstore_scrub_rows", "Rows read by scrubs, by result.", labels=["result"])
-        scrubbed.add_metric(["sound"], scrub.rows - scrub.damaged)
-        scrubbed.add_metric(["damaged"], scrub.damaged)
-        yield scrubbed
-        yield from conflict_metrics(conflicts_status(node))
-        yield from transaction_metrics(transactions_status(node))
-        yield from self._groups()
-        yield from group_metrics(node.groups)
-        yield from leaderless_metrics(node.groups.leaderless_partitions())
-        yield from hedging_metrics(node.groups.hedging.counts)
-        yield from multileader_metrics(node.groups.multileader_partitions())
-        yield from self._merges()
 
     def _merges(self) -> Iterator[Metric]:
         merges = CounterMetricFamily("kvstore_merges", "Keys whose siblings were merged.", labels=["function"])
