@@ -19,8 +19,11 @@ def by_partition(
     """Yield a request and an answer for each partition; nothing if the keyspace was dropped meanwhile."""
     if place is None:
         return
-    batch = decode_batch(request.commands) if isinstance(request, WriteRequest) else None
-    keys = request.keys if isinstance(request, ReadRequest) else decode_batch(request.commands).keys
+    if isinstance(request, WriteRequest):
+        batch = decode_batch(request.commands)
+        keys, commands = batch.keys, batch.commands
+    else:
+        keys = request.keys
     results = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)
     positions: defaultdict[GroupId, list[int]] = defaultdict(list)
     for position, key in enumerate(keys):
@@ -32,6 +35,6 @@ def by_partition(
         if isinstance(request, ReadRequest):
             own = replace(request, group=partition, keys=[keys[position] for position in some], spans=False)
             yield own, Found(found, receipt)
-        elif batch is not None:
-            commands = encode(CommandBatch(batch.client, 0, False, [batch.commands[position] for position in some]))
-            yield replace(request, group=partition, commands=commands, spans=False), Written(found, receipt)
+        else:
+            part = encode(CommandBatch(batch.client, 0, False, [commands[position] for position in some]))
+            yield replace(request, group=partition, commands=part, spans=False), Written(found, receipt)
