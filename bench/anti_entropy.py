@@ -24,8 +24,7 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.node.leaderless.merkle_tree import QuorumTree
 from kvstore.node.leaderless.state import QuorumState
 from kvstore.placement.hashing import key_hash, record_digest
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome
-from kvstore.replication.leaderless.anti_entropy.replica_view import Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome, Page
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.messages import Exchange, Record
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle

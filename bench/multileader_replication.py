@@ -16,7 +16,7 @@ from bench.store import StoreFailed
 from bench.workload import Workload
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import LocalCluster
-from kvstore.local.health_checks import status_of
+from kvstore.local.process import status_of
 from kvstore.placement.keyspaces import TOPOLOGIES
 
 DIRECTLY = urllib.request.build_opener(urllib.request.ProxyHandler({}))

@@ -11,7 +11,7 @@ from typing import Final
 from chaos.runner.recording_client import Answer, RecordingClient
 from chaos.workloads.unique_keys import UniqueKeys
 from chaos.workloads.workload import LEADER, WorkloadOptions
-from kvstore.client.url import KEYSPACE_DEFAULT
+from kvstore.client.config import KEYSPACE_DEFAULT
 
 GENERATED_PREFIXES: Final = ("CJK UNIFIED IDEOGRAPH-", "CJK COMPATIBILITY IDEOGRAPH-", "HANGUL SYLLABLE ")
 """Prefixes of generated names, which are skipped: about a hundred thousand."""

@@ -53,8 +53,6 @@ if TYPE_CHECKING:
     from kvstore.client.aio.transaction import AsyncTransaction as AsyncTransaction
     from kvstore.client.deadlines import timeout as timeout
     from kvstore.client.discovery import discover as discover
-    from kvstore.client.events import Event as Event
-    from kvstore.client.events import EventKind as EventKind
     from kvstore.client.options import Acks as Acks
     from kvstore.client.options import Consistency as Consistency
     from kvstore.client.records import KeyspaceInfo as KeyspaceInfo
@@ -64,6 +62,8 @@ if TYPE_CHECKING:
     from kvstore.client.records import Record as Record
     from kvstore.client.records import Sibling as Sibling
     from kvstore.client.records import Written as Written
+    from kvstore.client.results import Event as Event
+    from kvstore.client.results import EventKind as EventKind
     from kvstore.client.results import LostValue as LostValue
     from kvstore.client.sync.client import Client as Client
     from kvstore.client.sync.client import connect as connect
@@ -92,8 +92,8 @@ _DEFINED_IN = {
     "AsyncTransaction": "kvstore.client.aio.transaction",
     "Client": "kvstore.client.sync.client",
     "Consistency": "kvstore.client.options",
-    "Event": "kvstore.client.events",
-    "EventKind": "kvstore.client.events",
+    "Event": "kvstore.client.results",
+    "EventKind": "kvstore.client.results",
     "KeyspaceInfo": "kvstore.client.records",
     "Lock": "kvstore.client.sync.lock",
     "LostValue": "kvstore.client.results",

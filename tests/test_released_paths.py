@@ -16,7 +16,7 @@ RELEASED = {
     "AsyncTransaction": "kvstore.client.transactions.async_transaction",
     "Client": "kvstore.client.client",
     "Consistency": "kvstore.client.options",
-    "Event": "kvstore.client.events",
+    "Event": "kvstore.client.results",
     "Lock": "kvstore.client.lock",
     "LostValue": "kvstore.client.lost_values",
     "OperationId": "kvstore.core.ids",

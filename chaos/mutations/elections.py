@@ -8,7 +8,7 @@ import msgspec
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.core.ids import Index, Millis
 from kvstore.core.log_entries import HardState
-from kvstore.replication.raft import election, follower, heartbeat, quiesce, read_index
+from kvstore.replication.raft import append, election, follower, quiesce, read_index
 from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.follower import FollowerState
 from kvstore.replication.raft.leader import ReadRequester
@@ -153,7 +153,7 @@ RULES = (
     Rule(
         "lease-from-speaking",
         "A lease counts from when the leader sent its heartbeats, not from when they were answered.",
-        wrap_with(heartbeat, "on_heartbeat_reply", _extend_lease_from_reply),
+        wrap_with(append, "on_heartbeat_reply", _extend_lease_from_reply),
     ),
     Rule(
         "lease-less-drift",

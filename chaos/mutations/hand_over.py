@@ -6,9 +6,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
-from kvstore.core.group_entries import AdoptPartition, Seal
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader import partition, state_machine
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.reads import LeaderPartitionReads

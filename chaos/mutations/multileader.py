@@ -13,8 +13,7 @@ from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits
-from kvstore.replication.multileader.reads import LocalReads
-from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.multileader.replica import LocalReads, MultileaderReplica
 from kvstore.replication.multileader.state_transfer import StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
 

@@ -4,9 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
-from kvstore.core.group_entries import GroupEntry, OpenPartitions
 from kvstore.core.ids import GroupId, Index
-from kvstore.core.log_entries import LogPosition
+from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader import shared_state, transactions
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedState

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.config import Target
 from kvstore.client.rpc.transport import Listener
-from kvstore.client.url import Target
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId
 from kvstore.server.grpc_api.admin import AdminApi

@@ -13,7 +13,7 @@ from chaos.simulation.leaderless_disk_state import DiskView, is_leaderless, repl
 from chaos.simulation.oracle import Violation
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode
 from kvstore.core.commands import Status, decode_batch, decode_results
-from kvstore.core.crdt.apply import EMPTY_EXPIRES
+from kvstore.core.crdt.state import EMPTY_EXPIRES
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, NodeId

@@ -30,10 +30,13 @@ from kvstore.core.commands import (
     decode_payload,
     encode,
 )
-from kvstore.core.group_entries import (
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import (
     GROUPS_LEVEL,
     AdoptPartition,
     DropPartitions,
+    Entry,
     OpenPartitions,
     PartitionChange,
     SealPartition,
@@ -41,9 +44,6 @@ from kvstore.core.group_entries import (
     UnsealPartition,
     decode_entry,
 )
-from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import GroupId
-from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import PrepareRequest, decode_logged
 from kvstore.node.leader.mvcc_store import History, PageRow, Row
 from kvstore.node.leader.row_format import Version

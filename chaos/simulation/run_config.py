@@ -10,7 +10,7 @@ from random import Random
 
 from chaos.workloads.workload import Profile
 from kvstore.core import format_levels
-from kvstore.core.group_entries import GROUPS_LEVEL
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import KIB, MIB, LimitsConfig, RaftConfig, StorageConfig
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings

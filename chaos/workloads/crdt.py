@@ -29,8 +29,7 @@ from chaos.workloads.workload import (
 )
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.causality import Versions
-from kvstore.core.crdt.apply import merge_states
-from kvstore.core.crdt.state import value_of
+from kvstore.core.crdt.state import merge_states, value_of
 from kvstore.core.errors import NotFound
 
 KEYS: Final = 4

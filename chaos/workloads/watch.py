@@ -23,7 +23,7 @@ from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
-from kvstore.client.events import EventKind
+from kvstore.client.results import EventKind
 from kvstore.core.errors import FeedCompacted
 
 KEYS: Final = 8

@@ -11,11 +11,9 @@ from kvstore.cli.other_commands import ALIASES
 from kvstore.cli.registry import Availability, Registry
 from kvstore.cli.shell import backslash
 from kvstore.cli.verbs import (
-    bigkeys,
     conflicts,
     crdt,
     data,
-    explain,
     export_keys,
     format_level,
     history,
@@ -51,8 +49,6 @@ COMMANDS = (
     *export_keys.COMMANDS,
     *inspect.COMMANDS,
     *top.COMMANDS,
-    *bigkeys.COMMANDS,
-    *explain.COMMANDS,
     *offline_leaders.COMMANDS,
     *maintenance.COMMANDS,
     *format_level.COMMANDS,

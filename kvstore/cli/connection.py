@@ -76,7 +76,7 @@ class Connection:
 
     def local_name(self) -> str | None:
         """Return the name of the local cluster that this is connected to, or None. All its nodes may be down by now."""
-        from kvstore.client.url import parse_url
+        from kvstore.client.config import parse_url
         from kvstore.local.clusters import list_clusters
 
         found = [c for c in list_clusters() if set(parse_url(c.url).endpoints) & set(self.endpoints)]
@@ -161,8 +161,8 @@ def connect(settings: Settings) -> Connection:
     if settings.cluster is not None and is_folder(settings.cluster):
         return open_folder(settings.cluster)
     from kvstore.client import config
+    from kvstore.client.config import URL_DEFAULT
     from kvstore.client.sync import client
-    from kvstore.client.url import URL_DEFAULT
 
     # the client itself reads KVSTORE_URL, together with the name of its cluster
     cluster = settings.cluster if settings.cluster != os.environ.get("KVSTORE_URL") else None
@@ -179,7 +179,7 @@ def connect(settings: Settings) -> Connection:
 def describe_automatic_choice(settings: Settings, endpoints: tuple[str, ...]) -> str:
     """Return a remark if no cluster was named and this machine has several local ones; otherwise an empty string."""
     from kvstore.client import discovery
-    from kvstore.client.url import parse_url
+    from kvstore.client.config import parse_url
 
     known = discovery.registered() if settings.cluster is None else []
     running = [cluster for cluster in known if discovery.is_alive(cluster.pid)]

@@ -52,8 +52,8 @@ partitions return the same snapshot. The history of a key is read in pages, like
 *Transactions* (`transactions/`) keep their writes in the client until the commit. *Locks* (`aio/lock.py`) are keys that
 expire.
 
-*Both clients share* `url.py`, `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
-and `deadlines.py` (arguments); `records.py`, `results.py` and `events.py` (results); `clocks.py` and `method_hints.py`.
+*Both clients share* `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
+and `deadlines.py` (arguments); `records.py` and `results.py` (results); `clocks.py` and `method_hints.py`.
 
 Modules are imported on first use; gRPC is imported with the first connection.
 """

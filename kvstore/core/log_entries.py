@@ -1,8 +1,30 @@
-"""Raft's persistent records: log entries, the end of a log, and the hard state."""
+"""Raft's persistent records: log entries, the end of a log, and the hard state.
 
-from typing import NamedTuple
+The entries of a group that carries many partitions have this payload, which needs format level 2:
 
-from kvstore.core.ids import Index, NodeId, Term
+    GroupEntry      := mark, [first_stamp, next_stamp, closed_timestamp, [Share ...], [change ...]]
+    Share           := [partition, first_stamp, [batch bytes ...], joint, [[partition, count] ...]]
+    OpenPartitions  := [0, first, count, settings]
+    DropPartitions  := [1, first, count]
+    SealPartition   := [2, partition, hand_over]
+    UnsealPartition := [3, partition, hand_over]
+    AdoptPartition  := [4, partition, source, settings, Seal]
+
+A partition enters and leaves a group by an entry of the group, because the members learn of new metadata at different
+times. Partitions are opened in the order of their numbers: opening one that is not above the last opened one has no
+effect. The last three changes are steps of a hand-over (`placement/hand_over.py`). The log of a group with a single
+partition may have entries of this kind, too, but only to seal and unseal it.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple
+
+import msgspec
+
+from kvstore.core import format_levels
+from kvstore.core.commands import WriteBatch, decode_batch, decode_payload, encode
+from kvstore.core.errors import VersionSkew
+from kvstore.core.ids import GroupId, Index, NodeId, Term
 
 
 class HardState(NamedTuple):
@@ -34,3 +56,160 @@ class Entry(NamedTuple):
 
 LOG_START = LogPosition(Term(0), Index(0))
 INITIAL_HARD_STATE = HardState(Term(0), None)
+
+
+GROUPS_LEVEL: Final = 2
+"""The format level from which on groups carry many partitions."""
+
+
+Run = tuple[GroupId, int]
+"""A partition, and how many adjacent commands of a batch belong to it."""
+
+
+class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Batches of one partition, with consecutive stamps."""
+
+    partition: GroupId
+    first_stamp: int
+    batches: list[bytes]
+    joint: int = 0
+    """Adjacent shares with the same number, which is not 0, are one transaction: all of them are written or none. Each
+    has one `PrepareRequest`.
+    """
+    runs: tuple[Run, ...] = ()
+    """If set, the only batch spans these partitions. The share then means the same as one share for each run."""
+
+
+class PartitionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """What a replica needs to know of a partition's keyspace to apply its writes."""
+
+    keyspace: int
+    history_versions: int
+    history_seconds: int
+    value_bytes_max: int
+
+
+class Seal(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The end of a partition in one group: its position and the log's time there. The next group continues both."""
+
+    hand_over: int
+    position: int
+    stamp: int
+    closed_timestamp: int
+
+
+class OpenPartitions(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
+    """New partitions of one keyspace, with consecutive numbers."""
+
+    first: int
+    count: int
+    settings: PartitionSettings
+
+
+class DropPartitions(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=1):
+    """Partitions of a dropped keyspace, or those that another group has adopted."""
+
+    first: int
+    count: int
+
+
+class SealPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
+    """Close a partition for a hand-over. It has no effect on a sealed one."""
+
+    partition: GroupId
+    hand_over: int
+
+
+class UnsealPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
+    """Open a partition again that a cancelled hand-over has sealed."""
+
+    partition: GroupId
+    hand_over: int
+
+
+class AdoptPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=4):
+    """Continue a partition that the group `source` has sealed. Each replica takes over the rows on its own disk."""
+
+    partition: GroupId
+    source: GroupId
+    settings: PartitionSettings
+    seal: Seal
+
+
+PartitionChange = OpenPartitions | DropPartitions | SealPartition | UnsealPartition | AdoptPartition
+
+
+class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The content of one log entry. It has shares or changes, never both."""
+
+    first_stamp: int
+    next_stamp: int
+    """The stamp after those of all batches. So a replica that skips some of them gets the same time."""
+    closed_timestamp: int
+    shares: list[Share]
+    changes: list[PartitionChange] = []
+
+
+_ENCODER = msgspec.msgpack.Encoder()
+_ENTRIES = msgspec.msgpack.Decoder(GroupEntry)
+_MARK: Final = format_levels.mark(GROUPS_LEVEL, b"")
+
+
+def encode_entry(entry: GroupEntry) -> bytes:
+    return _MARK + _ENCODER.encode(entry)
+
+
+def is_group_entry(payload: bytes) -> bool:
+    """Whether a log entry is a `GroupEntry`, and not the `EntryPayload` of a single partition."""
+    return payload.startswith(_MARK)
+
+
+def decode_entry(payload: bytes) -> GroupEntry:
+    """Decode a log entry whose checksum was verified. Raises VersionSkew."""
+    if not payload.startswith(_MARK) or format_levels.NEWEST_LEVEL < GROUPS_LEVEL:
+        format_levels.unmark(payload)  # names the level, if it is unknown
+        raise VersionSkew("a log entry of a single partition is in the log of a group that carries many")
+    try:
+        return _ENTRIES.decode(memoryview(payload)[len(_MARK) :])
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise VersionSkew.of_entry(error) from error
+
+
+def parts_of(batch: WriteBatch, runs: Iterable[Run]) -> Iterator[tuple[GroupId, WriteBatch]]:
+    """Yield the partition and the commands of each run of a batch."""
+    start = 0
+    for partition, count in runs:
+        yield partition, batch.part(start, start + count)
+        start += count
+
+
+def _logged_shares(payload: bytes, group: GroupId) -> tuple[int, list[Share]]:
+    if is_group_entry(payload):
+        entry = decode_entry(payload)
+        return entry.first_stamp, entry.shares
+    single = decode_payload(payload)
+    return single.first_stamp, [Share(group, single.first_stamp, single.batches)] if single.batches else []
+
+
+def shares_of(payload: bytes, group: GroupId, is_wanted: Callable[[GroupId], bool]) -> tuple[int, list[Share]]:
+    """Return the first stamp of an entry in the log of either kind of group, and the shares of the wanted partitions.
+
+    None of these spans partitions. Raises VersionSkew.
+    """
+    first_stamp, logged = _logged_shares(payload, group)
+    shares: list[Share] = []
+    for share in logged:
+        if not share.runs and is_wanted(share.partition):
+            shares.append(share)
+        start, batch = 0, None
+        for partition, count in share.runs:
+            if is_wanted(partition):
+                batch = batch or decode_batch(share.batches[0])
+                shares.append(Share(partition, share.first_stamp + start, [encode(batch.part(start, start + count))]))
+            start += count
+    return first_stamp, shares
+
+
+def batches_of(payload: bytes) -> Iterable[bytes]:
+    """Return all batches of a log entry. Raises VersionSkew."""
+    return [batch for share in _logged_shares(payload, GroupId(0))[1] for batch in share.batches]

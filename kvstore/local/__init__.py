@@ -6,9 +6,8 @@ Start reading at `cluster.py`.
     clusters.py         named clusters: up, attach, list_clusters, status
     topology.py         parses and checks cluster files
     cluster_files.py    stored state, configuration files of nodes, free ports, registration for clients
-    process.py          one process: start, identification, signals
+    process.py          one process: start, identification, signals, health checks
     parent_watchdog.py  a process that ends a cluster when the process that created it is gone
-    health_checks.py    requests to the HTTP port of a node
     fault_injector.py   applies the faults of kvstore/sim/faults.py
     injected_faults.py  the active faults that nodes apply to themselves
     fault_store.py      stores them and sends them to nodes with node_rpc.py

@@ -34,8 +34,16 @@ from kvstore.local.cluster_files import (
     log_file,
     write_node_files,
 )
-from kvstore.local.health_checks import is_ready, readiness_problem, status_of
-from kvstore.local.process import AwakeTimeout, Process, start, start_watching, wait_until
+from kvstore.local.process import (
+    AwakeTimeout,
+    Process,
+    is_ready,
+    readiness_problem,
+    start,
+    start_watching,
+    status_of,
+    wait_until,
+)
 from kvstore.local.topology import Topology
 from kvstore.node.config_schema import split_address
 from kvstore.server.logs import BYTES_MAX

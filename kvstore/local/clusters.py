@@ -12,7 +12,7 @@ from kvstore.core.errors import InvalidRequest, KvError, NotConnected
 from kvstore.local import cluster_files
 from kvstore.local.cluster import NODE_COMMAND, LocalCluster, check_ports, state_of
 from kvstore.local.cluster_files import HOST, NodeRecord, is_free, write_node_files
-from kvstore.local.health_checks import PROBE_S_MAX, is_ready, status_of
+from kvstore.local.process import PROBE_S_MAX, is_ready, status_of
 from kvstore.local.topology import BasePorts, Topology, read_topology
 
 
@@ -91,7 +91,7 @@ def _has_port_conflict(topology: Topology) -> bool:
     """Return whether another cluster uses base ports of this one. A cluster that is down needs them when it starts
     again.
     """
-    from kvstore.client.url import parse_url  # loads protobuf, which `local ls` does not need
+    from kvstore.client.config import parse_url  # loads protobuf, which `local ls` does not need
 
     taken = {address for cluster in list_clusters() for address in parse_url(cluster.url).endpoints}
     return any(f"{HOST}:{topology.ports.client + i}" in taken for i in range(1, len(topology.nodes) + 1))

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import TypeVar
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.config import KEYSPACE_DEFAULT, parse_url
 from kvstore.client.keys import encode_key_part
 from kvstore.client.rpc.fork_support import register_fork_aware
 from kvstore.client.rpc.transport import Listener
 from kvstore.client.sync.client import Client
-from kvstore.client.url import KEYSPACE_DEFAULT, parse_url
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, InvalidRequest, KvError, OutcomeUnknown, Unavailable
 from kvstore.core.ids import GroupId
 from kvstore.local.join import JoinOptions, join

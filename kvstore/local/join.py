@@ -1,7 +1,7 @@
 """Joins an embedded database to a cluster: it becomes an offline leader of one keyspace.
 
 The cluster is queried once, when the database joins, for the keyspace's settings and replicas. They are stored in the
-database (`placement/offline_leaders.py`), which then opens, reads and writes whether the cluster can be reached or not.
+database (`placement/nodes.py`), which then opens, reads and writes whether the cluster can be reached or not.
 """
 
 import platform
@@ -11,13 +11,13 @@ from dataclasses import dataclass
 
 import grpc
 
+from kvstore.client.config import parse_url
 from kvstore.client.rpc.grpc_transport import OPTIONS, call_error
-from kvstore.client.url import parse_url
 from kvstore.core.errors import InvalidRequest, KeyspaceExists, KvError, NotConnected, WrongMode
 from kvstore.core.ids import NodeId
 from kvstore.node.requests import CreateKeyspaceRequest
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.offline_leaders import Home
+from kvstore.placement.nodes import Home
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.offline_sync.client import HomeClusterClient

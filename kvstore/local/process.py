@@ -2,17 +2,23 @@
 
 A process is identified by its id *and* its start time as counted by the kernel, because the id may have been reused.
 Linux only (reads /proc).
+
+The health checks query a node's HTTP port for readiness and status. They need no gRPC, which takes long to load.
 """
 
 import os
 import signal
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
 from subprocess import STDOUT, Popen
+from typing import Any
 
 import msgspec
+
+from kvstore.node.config_schema import split_address
 
 POLL_S = 0.005
 SUSPENDED_S_MIN = 30.0
@@ -163,3 +169,38 @@ class AwakeTimeout:
             self._end += now - self._checked_at
         self._checked_at = now
         return now > self._end
+
+
+PROBE_S_MAX = 2.0
+
+
+def is_ready(address: str, timeout_s: float = PROBE_S_MAX) -> bool:
+    """Return whether the node can serve; False if it does not answer."""
+    return readiness_problem(address, timeout_s) is None
+
+
+def readiness_problem(address: str, timeout_s: float = PROBE_S_MAX) -> str | None:
+    """Return the reason why the node cannot serve, as reported by it, or None if it can."""
+    try:
+        with _get(address, "/readyz", timeout_s) as reply:
+            return None if reply.status == 200 else reply.read().decode(errors="replace").strip()
+    except (OSError, HTTPException) as error:
+        return f"no answer on http port: {error}"
+
+
+def status_of(address: str, timeout_s: float = PROBE_S_MAX) -> dict[str, Any] | None:
+    """Return the node's /api/v1/status, or None if there is no valid answer."""
+    try:
+        with _get(address, "/api/v1/status", timeout_s) as reply:
+            return msgspec.json.decode(reply.read(), type=dict[str, Any]) if reply.status == 200 else None
+    except (OSError, HTTPException, msgspec.MsgspecError):
+        return None
+
+
+@contextmanager
+def _get(address: str, path: str, timeout_s: float) -> Iterator[HTTPResponse]:
+    host, port = split_address(address)
+    with closing(HTTPConnection(host, port, timeout=timeout_s)) as connection:
+        connection.request("GET", path)
+        with connection.getresponse() as reply:
+            yield reply

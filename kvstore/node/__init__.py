@@ -2,15 +2,14 @@
 
 The events are frames of peers, requests of clients, completed disk writes, and time. The node hosts a replica of each
 of its groups, with the state that it has applied. One rule connects messages and the disk, and is kept in one place
-(`pending_writes.py`): a message that depends on a disk write leaves only when the write is on disk.
+(`step_output.py`): a message that depends on a disk write leaves only when the write is on disk.
 
     effects.py           events, messages of peers, effects      environment.py      carries out effects; failpoints
     node.py              the step of a node                      step_output.py      collects its effects
     requests.py          requests of clients, and answers        request_router.py   which replica or node answers
     open_requests.py     admission, limits, deadlines            usage.py            operations of each keyspace
     replicas.py          all replicas of the node                replica_factory.py  creates them from their rows
-    replica_lifecycle.py opens and removes them, by the ring     write_gathering.py  when their writes are proposed
-    causal_partition.py  leaderless, multileader: common part    pending_writes.py   messages that await the disk
+    replica_lifecycle.py opens and removes them, by the ring     causal_partition.py leaderless and multileader
     conflict_ledger.py   values that conflicts dropped           liveness.py         heartbeats, peers that are up
     readiness.py         keyspaces that can be served            status.py           status report
     config.py            configuration of a node                 config_schema.py    checks of its values

@@ -101,7 +101,7 @@ class LinkLost(msgspec.Struct, frozen=True, gc=False):
 
 
 class OfflineLeaderConnected(msgspec.Struct, frozen=True, gc=False):
-    """An offline leader connected; it is no node of this cluster (`placement/offline_leaders.py`)."""
+    """An offline leader connected; it is no node of this cluster (`placement/nodes.py`)."""
 
     peer: NodeId
 

@@ -7,9 +7,9 @@ from kvstore.core.errors import (
     Corruption,
     KvError,
 )
-from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, Millis, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.transaction_messages import check_client_batch
 from kvstore.node.config import NodeConfig
@@ -45,7 +45,6 @@ from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, brings_data
-from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
@@ -58,7 +57,7 @@ from kvstore.node.requests import (
     UsageReport,
     WriteRequest,
 )
-from kvstore.node.step_output import StepOutput
+from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber

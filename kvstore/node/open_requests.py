@@ -23,10 +23,9 @@ from kvstore.core.errors import (
     WrongMode,
     WrongPartition,
 )
-from kvstore.core.group_entries import batches_of
 from kvstore.core.ids import CLIENT_ID_MAX, Millis
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.core.log_entries import Entry
+from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,

@@ -22,7 +22,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.ring import Ring
-from kvstore.placement.shared_groups import single_partitions
+from kvstore.placement.ring_plan import single_partitions
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch, Engine

@@ -1,8 +1,14 @@
 """All replicas of a node: finds them by their numbers, and passes them messages, time and news of peers.
 
 `replica_lifecycle.py` adds and removes them.
+
+The writes that the replicas have collected become log entries together. They are held back while the disk is busy,
+since an entry could not be written any sooner; and while earlier entries are undecided, or on too few disks, for
+`GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or coordinates propose at the same time,
+and share the frames, commits and wake-ups of three nodes. A single writer never waits.
 """
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from random import Random
 
@@ -32,7 +38,6 @@ from kvstore.node.replica_factory import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
-from kvstore.node.write_gathering import WriteGathering
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.ring import Ring
@@ -43,6 +48,51 @@ from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import (
     next_data_id,
 )
+
+GATHER_COMMANDS = 128
+GATHER_MS = 3
+"""Longest delay: above the commits of a few disks one after the other, and far below the latency between cities."""
+
+
+class WriteGathering:
+    """The replicas with collected writes, and those whose entries are undecided."""
+
+    def __init__(self) -> None:
+        self._gathering: dict[GroupId, DataHost] = {}
+        self._proposed: deque[DataHost] = deque()
+        self._proposed_at = Millis(0)
+        self.commands = 0
+        """Commands that wait to become log entries."""
+
+    def begin_step(self, now: Millis, touched: dict[GroupId, Host | HintStoreHost], *, disk_is_busy: bool) -> bool:
+        """Return whether collected writes are proposed in this step. If so, their replicas are added to `touched`."""
+        while self._proposed and not self._proposed[0].has_proposed:
+            self._proposed.popleft()
+        if disk_is_busy or (self._proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS):
+            return False
+        self.commands = 0
+        if self._gathering:
+            touched.update(self._gathering)
+            self._gathering.clear()
+        return True
+
+    def finish(self, out: StepOutput, host: DataHost, *, may_propose: bool) -> None:
+        """Let a replica propose and answer."""
+        if host.finish(out, may_propose=may_propose):
+            self._proposed.append(host)
+            self._proposed_at = out.now.monotonic
+        if host.has_collected_writes:
+            self._gathering[host.group] = host
+
+    def propose_at(self, now: Millis) -> Millis | None:
+        """Return when collected writes are proposed; None if there are none, or if only the disk delays them."""
+        end = Millis(self._proposed_at + GATHER_MS)
+        return end if self._gathering and end > now else None
+
+    def remove(self, host: Host) -> None:
+        """Remove a replica that was closed."""
+        self._gathering.pop(host.group, None)
+        self._proposed = deque(each for each in self._proposed if each is not host)
 
 
 class Replicas:

@@ -10,11 +10,11 @@ from typing import Final
 import msgspec
 
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
-from kvstore.core.group_entries import Seal
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.offline_leaders import Home, OfflineLeader
+from kvstore.placement.nodes import Home, OfflineLeader
 from kvstore.placement.spreading import NodeUsage
 
 MESSAGE_BYTES_MAX: Final = 800

@@ -41,7 +41,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     heard_ms_ago: int | None
     clock_ahead_ms: int
     suspicion: float
-    """How likely it has failed: φ of `placement/phi_accrual.py`. From 3 on, other nodes are preferred."""
+    """How likely it has failed: φ of `node/liveness.py`. From 3 on, other nodes are preferred."""
     patience_ms: int
     """How long leaderless reads wait for it before they query one more replica."""
 
@@ -159,7 +159,7 @@ class MergingStatus(msgspec.Struct, frozen=True):
 
 
 class OfflineLeaderStatus(msgspec.Struct, frozen=True):
-    """An offline leader (`placement/offline_leaders.py`); in an embedded database, a node of the home cluster."""
+    """An offline leader (`placement/nodes.py`); in an embedded database, a node of the home cluster."""
 
     name: str
     keyspace: str

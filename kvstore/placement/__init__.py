@@ -23,15 +23,12 @@ changes.
     ring.py              the ring: keyspaces, partitions and their replicas at one epoch
     keyspaces.py         keyspaces: settings and the table of partitions
     keyspace_table.py    all keyspaces, in a table whose versions share what has not changed
-    nodes.py             members of the cluster
-    offline_leaders.py   leaders of a keyspace that are not nodes of the cluster
-    ring_plan.py         the planner
+    nodes.py             members of the cluster, and offline leaders
+    ring_plan.py         the planner; shared groups
     balancing.py         quotas, the planner's table, and the choice of preferred leaders
-    shared_groups.py     Raft groups that carry many partitions, and which ones get a keyspace
     hand_over.py         the stages in which a partition moves to another group
     spreading.py         when a busy keyspace spreads over several groups
     guarantees.py        what a keyspace's settings guarantee, for `kvstore explain`
-    phi_accrual.py       failure detector
 
 Not done here: splitting partitions, moving data (the replicas do it), failure detection for whole plans.
 """

@@ -20,8 +20,8 @@ from enum import IntEnum
 
 import msgspec
 
-from kvstore.core.group_entries import PartitionSettings, Seal
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.log_entries import PartitionSettings, Seal
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace
 

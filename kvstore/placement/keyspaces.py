@@ -11,7 +11,7 @@ from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
 from kvstore.placement.hashing import check_partitions, partition_of
-from kvstore.placement.offline_leaders import Home, OfflineLeader
+from kvstore.placement.nodes import Home, OfflineLeader
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 MODES: Final = ("leader", "multileader", "leaderless")
@@ -127,7 +127,7 @@ class Partition(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     group: GroupId
     replicas: tuple[NodeId, ...]
     carrier: GroupId = NO_CARRIER
-    """The shared group that carries it (`shared_groups.py`). Without one, it has replicas of its own."""
+    """The shared group that carries it (`ring_plan.py`). Without one, it has replicas of its own."""
 
 
 class Keyspace(msgspec.Struct, frozen=True, array_like=True):

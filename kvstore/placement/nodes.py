@@ -1,12 +1,24 @@
-"""Members of the cluster: each node's name, zone, addresses, weight and membership state."""
+"""Members of the cluster: each node's name, zone, addresses, weight and membership state.
+
+*Offline leaders* are databases that lead a multileader keyspace without being nodes of its cluster.
+
+Each side keeps a record of the other. The cluster's metadata has an `OfflineLeader` per database, so that every replica
+keeps the writes that the database lacks. The database has the `Home` of the keyspace, so that it finds the cluster and
+keeps its own writes until the cluster has them.
+
+A name belongs to one database. Each time a database is opened it offers a new *session*, a random number, and lists the
+sessions that the cluster may know from before. The cluster records the last session that it accepted. If a folder is
+copied, the first copy to connect continues; the second lists only sessions that are superseded, and is refused before
+any of its writes is taken.
+"""
 
 import re
 from enum import StrEnum
 
 import msgspec
 
-from kvstore.core.errors import InvalidRequest
-from kvstore.core.ids import NodeId
+from kvstore.core.errors import ClonedLeader, ForgottenLeader, InvalidRequest
+from kvstore.core.ids import ClusterId, Millis, NodeId, TimelineId
 
 NODE_ID = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 WEIGHT_DEFAULT = 100
@@ -65,3 +77,86 @@ def is_address(text: str) -> bool:
     bracketed = host.startswith("[") and host.endswith("]") and len(host) > 2
     plain = bool(host) and ":" not in host and not any(c.isspace() or c in "[]/" for c in host)
     return (bracketed or plain) and port.isascii() and port.isdigit() and len(port) <= 5 and 1 <= int(port) <= 65535
+
+
+OFFLINE_LEADERS_MAX = 256
+"""Limit of offline leaders per keyspace: every replica has a connection for each, and keeps its log for the slowest."""
+REJOIN = "open it with rejoin=True to go on under a new name: what it has written is not lost"
+JOIN_FROM_EMPTY_FOLDER = (
+    "where the last writer wins, what it wrote long ago could undo newer deletes. Join from an empty folder, and put "
+    "there what only this one has"
+)
+
+
+class OfflineLeader(msgspec.Struct, frozen=True, array_like=True):
+    """The cluster's record of an offline leader."""
+
+    name: NodeId
+    session: int
+    prefix: bytes = b""
+    """It replicates only the keys with this prefix."""
+    joined_ms: Millis = Millis(0)
+    seen_ms: Millis = Millis(0)
+    """Start of its current session, in ms since 1970."""
+
+
+class Home(msgspec.Struct, frozen=True, array_like=True):
+    """An offline leader's record of the cluster that its keyspace belongs to."""
+
+    cluster: ClusterId
+    timeline: TimelineId
+    keyspace: str
+    name: NodeId
+    """The offline leader's own name in the cluster."""
+    nodes: tuple[NodeInfo, ...]
+    replicas: tuple[tuple[NodeId, ...], ...]
+    """Replicas of each partition, by its number."""
+    prefix: bytes = b""
+    session: int = 0
+    """The session offered since the database was opened."""
+    before: tuple[int, ...] = ()
+    """Earlier sessions that the cluster may have accepted; empty if it never accepted one."""
+    place: str = ""
+    """Path of the folder when it was last opened. Under another path it is a copy, which writes under a new name."""
+
+    def peer(self, node: NodeId) -> NodeId:
+        """Return the offline leader's name for a node of the cluster. Names of nodes never contain an @."""
+        return NodeId(f"{self.keyspace}@{node}")
+
+
+def with_session(
+    leaders: tuple[OfflineLeader, ...],
+    new: OfflineLeader,
+    before: tuple[int, ...],
+    nodes: tuple[NodeInfo, ...],
+    advice: str = REJOIN,
+) -> tuple[OfflineLeader, ...]:
+    """Return the keyspace's offline leaders with a new one added, or with the new session of a known one.
+
+    `advice` says in the error how the database can continue. Raises ForgottenLeader, ClonedLeader or InvalidRequest.
+    """
+    known = next((leader for leader in leaders if leader.name == new.name), None)
+    if known is None:
+        if before:
+            raise ForgottenLeader(f"the cluster has forgotten the offline leader {new.name}: {advice}", node=new.name)
+        _check_new(leaders, new, nodes)
+        return (*leaders, new)
+    if known.session == new.session:
+        return leaders
+    if known.session not in before:
+        if not before:
+            raise InvalidRequest(f"there is an offline leader {new.name} already: choose another name")
+        raise ClonedLeader(f"another copy of the offline leader {new.name} was here since: {advice}", node=new.name)
+    renewed = msgspec.structs.replace(known, session=new.session, seen_ms=new.seen_ms)
+    return tuple(renewed if leader is known else leader for leader in leaders)
+
+
+def _check_new(leaders: tuple[OfflineLeader, ...], new: OfflineLeader, nodes: tuple[NodeInfo, ...]) -> None:
+    if not NODE_ID.fullmatch(new.name):
+        raise InvalidRequest(f"offline leader {new.name!r}: 1 to 64 characters of A-Z a-z 0-9 _ . - are allowed")
+    if any(node.id == new.name for node in nodes):
+        raise InvalidRequest(f"{new.name} is a node of the cluster: an offline leader needs another name")
+    if len(leaders) >= OFFLINE_LEADERS_MAX:
+        raise InvalidRequest(
+            f"the keyspace has {OFFLINE_LEADERS_MAX} offline leaders already: forget some (cluster forget)"
+        )

@@ -14,7 +14,7 @@ from kvstore.placement.hashing import key_hash, partition_of_hash
 from kvstore.placement.keyspace_table import KeyspaceTable, Place
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.shared_groups import CarrierGroup
+from kvstore.placement.ring_plan import CarrierGroup
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,7 +22,7 @@ import msgspec
 from kvstore.core.ids import GroupId, KeyspaceId, Millis
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.ring import Ring
-from kvstore.placement.shared_groups import divide, groups_on
+from kvstore.placement.ring_plan import divide, groups_on
 
 WINDOW_MS: Final = 30_000
 REPORT_GAP_MS_MAX: Final = 12_000

@@ -20,8 +20,7 @@ from kvstore.core.errors import ConfigError, KvError
 from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
-from kvstore.server.grpc_api.admin import AdminApi
-from kvstore.server.grpc_api.admin_service import AdminService
+from kvstore.server.grpc_api.admin import AdminApi, AdminService
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService

@@ -1,6 +1,6 @@
 """A machine outside the cluster whose database leads a multileader keyspace of it.
 
-It joins as the real one does (`placement/offline_leaders.py`), and its frames are subject to the same network faults.
+It joins as the real one does (`placement/nodes.py`), and its frames are subject to the same network faults.
 This module does what the server does for a real one: it reconnects whenever it is not set offline, notifies both sides
 when a connection begins and ends, and translates between the two sides' numbers of the partitions.
 """
@@ -19,7 +19,7 @@ from kvstore.node.effects import (
 )
 from kvstore.node.requests import AdminResult, AdmitRequest, Answer, CreateKeyspaceRequest, Request
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.offline_leaders import Home, OfflineLeader
+from kvstore.placement.nodes import Home, OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.replication.multileader.messages import Message
 from kvstore.sim.cluster import SimCluster

@@ -19,8 +19,8 @@ import msgspec
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, FeedCompacted, NotReady
-from kvstore.core.group_entries import Share
 from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import Share
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.keys import ARCHIVE, archive_key, table_range
 

@@ -16,8 +16,8 @@ import msgspec
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
-from kvstore.core.group_entries import PartitionSettings, Seal
 from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import PartitionSettings, Seal
 from kvstore.storage.engine import Batch, Reader
 from kvstore.storage.keys import PARTITION, partition_key, seal_key
 

@@ -6,8 +6,8 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.config import KEYSPACE_DEFAULT
 from kvstore.client.sync.client import Client
-from kvstore.client.url import KEYSPACE_DEFAULT
 from kvstore.core.ids import NodeId
 from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, Weather, between
 from kvstore.sim.scheduler import MILLI

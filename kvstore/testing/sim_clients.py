@@ -6,10 +6,10 @@ from random import Random
 from typing import Any, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.config import Target
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
-from kvstore.client.url import Target
 from kvstore.core.ids import ClientId, NodeId
 from kvstore.sim.cluster import SimCluster
 from kvstore.testing.sim_transport import SimTransport

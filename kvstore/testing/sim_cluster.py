@@ -10,9 +10,9 @@ from typing import Any, Final, Self, TypeVar, get_type_hints
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.clocks import clocks
+from kvstore.client.config import parse_url
 from kvstore.client.options import ReplicationMode, seconds_of
 from kvstore.client.sync.client import Client
-from kvstore.client.url import parse_url
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Instant, NodeId
 from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction

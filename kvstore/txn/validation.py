@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol
 
 from kvstore.core.commands import Command, Kind, Status
-from kvstore.core.crdt.apply import Refusal
+from kvstore.core.crdt.state import Refusal
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.txn.locks import PreparedLocks

@@ -12,7 +12,7 @@ from kvstore.placement.keyspace_table import Page
 from kvstore.placement.keyspaces import STRATEGIES, Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
-from kvstore.placement.shared_groups import single_partitions
+from kvstore.placement.ring_plan import single_partitions
 from kvstore.v1 import ring_pb2 as pb
 
 LeaderOf = Callable[[GroupId], NodeId | None]

@@ -17,7 +17,7 @@ from kvstore.cli.context import Refused
 from kvstore.cli.file_formats import json_pairs
 from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
 from kvstore.cli.file_formats.reading import read_pairs
-from kvstore.cli.file_formats.writing import Row, write_rows
+from kvstore.cli.verbs.export_keys import Row, write_rows
 
 PAIRS = st.lists(st.tuples(st.binary(min_size=1), st.binary() | st.text(st.characters(codec="utf-8")).map(str.encode)))
 AWKWARD = [(b'{"b64":"AA=="}', b'{"b64": "AA=="}'), (b"key", b"value"), (b"\xff", b'a"b,c\r\nd\re\n'), (b" ", b"\0")]

@@ -10,8 +10,8 @@ from kvstore.cli import connection
 from kvstore.cli.connection import connect, is_folder
 from kvstore.cli.global_options import Settings
 from kvstore.client import config
+from kvstore.client.config import Target
 from kvstore.client.sync import client
-from kvstore.client.url import Target
 from kvstore.core.errors import ConfigError, NotConnected
 from tests.cli.fake_client import CommandLine
 from tests.cli.shell.fake_shell import ShellDriver

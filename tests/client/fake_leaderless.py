@@ -18,7 +18,7 @@ from kvstore.core.causality import (
 )
 from kvstore.core.commands import Command, Kind, Result, Status, decode_batch
 from kvstore.core.commands import encode as encode_results
-from kvstore.core.crdt.apply import Refusal
+from kvstore.core.crdt.state import Refusal
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.replication.leaderless.crdt_updates import replacement_for
 from kvstore.replication.leaderless.writes import expiry_of

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.config import Target
 from kvstore.client.discovery import RunningCluster, discover, is_alive, registered, registration_folder
-from kvstore.client.url import Target
 from kvstore.core.errors import NotConnected, WrongCluster
 from tests.client.fake_cluster import CLUSTER, TIMELINE, FakeCluster
 from tests.client.virtual_client import client_of

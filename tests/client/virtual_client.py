@@ -7,9 +7,9 @@ from random import Random
 from typing import Any, ClassVar
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.config import Target
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.transport import Transport
-from kvstore.client.url import Target
 from kvstore.core.ids import ClientId
 from tests.client.fake_cluster import FakeCluster
 from tests.client.virtual_time import run

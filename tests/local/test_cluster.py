@@ -12,8 +12,7 @@ import pytest
 from kvstore.core.errors import ConfigError, ForeignData, InvalidRequest, NotConnected, NotReady, VersionSkew
 from kvstore.local import cluster_files
 from kvstore.local.cluster import LocalCluster, environment
-from kvstore.local.health_checks import readiness_problem
-from kvstore.local.process import wait_until
+from kvstore.local.process import readiness_problem, wait_until
 from kvstore.local.topology import Topology
 from kvstore.server.config_file import read_config
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 import kvstore
-from kvstore.client.events import EventKind
+from kvstore.client.results import EventKind
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
 from kvstore.core.errors import InvalidRequest

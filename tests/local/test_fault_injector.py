@@ -12,8 +12,7 @@ from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.local.cluster import LocalCluster
 from kvstore.local.cluster_files import config_file
-from kvstore.local.health_checks import status_of
-from kvstore.local.process import wait_until
+from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.server.storage.verify import verify_directory
 from kvstore.sim import faults as words

@@ -9,8 +9,7 @@ import pytest
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, OutcomeUnknown, QuorumUnreachable, SiblingsExceeded
 from kvstore.local.cluster import LocalCluster
-from kvstore.local.health_checks import status_of
-from kvstore.local.process import wait_until
+from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.v1 import kv_pb2, kv_pb2_grpc
 

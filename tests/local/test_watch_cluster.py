@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-from kvstore.client.events import Event, EventKind
+from kvstore.client.results import Event, EventKind
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
 from kvstore.local.cluster import LocalCluster

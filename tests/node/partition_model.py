@@ -3,7 +3,7 @@
 from itertools import takewhile
 
 from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch, decode_batch, decode_payload
-from kvstore.core.crdt.apply import Refusal
+from kvstore.core.crdt.state import Refusal
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry

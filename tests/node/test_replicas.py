@@ -4,8 +4,7 @@ from collections.abc import Callable
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.metadata.group import put_floor
-from kvstore.node.metadata.stored_state import MetadataState
+from kvstore.node.metadata.group import MetadataState, put_floor
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.effects import VoterStatus

@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from kvstore.core.change_feed import decode_changes
-from kvstore.core.group_entries import decode_entry
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.log_entries import decode_entry
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.requests import (

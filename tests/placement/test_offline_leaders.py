@@ -6,8 +6,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.errors import ClonedLeader, ForgottenLeader, InvalidRequest, KvError
 from kvstore.core.ids import Millis, NodeId
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.offline_leaders import OFFLINE_LEADERS_MAX, OfflineLeader, with_session
+from kvstore.placement.nodes import OFFLINE_LEADERS_MAX, NodeInfo, OfflineLeader, with_session
 
 NODES = (NodeInfo(NodeId("n1")),)
 

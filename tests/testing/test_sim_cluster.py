@@ -15,7 +15,7 @@ from kvstore.core.ids import METADATA_GROUP
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.sim.faults import LeaderTransfer
 from kvstore.sim.scheduler import SECOND
-from kvstore.testing import SimCluster, Stuck, sim_session_stream
+from kvstore.testing import SimCluster, Stuck, sim_transport
 
 ROOT = Path(__file__).parents[2]
 
@@ -248,7 +248,7 @@ def test_a_view_follows_a_keyspace_that_its_client_creates_again_before_the_ring
         carts = db.keyspace("carts")
         carts.put("a", b"old")
         with monkeypatch.context() as patch:
-            patch.setattr(sim_session_stream, "RING_INTERVAL", SECOND)
+            patch.setattr(sim_transport, "RING_INTERVAL", SECOND)
             cluster.sleep(1)
             cluster.client().drop_keyspace("carts")
             db.create_keyspace("carts")

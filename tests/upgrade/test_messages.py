@@ -2,8 +2,8 @@
 
 import msgspec
 
-from kvstore.core.group_entries import batches_of
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.log_entries import batches_of
 from kvstore.node.effects import Forward
 from kvstore.node.requests import WriteRequest, Written
 from kvstore.storage.entry_log import load

@@ -11,8 +11,7 @@ from kvstore.node import requests
 from kvstore.node.effects import Addressed, Forward, ForwardReply, NodeHeartbeat
 from kvstore.node.requests import Acks, ReadLevel, Sloppy
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.offline_leaders import Home
+from kvstore.placement.nodes import Home, NodeInfo
 from kvstore.placement.spreading import NodeUsage
 from kvstore.replication.leaderless import messages as leaderless
 from kvstore.replication.multileader import messages as multileader

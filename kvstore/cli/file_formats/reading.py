@@ -8,7 +8,7 @@ from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import read_csv
 from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
-from kvstore.cli.file_formats.redis_pairs import read_commands, read_dump
+from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
 from kvstore.cli.file_formats.streams import as_utf8, decompressed
 
 _EXTENSIONS = {"csv": "csv", "tsv": "tsv", "tab": "tsv", "json": "json", "jsonl": "json", "ndjson": "json"}

@@ -2,6 +2,9 @@ r"""Reads commands of Redis: append-only files, files for redis-cli --pipe, and 
 
 RESP      *3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\nhello\r\n
 a line    SET a "hello\n"
+
+The values that commands and dumps (`redis_dump.py`) leave become pairs. A string is stored as it is, a hash as a JSON
+object, a list or set as an array, a sorted set as {member: score}.
 """
 
 import re
@@ -10,13 +13,15 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from copy import copy
+from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, BinaryIO, TypeVar
 
 import msgspec
 
-from kvstore.cli.file_formats.pairs import BadLine
-from kvstore.cli.file_formats.redis_dump import STRING_BYTES_MAX, RedisKey, Value
+from kvstore.cli.file_formats.pairs import BadLine, Entries, Note, Pair
+from kvstore.cli.file_formats.redis_dump import STRING_BYTES_MAX, Damaged, DumpReader, RedisKey, Value
+from kvstore.cli.formats import format_count, json_bytes
 
 _RESP = re.compile(rb"(?:#TS:\d+\r\n)?\*\d+\r?\n\$\d+\r?\n")
 _WORD = re.compile(rb"""("(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'|[^\s"']\S*)(?:\s+|$)""")
@@ -320,3 +325,104 @@ class Replay:
         self._save()
         self._unreadable = {place for place in self._unreadable if database is not None and place[0] != database}
         self._file.execute("DELETE FROM keys WHERE database = ifnull(?, database)", (database,))
+
+
+_EXPIRY_MS_MAX = 253_402_300_799_000
+"""The end of the year 9999."""
+_PLURALS = {
+    "hash": "hashes",
+    "expiry time of a field": "expiry times of fields in hashes",
+    "value of a module": "values of modules",
+}
+
+
+def read_dump(stream: BinaryIO) -> Entries:
+    """Yield the keys of a dump, after the commands that may follow it. Instead of lines, the keys are counted."""
+    reader, replay, converter = DumpReader(stream), Replay(), _Converter()
+    try:
+        for key in reader:
+            if reader.has_commands:
+                replay.add(key)
+            else:
+                yield converter.pair(key)
+    except Damaged as error:
+        yield BadLine(converter.count + 1, "the rest of the dump of Redis cannot be read", str(error))
+    if reader.has_commands:
+        yield from _executed(stream, replay, converter)
+    yield from map(Note, converter.notes(reader.skipped + replay.skipped))
+
+
+def read_commands(stream: BinaryIO) -> Entries:
+    """Yield the keys that commands leave."""
+    replay, converter = Replay(), _Converter()
+    yield from _executed(stream, replay, converter)
+    yield from map(Note, converter.notes(replay.skipped))
+
+
+def _executed(stream: BinaryIO, replay: Replay, converter: "_Converter") -> Entries:
+    for command in commands(stream):
+        if isinstance(command, BadLine):
+            yield command
+            continue
+        number, words = command
+        try:
+            replay.execute(words)
+        except (ValueError, IndexError) as error:
+            yield BadLine(number, str(error))
+    yield from map(converter.pair, replay.keys())
+
+
+class _Converter:
+    """Converts keys, and counts what the notes are about."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._types: Counter[str] = Counter()
+        self._databases: set[int] = set()
+
+    def pair(self, found: RedisKey) -> Pair:
+        self.count += 1
+        self._databases.add(found.database)
+        value = found.value
+        if not isinstance(value, bytes):
+            name, plain = _plain(value)
+            self._types[name] += 1
+            value = msgspec.json.encode(plain)
+        expires = found.expires_ms
+        until = None if expires is None else datetime.fromtimestamp(min(max(expires, 0), _EXPIRY_MS_MAX) / 1000, UTC)
+        return Pair(self.count, found.key, value, until)
+
+    def notes(self, skipped: Counter[str]) -> list[str]:
+        notes = []
+        if self._types:
+            notes.append(f"stored as JSON: {_counts(self._types)}")
+        if skipped.total():
+            notes.append(f"left out: {_counts(skipped)}")
+        if len(self._databases) > 1:
+            notes.append(f"keys of {len(self._databases)} databases were joined; of equal keys the last one counts")
+        return notes
+
+
+def _counts(counts: Counter[str]) -> str:
+    return ", ".join(format_count(count, name, _PLURALS.get(name, "")) for name, count in counts.items() if count)
+
+
+def _plain(value: Any) -> tuple[str, Any]:
+    """Return the name of a collection's type, and its JSON."""
+    if isinstance(value, list):
+        return "list", list(map(json_bytes, value))
+    example = next(iter(value.values()), b"")
+    if example is None:
+        return "set", list(map(json_bytes, value))
+    if isinstance(example, float):
+        return "sorted set", {_text(member): _score(score) for member, score in value.items()}
+    return "hash", {_text(name): json_bytes(cell) for name, cell in value.items()}
+
+
+def _text(name: bytes) -> str:
+    return name.decode("utf-8", "backslashreplace")
+
+
+def _score(score: float) -> Any:
+    """Return a score as Redis prints it: 3 and 2.5, and inf as text, which JSON has no number for."""
+    return int(score) if score.is_integer() else score if abs(score) < float("inf") else str(score)

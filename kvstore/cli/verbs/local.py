@@ -91,7 +91,7 @@ def _next_step(context: Context, name: str, url: str) -> str:
 
 def _has_same_addresses(context: Context, url: str) -> bool:
     """Return whether a new cluster uses the addresses of the connected one, which then no longer exists."""
-    from kvstore.client.url import parse_url
+    from kvstore.client.config import parse_url
 
     return bool(set(parse_url(url).endpoints) & set(context.connection.endpoints))
 

@@ -9,7 +9,7 @@ from google.protobuf.message import Message
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.config import configured_target
+from kvstore.client.config import Target, configured_target, parse_url
 from kvstore.client.options import (
     AcksLevel,
     ConflictHandling,
@@ -25,7 +25,6 @@ from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairRes
 from kvstore.client.rpc.admin_requests import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.transport import DirectNode, Transport
-from kvstore.client.url import Target, parse_url
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.placement.nodes import NodeInfo
 from kvstore.v1 import admin_pb2

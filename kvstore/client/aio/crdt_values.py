@@ -27,10 +27,9 @@ from kvstore.client.rpc.retry_policy import delay_s
 from kvstore.client.rpc.write_requests import UnretriableWrites, Writes
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Condition, Kind, Status, Stored
-from kvstore.core.crdt import apply, updates
-from kvstore.core.crdt.apply import Refusal, error_of
+from kvstore.core.crdt import updates
 from kvstore.core.crdt.maps import TypeDiffers, value_at
-from kvstore.core.crdt.state import EMPTY_STATE, MAGIC, State, decode, would_change
+from kvstore.core.crdt.state import EMPTY_STATE, MAGIC, Refusal, State, apply_and_encode, decode, error_of, would_change
 from kvstore.core.crdt.updates import INTEGER_MAX, Element, Scalar, Type, Update, Verb, check, check_name, encode
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, PreconditionFailed, WrongMode
 from kvstore.core.hybrid_clock import Stamp, wall_of
@@ -164,7 +163,7 @@ def updated_value(key: bytes, row: Stored | None, data: bytes) -> bytes:
     state = state_of(key, row)
     dot = (LEADER_ACTOR, state.seen.get(LEADER_ACTOR, 0) + 1)
     size = len(row.value) if row is not None else 0
-    made = apply.apply_and_encode(state, data, dot, 0, bytes_before=size, bytes_max=REQUEST_BYTES_MAX)
+    made = apply_and_encode(state, data, dot, 0, bytes_before=size, bytes_max=REQUEST_BYTES_MAX)
     if isinstance(made, Refusal):
         raise error_of(made, key) or PreconditionFailed(describe_bounds(key, updates.decode(data)), key=key)
     return made.data

@@ -21,8 +21,7 @@ from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, c
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.attempt import DURATION_S_MAX, Attempt, Isolation, Strategy
-from kvstore.client.transactions.read_write_set import Remaining
-from kvstore.client.transactions.scan import TransactionScan
+from kvstore.client.transactions.read_write_set import Remaining, TransactionScan
 from kvstore.core.commands import Command, Kind, Stored
 from kvstore.core.crdt.maps import value_at
 from kvstore.core.crdt.updates import Type

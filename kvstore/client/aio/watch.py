@@ -13,10 +13,10 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 from kvstore.client.aio.view import View
-from kvstore.client.events import Event, EventKind
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import seconds_of
 from kvstore.client.records import expiry_time
+from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage, Row
 from kvstore.client.rpc.scan import Range, Scan

@@ -17,7 +17,7 @@ from kvstore.client.rpc.session_state import Session
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, single_sibling
 from kvstore.core.change_feed import Change, decode_changes, decode_records
 from kvstore.core.commands import Result, Stored, StoredRow, StoredVersion
-from kvstore.core.crdt.apply import merge_siblings
+from kvstore.core.crdt.state import merge_siblings
 from kvstore.core.errors import Corruption, KvError, MalformedFrame
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.v1 import kv_pb2 as pb

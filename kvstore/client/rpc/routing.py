@@ -16,8 +16,8 @@ from typing import Final
 from kvstore.client.discovery import RunningCluster
 from kvstore.client.records import KeyspaceInfo, Partition
 from kvstore.core.errors import NotConnected, UnknownKeyspace, WrongCluster, WrongTimeline
-from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.text_format import some_of
 from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
 from kvstore.placement.nodes import NodeInfo

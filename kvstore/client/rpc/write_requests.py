@@ -30,7 +30,7 @@ from kvstore.core.commands import (
     decode_response,
     encode,
 )
-from kvstore.core.crdt.apply import Refusal, error_of
+from kvstore.core.crdt.state import Refusal, error_of
 from kvstore.core.errors import (
     InvalidRequest,
     KvError,

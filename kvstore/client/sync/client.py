@@ -5,12 +5,11 @@ from types import TracebackType
 from typing import Self
 
 from kvstore.client.aio.client import AsyncClient, create_transport
-from kvstore.client.config import configured_target
+from kvstore.client.config import Target, configured_target
 from kvstore.client.options import AcksLevel, ConflictResolution, ConsistencyLevel, ReplicaCount
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.base_client import BaseClient
 from kvstore.client.sync.loop_thread import LoopThread, Runner, without_internals
-from kvstore.client.url import Target
 from kvstore.core.errors import KvError
 
 

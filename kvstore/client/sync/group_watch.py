@@ -5,7 +5,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 
 from kvstore.client.aio.group_watch import AsyncGroupWatch
-from kvstore.client.events import Event
+from kvstore.client.results import Event
 from kvstore.client.sync.watch import Watch
 from kvstore.core.errors import ClientClosed
 

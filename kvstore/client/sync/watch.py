@@ -4,7 +4,7 @@ from types import TracebackType
 from typing import Generic, Self, TypeVar
 
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.events import Event
+from kvstore.client.results import Event
 from kvstore.client.sync.handle import Handle
 
 V = TypeVar("V")

@@ -10,7 +10,7 @@
 
 Nothing is written before the commit, so a client that stops in the middle leaves no partial writes. The transaction
 still sees its own writes: `read_write_set.apply_own_write` applies them to the rows that the nodes return, and
-`scan.py` includes them in scans.
+`read_write_set.py` includes them in scans.
 
 *Optimistic* (the default): the first response determines a timestamp, and all later reads, of any partition, use this
 snapshot. The commit contains the version of each key and a digest of each range that was read. If any of them has

@@ -11,9 +11,8 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import OPERATION_BYTES, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
-from kvstore.client.transactions.read_write_set import ReadWriteSet, apply_own_write, conflict_error
+from kvstore.client.transactions.read_write_set import ReadWriteSet, TransactionScan, apply_own_write, conflict_error
 from kvstore.client.transactions.requests import LockedReads, OpenOperation, TransactionEnd, validate_reads
-from kvstore.client.transactions.scan import TransactionScan
 from kvstore.core.causality import Versions
 from kvstore.core.commands import Command, Kind, Result, Status, Stored, encode
 from kvstore.core.errors import (

@@ -7,12 +7,10 @@ seen, so a merge can tell the two cases apart: what one side has seen and does n
 seen is new to it. There are no tombstones. A removal drops exactly what was seen, so a concurrent add wins.
 
     updates.py      the updates, and their encoding, whose size does not depend on that of the value
-    dots.py         the two kinds of dot store, and their merge; all types are based on it
-    data_types.py   counters, registers, flags, maxima, minima and sets: update and value
+    data_types.py   dot stores; counters, registers, flags, maxima, minima and sets: update and value
     maps.py         maps, whose fields have all types; the table of each type's functions
     state.py        a key's whole value: its types and its context; merge, update, read, encode
     deltas.py       the difference that one write makes, for replicas that receive writes in causal order
-    apply.py        apply an update to a stored value, or refuse it
 
 A dot belongs to one update permanently, and an actor knows all its own writes to a key (`core/causality.py`). A key
 that was created with two types concurrently has both until one is deleted.

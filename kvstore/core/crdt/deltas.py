@@ -14,8 +14,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.causality import Context
-from kvstore.core.crdt.data_types import counter_value, largest, smallest
-from kvstore.core.crdt.dots import EMPTY_STORE, Dot, Leaf, Store
+from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Store, counter_value, largest, smallest
 from kvstore.core.crdt.maps import Fields, merged_fields, pack_fields, unpack_fields
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import Corruption, InvalidRequest

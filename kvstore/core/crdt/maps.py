@@ -13,7 +13,7 @@ import msgspec
 
 from kvstore.core.causality import Context
 from kvstore.core.crdt import data_types
-from kvstore.core.crdt.dots import EMPTY_STORE, Dot, Leaf, Merge, Store, merged_branches, merged_leaves
+from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Merge, Store, merged_branches, merged_leaves
 from kvstore.core.crdt.updates import DEPTH_MAX, Element, Scalar, Type, Update, Verb
 
 Fields = dict[int, Store]

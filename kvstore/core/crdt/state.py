@@ -5,6 +5,8 @@
 
 Storage and replication treat an encoded state like any other value. `encode` gives equal bytes for equal states; they
 begin with `MAGIC`, with which no text and no MessagePack begins.
+
+All replication modes call `apply_and_encode` to update a stored value.
 """
 
 from base64 import b64encode
@@ -13,12 +15,22 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.causality import Context, joined
-from kvstore.core.crdt.data_types import ordered
-from kvstore.core.crdt.dots import EMPTY_STORE, Dot
-from kvstore.core.crdt.maps import Fields, fields_value, merged_fields, pack_fields, unpack_fields, updated_fields
+from kvstore.core.causality import Context, Sibling, Versions, joined
+from kvstore.core.commands import Status
+from kvstore.core.crdt import updates
+from kvstore.core.crdt.data_types import EMPTY_STORE, BoundsExceeded, Dot, ordered
+from kvstore.core.crdt.maps import (
+    Fields,
+    TypeDiffers,
+    fields_value,
+    merged_fields,
+    pack_fields,
+    unpack_fields,
+    updated_fields,
+)
 from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update
-from kvstore.core.errors import Corruption
+from kvstore.core.errors import Corruption, InvalidRequest, KvError, ValueTooLarge, WrongType
+from kvstore.core.text_format import quoted
 
 MAGIC: Final = b"\xc1crdt\x01"
 """The last byte is the version of the encoding."""
@@ -148,3 +160,85 @@ def decode(data: bytes) -> State:
         return State(dict(seen), unpack_fields(fields, [actor for actor, _ in seen], 0))
     except (msgspec.DecodeError, msgspec.ValidationError, ValueError, TypeError, IndexError, RecursionError) as error:
         raise Corruption(f"a damaged counter, set, register, flag or map: {error}") from error
+
+
+class Refusal(NamedTuple):
+    """A refused update: a Status, and the `stamp` of the command's result."""
+
+    status: int
+    detail: int
+
+
+class Value(NamedTuple):
+    """An encoded state."""
+
+    data: bytes
+    is_empty: bool
+
+
+def apply_update(state: State, update: bytes, dot: Dot, stamp: int, seen: Context | None = None) -> State | Refusal:
+    """Apply an update that was checked."""
+    try:
+        return applied(state, updates.decode(update), dot, stamp, seen)
+    except TypeDiffers as other:
+        return Refusal(Status.WRONG_TYPE, other.args[0])
+    except BoundsExceeded:
+        return Refusal(Status.FAILED_CONDITION, 0)
+    except OverflowError:
+        return Refusal(Status.OUT_OF_RANGE, 0)
+
+
+def encode_within_limit(state: State, bytes_before: int, bytes_max: int) -> Value | Refusal:
+    """Encode the state. It may exceed the limit only if it is not larger than before."""
+    data = encode(state)
+    if len(data) > max(bytes_max, bytes_before):
+        return Refusal(Status.TOO_LARGE, len(data))
+    return Value(data, state.is_empty)
+
+
+def apply_and_encode(
+    state: State, update: bytes, dot: Dot, stamp: int, *, bytes_before: int, bytes_max: int, seen: Context | None = None
+) -> Value | Refusal:
+    """Apply an update that was checked, and encode the new state within the limit."""
+    after = apply_update(state, update, dot, stamp, seen)
+    return after if isinstance(after, Refusal) else encode_within_limit(after, bytes_before, bytes_max)
+
+
+def error_of(refusal: Refusal, key: bytes) -> KvError | None:
+    """Return the error for the client; None if the status is none of these."""
+    match refusal.status:
+        case Status.WRONG_TYPE:
+            there = f"a {updates.Type(refusal.detail).word}" if refusal.detail else "a plain value: use put and get"
+            return WrongType(f"{quoted(key)} holds {there}", key=key)
+        case Status.TOO_LARGE:
+            return ValueTooLarge(
+                f"{quoted(key)} would have {refusal.detail} bytes, which is more than this keyspace allows "
+                "(value_bytes_max): remove something, or spread it over several keys",
+                key=key,
+                size=refusal.detail,
+            )
+        case Status.OUT_OF_RANGE:
+            return InvalidRequest(f"the counter {quoted(key)} would leave 64 bits; nothing was written", key=key)
+    return None
+
+
+# ── siblings of a leaderless keyspace ────────────────────────────────────────────────────────────────────────────────
+
+EMPTY_EXPIRES: Final = 1
+"""The expiry of an empty value, long ago, so that it is collected like any deleted key."""
+
+
+def merge_states(known: Versions) -> State:
+    """Merge the states of all siblings. Twins count, too: each state contains more than its own update."""
+    return merged_all(decode(each.value) for each in known.siblings if each.value is not None)
+
+
+def merge_siblings(known: Versions) -> Versions:
+    """Merge all siblings into the newest one; it becomes a tombstone if the merged state is empty."""
+    if not known.siblings or (len(known.siblings) == 1 and not known.siblings[0].expires):
+        return known  # the usual case: an empty value has an expiry time
+    state = merge_states(known)
+    newest = max(known.siblings, key=lambda each: (each.stamp, each.dot))
+    value = None if state.is_empty else encode(state)
+    one = Sibling(newest.actor, newest.counter, newest.stamp, value, newest.client, newest.sequence)
+    return Versions(known.context, (one,))

@@ -21,10 +21,9 @@ from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, Change, ChangeBatch, encode_row, log_position
 from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
-from kvstore.core.group_entries import shares_of
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
-from kvstore.core.log_entries import Entry
+from kvstore.core.log_entries import Entry, shares_of
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (

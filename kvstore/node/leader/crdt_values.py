@@ -7,9 +7,8 @@ a leaderless keyspace with one node. Other keys may have plain values.
 from typing import Final
 
 from kvstore.core.commands import Status
-from kvstore.core.crdt import apply, updates
-from kvstore.core.crdt.apply import Refusal
-from kvstore.core.crdt.state import EMPTY_STATE, decode, would_change
+from kvstore.core.crdt import updates
+from kvstore.core.crdt.state import EMPTY_STATE, Refusal, apply_and_encode, decode, would_change
 from kvstore.core.errors import Corruption
 
 LEADER: Final = 1
@@ -29,7 +28,7 @@ def value_after(current: bytes | None, update: bytes, stamp: int, bytes_max: int
         except Corruption:  # a plain value, even one that begins like a CRDT
             return Refusal(Status.WRONG_TYPE, 0)
     dot = (LEADER, state.seen.get(LEADER, 0) + 1)
-    made = apply.apply_and_encode(state, update, dot, stamp, bytes_before=len(current or b""), bytes_max=bytes_max)
+    made = apply_and_encode(state, update, dot, stamp, bytes_before=len(current or b""), bytes_max=bytes_max)
     if isinstance(made, Refusal):
         return made
     wanted = updates.decode(update)

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvstore.core.group_entries import Seal
 from kvstore.core.ids import Index
+from kvstore.core.log_entries import Seal
 from kvstore.node.leader.log_retention import archive_next_piece
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.shared_group import SharedGroup

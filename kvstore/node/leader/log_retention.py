@@ -10,9 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.group_entries import shares_of
 from kvstore.core.ids import GroupId, Index
-from kvstore.core.log_entries import Entry
+from kvstore.core.log_entries import Entry, shares_of
 from kvstore.node.leader.raft_group import LogLimits
 from kvstore.storage.engine import Batch
 from kvstore.storage.feed_archive import LoggedWrites

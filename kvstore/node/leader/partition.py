@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
-from kvstore.core.group_entries import Run
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
 from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.log_entries import Run
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     Decision,

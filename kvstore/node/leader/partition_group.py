@@ -18,17 +18,18 @@ from msgspec.msgpack import encode
 
 from kvstore.core.commands import EntryPayload, StampRun
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, Overloaded
-from kvstore.core.group_entries import (
+from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
+from kvstore.core.log_entries import (
+    Entry,
     GroupEntry,
+    LogPosition,
     PartitionChange,
     Seal,
     SealPartition,
     UnsealPartition,
     encode_entry,
 )
-from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
-from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
-from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.transaction_messages import (
     Decision,
     DecisionForgotten,

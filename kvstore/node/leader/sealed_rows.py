@@ -8,8 +8,8 @@ node whose ring on disk is older opens the replica again.
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from kvstore.core.group_entries import AdoptPartition
 from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import AdoptPartition
 from kvstore.node.leader.shared_state import SharedState, rows_missing
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore

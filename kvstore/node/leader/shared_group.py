@@ -8,10 +8,14 @@ The leader's metadata may be older than its log, so it drops only what its metad
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from kvstore.core.errors import Corruption, KvError, TransactionConflict
-from kvstore.core.group_entries import (
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.ids import GroupId, Index, KeyspaceId, Millis
+from kvstore.core.log_entries import (
     AdoptPartition,
     DropPartitions,
+    Entry,
     GroupEntry,
+    LogPosition,
     OpenPartitions,
     PartitionChange,
     PartitionSettings,
@@ -19,9 +23,6 @@ from kvstore.core.group_entries import (
     Share,
     encode_entry,
 )
-from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, Index, KeyspaceId, Millis
-from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.log_retention import LOG_SHARES_MAX, LogUsage, next_piece, writes_by_partition

@@ -24,10 +24,15 @@ from typing import NamedTuple
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import PutBatch, StampRun, WriteBatch
 from kvstore.core.errors import Corruption
-from kvstore.core.group_entries import (
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.log_entries import (
+    LOG_START,
     AdoptPartition,
     DropPartitions,
+    Entry,
     GroupEntry,
+    LogPosition,
     OpenPartitions,
     PartitionChange,
     Run,
@@ -37,9 +42,6 @@ from kvstore.core.group_entries import (
     UnsealPartition,
     decode_entry,
 )
-from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import GroupId, Index, Millis
-from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.flush import load_meta

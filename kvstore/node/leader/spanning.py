@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
-from kvstore.core.group_entries import Run, parts_of
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.log_entries import Run, parts_of
 from kvstore.node.leader.read_results import finds_undecided
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import ReadLevel, ReadRequest

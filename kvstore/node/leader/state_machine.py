@@ -25,13 +25,20 @@ from kvstore.core.commands import (
     WriteBatch,
     decode_payload,
 )
-from kvstore.core.crdt.apply import Refusal
+from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import Corruption
-from kvstore.core.group_entries import Seal, SealPartition, UnsealPartition, decode_entry, is_group_entry
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
-from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.core.log_entries import (
+    Entry,
+    LogPosition,
+    Seal,
+    SealPartition,
+    UnsealPartition,
+    decode_entry,
+    is_group_entry,
+)
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     Decision,

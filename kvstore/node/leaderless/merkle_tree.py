@@ -13,10 +13,9 @@ still be read, everything is counted again.
 
 from collections.abc import Collection, Sequence
 
-from kvstore.node.leaderless.flush import Change
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.state import Change, QuorumState
 from kvstore.placement.hashing import digest_change, key_hash, record_digest
-from kvstore.replication.leaderless.anti_entropy.replica_view import Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Page
 from kvstore.replication.merkle import Tree
 from kvstore.replication.page_reader import readable_page
 from kvstore.storage.engine import Batch

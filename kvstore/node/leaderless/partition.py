@@ -104,7 +104,7 @@ class LeaderlessPartition(CausalPartition):
         functions: MergeFunctionRegistry,
     ) -> None:
         """Load the state and replay the log. Raises Corruption if the log is damaged: the rows are of no use then,
-        either (see `flush.py`).
+        either (see `state.py`).
         """
         super().__init__(me, where, functions)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock

@@ -6,18 +6,29 @@ for it.
 The *recovery floor* is the one fact that a node which lost its disk must keep after it has recovered: an index of group
 0. Replicas that group 0 created at or before it may have been on the lost disk, with votes and acknowledgements. They
 start as RECOVERING whenever the node learns of them. Later ones are new to the node and vote at once.
+
+The state machine of group 0 applies changes to the metadata, and keeps it in rows.
+
+    row m(data)           := record(term, index, msgpack Metadata)
+    row v(data, keyspace) := record(msgpack Keyspace)
+
+At format level 1 the first row has everything. From level 2 on each keyspace has a row, and a flush writes only those
+that have changed. A flush is one slice, so the rows on disk are always those of one index.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from random import Random
 from struct import Struct
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
 
 from kvstore.core import format_levels
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
-from kvstore.core.group_entries import GROUPS_LEVEL
-from kvstore.core.ids import METADATA_GROUP, ClusterId, Index, NodeId, Term, TimelineId
-from kvstore.core.log_entries import Entry
+from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, NodeId, Term, TimelineId
+from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.raft_group import LogLimits, RaftGroup
 from kvstore.node.metadata.state import (
@@ -32,13 +43,14 @@ from kvstore.node.metadata.state import (
     FormCluster,
     Metadata,
     RaiseLevel,
+    apply_change,
     check_partition_limits,
+    decode_change,
     encode_change,
     plan_in_groups,
     plan_own_replicas,
     with_defaults,
 )
-from kvstore.node.metadata.stored_state import MetadataState, level_of_row
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import (
     AdminResult,
@@ -52,14 +64,133 @@ from kvstore.node.requests import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
-from kvstore.placement.keyspaces import Settings
+from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
+from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.replication.raft.effects import Effects, Propose, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch, Engine, Reader
 from kvstore.storage.group_metadata import GroupMetadata
-from kvstore.storage.keys import FLOOR, META
+from kvstore.storage.keys import FLOOR, META, VALUE, meta_key, table_range, value_prefix
+
+_POSITION = Struct(">QQ")
+
+
+def _decode_table(_: type, keyspaces: Any) -> KeyspaceTable:
+    return KeyspaceTable(msgspec.convert(keyspaces, list[Keyspace]))
+
+
+_ENCODER = msgspec.msgpack.Encoder(enc_hook=list)
+_STATES = msgspec.msgpack.Decoder(Metadata, dec_hook=_decode_table)
+_KEYSPACES = msgspec.msgpack.Decoder(Keyspace)
+
+
+def level_of_row(record: bytes) -> int:
+    """Return the format level of a metadata row. Raises VersionSkew if this version does not read it, or Corruption."""
+    return format_levels.unmark(unseal(record, "metadata")[_POSITION.size :])[0]
+
+
+def _with_nodes(keyspace: Keyspace, groups: Mapping[GroupId, tuple[NodeId, ...]]) -> Keyspace:
+    """Return a keyspace whose partitions have the nodes of their shared groups. The row does not repeat them."""
+    partitions = [
+        Partition(each.group, groups.get(each.carrier, ()), each.carrier) if each.carrier else each
+        for each in keyspace.partitions
+    ]
+    return replace(keyspace, partitions=tuple(partitions))
+
+
+class MetadataState:
+    """The state machine of group 0, with the same interface as a partition's. Raises Corruption or VersionSkew."""
+
+    def __init__(self, engine: Engine, data: int) -> None:
+        self.data = data
+        self.now = Metadata()
+        self.applied = LOG_START
+        self._in_rows = NO_KEYSPACES
+        """The keyspaces that have rows."""
+        record = engine.get(meta_key(data))
+        if record is not None:
+            body = unseal(record, "metadata")
+            self.applied = LogPosition(*_POSITION.unpack_from(body))
+            self.now = _STATES.decode(format_levels.unmark(body[_POSITION.size :])[1])
+        if self.now.level > format_levels.FIRST_LEVEL:
+            groups = {group.id: group.replicas for group in self.now.groups}
+            rows = (unseal(row, "metadata of a keyspace") for _, row in engine.scan(*table_range(VALUE, data)))
+            self._in_rows = KeyspaceTable(_with_nodes(_KEYSPACES.decode(row), groups) for row in rows)
+            self.now = replace(self.now, keyspaces=self._in_rows)
+        self.flushed = self.applied
+        self._flushing_end: LogPosition | None = None
+        self.has_slices = False
+        """Whether a flush has begun whose only slice was not returned yet."""
+        self._is_damaged = False
+
+    def apply(self, entry: Entry) -> KvError | None:
+        """Apply the next committed entry. Return the error if its change is invalid, on every node alike."""
+        assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
+        self.applied = LogPosition(entry.term, entry.index)
+        if entry.payload:
+            change = decode_change(entry.payload)
+            try:
+                self.now = apply_change(self.now, change)
+            except KvError as error:
+                return error
+        return None
+
+    @property
+    def is_flushing(self) -> bool:
+        return self._flushing_end is not None
+
+    @property
+    def needs_flush(self) -> bool:
+        return (self.applied != self.flushed or self._is_damaged) and not self.is_flushing
+
+    def rewrite(self) -> None:
+        """Let the next flush write all rows, because one is damaged, even if nothing was applied."""
+        self._is_damaged = True
+
+    def begin_flush(self) -> None:
+        assert not self.is_flushing, "one flush at a time"
+        self._flushing_end = self.applied
+        self.has_slices = True
+
+    @property
+    def flush_end(self) -> LogPosition:
+        """The log position that the next slice records as applied."""
+        return self.applied
+
+    def flush_slice(self, batch: Batch, rows_max: int) -> int:
+        """Put all rows that have changed: the first slice is the last. Return their number."""
+        assert self._flushing_end is not None, "no flush is in progress"
+        self._flushing_end, self.has_slices = self.applied, False
+        if self.now.level == format_levels.FIRST_LEVEL:
+            rows, body = 0, _ENCODER.encode(self.now)
+        else:
+            rows = self._put_keyspaces(batch)
+            body = format_levels.mark(self.now.level, _ENCODER.encode(replace(self.now, keyspaces=NO_KEYSPACES)))
+        batch.put(meta_key(self.data), seal(_POSITION.pack(*self.applied) + body))
+        self._is_damaged = False
+        return rows + 1
+
+    def _put_keyspaces(self, batch: Batch) -> int:
+        if self._is_damaged:
+            batch.delete_range(*table_range(VALUE, self.data))
+            self._in_rows = NO_KEYSPACES
+        changes, self._in_rows = self.now.keyspaces.changes_since(self._in_rows), self.now.keyspaces
+        for before, after in changes:
+            if after is not None:
+                batch.put(self._key_of(after), seal(_ENCODER.encode(_with_nodes(after, {}))))
+            elif before is not None:
+                batch.delete(self._key_of(before))
+        return len(changes)
+
+    def _key_of(self, keyspace: Keyspace) -> bytes:
+        return value_prefix(self.data) + keyspace.id.to_bytes(4, "big")
+
+    def end_slice(self) -> bool:
+        assert self._flushing_end is not None, "no flush is in progress"
+        self.flushed, self._flushing_end = self._flushing_end, None
+        return True
 
 
 class MetadataGroup(RaftGroup):

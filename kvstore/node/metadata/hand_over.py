@@ -8,8 +8,8 @@ to groups that carry many, one after the other. When none is left, it spreads bu
 from typing import Final
 
 from kvstore.core.errors import InvalidRequest, Unavailable
-from kvstore.core.group_entries import GROUPS_LEVEL, Seal
 from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import (
@@ -25,7 +25,7 @@ from kvstore.node.requests import HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.placement.keyspaces import Partition
-from kvstore.placement.shared_groups import choose_target, groups_on, plan_groups, single_partitions
+from kvstore.placement.ring_plan import choose_target, groups_on, plan_groups, single_partitions
 from kvstore.placement.spreading import Move, SpreadPolicy
 
 STAGE_MS_MAX: Final = {Stage.PREPARING: 60_000, Stage.SEALING: 2_000}

@@ -13,14 +13,14 @@ import msgspec
 
 from kvstore.core import format_levels
 from kvstore.core.checksummed import seal
-from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas import Replicas
 from kvstore.node.requests import AdminResult
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.shared_groups import single_partitions
+from kvstore.placement.ring_plan import single_partitions
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import LEVEL_HOLD
 

@@ -11,19 +11,17 @@ import msgspec
 
 from kvstore.core import format_levels
 from kvstore.core.errors import InvalidRequest, KeyspaceExists, UnknownKeyspace, VersionSkew, WrongMode
-from kvstore.core.group_entries import GROUPS_LEVEL, Seal
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
+from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import quoted, some_of
 from kvstore.node.config import LimitsConfig
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.offline_leaders import JOIN_FROM_EMPTY_FOLDER, REJOIN, Home, OfflineLeader, with_session
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, Home, NodeInfo, OfflineLeader, with_session
 from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import NodeLoad, plan_rows
-from kvstore.placement.shared_groups import CarrierGroup, choose_groups, plan_groups
+from kvstore.placement.ring_plan import CarrierGroup, NodeLoad, choose_groups, plan_groups, plan_rows
 from kvstore.placement.spreading import Trial
 
 DEFAULT_KEYSPACE = "default"

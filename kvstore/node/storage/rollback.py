@@ -74,7 +74,7 @@ from kvstore.core.log_entries import LOG_START, HardState
 from kvstore.node.effects import DiskSeen
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
 from kvstore.node.liveness import Peer
-from kvstore.node.metadata.stored_state import MetadataState
+from kvstore.node.metadata.group import MetadataState
 from kvstore.placement.ring import Ring
 from kvstore.replication.raft.recovery import VOTE_USED
 from kvstore.storage import entry_log

@@ -12,9 +12,18 @@ from typing import NamedTuple
 
 from kvstore.core.causality import Context, Versions, descends, joined
 from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt.apply import EMPTY_EXPIRES, Refusal, apply_and_encode, merge_states
-from kvstore.core.crdt.dots import Dot
-from kvstore.core.crdt.state import State, decode, emptied, encode, merged
+from kvstore.core.crdt.data_types import Dot
+from kvstore.core.crdt.state import (
+    EMPTY_EXPIRES,
+    Refusal,
+    State,
+    apply_and_encode,
+    decode,
+    emptied,
+    encode,
+    merge_states,
+    merged,
+)
 from kvstore.core.errors import InvalidRequest, NotReady
 
 _PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)

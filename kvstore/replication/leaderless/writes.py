@@ -18,7 +18,7 @@ from kvstore.core.causality import (
     without_expired,
 )
 from kvstore.core.commands import Command, Kind, PutBatch, StampRun, Status
-from kvstore.core.crdt.apply import Refusal
+from kvstore.core.crdt.state import Refusal
 from kvstore.core.dropped_values import DroppedValue, Reason, dropped_by_merge, keep_newest
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, QuorumNotMet
 from kvstore.core.hybrid_clock import Stamp, wall_of

@@ -18,10 +18,9 @@ Read `change_sets.py` first: it explains the idea in one page.
     change_sets.py        commits, vectors, causal order; table of records
     messages.py           messages between leaders               log.py              the log of a leader, and its replay
     effects.py            client requests, results, effects
-    replica.py            dispatches events                      step_log.py         one log entry for each step
+    replica.py            events and reads                       step_log.py         one log entry for each step
     writes.py             client writes                          log_shipping.py     sends commits to other leaders
-    batch_puts.py         fast path for many puts                state_transfer.py   for leaders that no log can serve
-    reads.py              client reads                           tombstone_gc.py     removal of tombstones
+    tombstone_gc.py       removal of tombstones                  state_transfer.py   for leaders that no log can serve
     conflict_policies.py  siblings, last writer wins, CRDTs      settings.py         limits and times
 
 Sources: Petersen et al., "Flexible Update Propagation for Weakly Consistent Replication" (Bayou), SOSP 1997; Lloyd et

@@ -39,7 +39,7 @@ class Commit(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     `needs`: what must be applied before, unless the previous commit of this actor needs it already. `left_out`: the
     number of writes that are missing in `changes` because they do not concern the receiver of this copy
-    (`offline_leaders.py`).
+    (`placement/nodes.py`).
     """
 
     origin: int

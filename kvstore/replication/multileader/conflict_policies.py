@@ -36,12 +36,11 @@ from kvstore.core.causality import (
     write_order,
 )
 from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt.apply import Refusal, apply_update, encode_within_limit
 from kvstore.core.crdt.deltas import EMPTY_CONTEXT, between, changed, covering_context, with_single_dot
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.deltas import encode as encode_delta
 from kvstore.core.crdt.maps import Fields, fields_value, merged_fields
-from kvstore.core.crdt.state import State
+from kvstore.core.crdt.state import Refusal, State, apply_update, encode_within_limit
 from kvstore.core.crdt.state import decode as decode_state
 from kvstore.core.crdt.state import encode as encode_state
 from kvstore.core.dropped_values import DroppedValue, dropped_by

@@ -8,11 +8,11 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
-from kvstore.replication.multileader.batch_puts import are_plain, row_after
 from kvstore.replication.multileader.change_sets import Change, Commit, Logged, Record, Table, encode_commit
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, concurrent, encode_record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.log import Step, encode_step
+from kvstore.replication.multileader.writes import are_plain, row_after
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica
@@ -64,7 +64,7 @@ class StepLog:
             replica.table.remember(sibling.client, sibling.sequence, sibling.stamp)
 
     def write_all(self, replica: "MultileaderReplica", changes: list[Change], rows: list[bytes]) -> None:
-        """Apply many writes of this leader, each of which becomes the only value of its key (`batch_puts.py`)."""
+        """Apply many writes of this leader, each of which becomes the only value of its key (`writes.py`)."""
         replica.counter += len(changes)
         self._changes += changes
         for change, row in zip(changes, rows, strict=True):

@@ -8,9 +8,8 @@ numbers in comments refer to it.
 
     event ──► replica.py ──► effects: persist, send, commit, answer reads, set the timer
                   ├── election.py         pre-vote, votes, candidates
-                  ├── append.py           proposals, entries, log matching
+                  ├── append.py           proposals, entries, log matching, heartbeats
                   ├── commitment.py       the commit index
-                  ├── heartbeat.py        the leader's tick, lost appends
                   ├── lease.py            lease, check-quorum
                   ├── read_index.py       linearizable reads
                   ├── snapshot.py         state for followers far behind

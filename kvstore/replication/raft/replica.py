@@ -12,7 +12,6 @@ from kvstore.replication.raft import (
     commitment,
     election,
     follower,
-    heartbeat,
     leader_transfer,
     quiesce,
     read_index,
@@ -309,9 +308,9 @@ class RaftReplica:
             case AppendRequest():
                 append.on_append_request(self, now, sender, message, out)
             case HeartbeatReply():
-                heartbeat.on_heartbeat_reply(self, now, sender, message, out)
+                append.on_heartbeat_reply(self, now, sender, message, out)
             case Heartbeat():
-                heartbeat.on_heartbeat(self, now, sender, message, out)
+                append.on_heartbeat(self, now, sender, message, out)
             case SnapshotReply():
                 snapshot.on_snapshot_reply(self, now, sender, message, out)
                 if self.leader_state is not None:
@@ -338,7 +337,7 @@ class RaftReplica:
         if self.wake_at is None or now < self.wake_at:
             return
         if self.leader_state is not None:
-            heartbeat.tick(self, now, out)
+            append.tick(self, now, out)
         elif self.recovery is not None:
             recovery.tick(self, now, out)
         else:

@@ -4,8 +4,7 @@ Start reading at `injector.py`. It receives the wanted faults (proto/kvstore/v1/
 replacing the node's connections, clock, disk functions and environment.
 
     injector.py            applies a set of faults; wrong clocks
-    message_faults.py      draws the fault of each message (lost, late, repeated, corrupted), and holds delayed ones
-    links.py               frames between nodes
+    message_faults.py      lost, late, repeated and corrupted messages; frames between nodes
     client_faults.py       gRPC calls of clients, and their sessions over gRPC and framed TCP
     disk.py                slow or failing fsync, full disk; points at which the process is killed or a thread sleeps
 """

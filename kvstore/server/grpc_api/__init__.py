@@ -4,7 +4,7 @@ Start reading at `kv_service.py`. Clients of this project use its Session stream
 many calls per message. Clients in other languages use the unary and streaming calls: the node retries for them
 (`retry.py`), merges partitions (`scan.py`, `watch.py`, `transact.py`) and encodes results (`record_encoding.py`).
 
-    admin_service.py, admin.py    administration; `admin.py` does not depend on gRPC
+    admin.py                      administration
     maintenance.py, conflicts.py  administration requests for which several nodes are queried
     health.py                     health checks
     errors.py                     gRPC statuses, error details and deadlines

@@ -1,7 +1,7 @@
 """Administration requests of clients, independent of the transport.
 
 `AdminApi` executes them on a node. `InProcessAdmin` has the administration calls of a client's transport, for nodes in
-the same process.
+the same process. The gRPC service Admin passes its calls to `AdminApi`.
 """
 
 import asyncio
@@ -16,9 +16,9 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, NotReady, Unavailable
-from kvstore.core.group_entries import GROUPS_LEVEL
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.metadata.state import default_partitions
 from kvstore.node.replica_factory import founders_of
 from kvstore.node.requests import (
@@ -38,10 +38,11 @@ from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.conflicts import count_conflicts, list_conflicts
+from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.server.grpc_api.maintenance import hold_level, repair, scrub, why_not_gc
 from kvstore.server.grpc_api.node_handle import NodeHandle
 from kvstore.v1 import admin_pb2 as pb
-from kvstore.v1 import ring_pb2
+from kvstore.v1 import admin_pb2_grpc, ring_pb2
 from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring
 
 ELECTION_MS_MAX = 3_000
@@ -250,3 +251,16 @@ class InProcessAdmin(ABC):
 
     async def call_admin(self, request: Message, timeout_s: float) -> Any:
         return await self._run_admin(lambda node, left_ms: node.call(request, left_ms), timeout_s)
+
+
+class AdminService(admin_pb2_grpc.AdminServicer):
+    """Serves every call of proto/kvstore/v1/admin.proto."""
+
+    def __init__(self, administration: AdminApi) -> None:
+        self._admin = administration
+        for call in SERVICE.methods:
+            setattr(self, call.name, self._serve)
+
+    async def _serve(self, request: Message, context: Context) -> Any:
+        async with handle_errors(context):
+            return await self._admin.call(request, remaining_ms(context))

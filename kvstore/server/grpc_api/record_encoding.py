@@ -20,8 +20,7 @@ from kvstore.core.causality import (
 )
 from kvstore.core.change_feed import Change
 from kvstore.core.commands import Condition, Result, Status, Stored, StoredRow, StoredVersion
-from kvstore.core.crdt.apply import Refusal, error_of, merge_siblings
-from kvstore.core.crdt.state import to_plain_value
+from kvstore.core.crdt.state import Refusal, error_of, merge_siblings, to_plain_value
 from kvstore.core.crdt.updates import Scalar, Update, check
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
 from kvstore.core.hybrid_clock import Stamp, last_stamp_at, wall_of

@@ -22,7 +22,7 @@ from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.node.effects import OfflineLeaderConnected, PeerRefused
 from kvstore.node.requests import ChangeHomeRequest
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.offline_leaders import JOIN_FROM_EMPTY_FOLDER, Home
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, Home
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.offline_sync.service import SyncStream

@@ -25,7 +25,7 @@ from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import NodeId
 from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
 from kvstore.node.requests import AdmitRequest, Failure
-from kvstore.placement.offline_leaders import OfflineLeader
+from kvstore.placement.nodes import OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.grpc_api.retry import commit_change

@@ -27,8 +27,7 @@ from kvstore.storage.lmdb_engine.engine import (
     SNAPSHOT_MS_MAX,
     LmdbEngine,
 )
-from kvstore.storage.lmdb_engine.environment import DATA_FILE, translated
-from kvstore.storage.lmdb_engine.transactions import LmdbSnapshot, WriteTransaction
+from kvstore.storage.lmdb_engine.transactions import DATA_FILE, LmdbSnapshot, WriteTransaction, translated
 
 __all__ = [
     "DATA_FILE",

@@ -14,8 +14,11 @@ from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import Batch, Row, check_row_key
 from kvstore.storage.lmdb_engine.disk_space import DiskSpace, free_pages
-from kvstore.storage.lmdb_engine.environment import (
+from kvstore.storage.lmdb_engine.transactions import (
     DATA_FILE,
+    LmdbSnapshot,
+    View,
+    WriteTransaction,
     file_bytes,
     fsync_folder,
     make_folder,
@@ -23,7 +26,6 @@ from kvstore.storage.lmdb_engine.environment import (
     translated,
     translating,
 )
-from kvstore.storage.lmdb_engine.transactions import LmdbSnapshot, View, WriteTransaction
 
 MAP_BYTES_START = 1 << 30  # address space, not disk space, so a large start is cheap and postpones growing
 MAP_BYTES_MAX_DEFAULT = 64 << 30

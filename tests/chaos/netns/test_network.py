@@ -14,8 +14,7 @@ from kvstore.client.sync.client import Client
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
 from kvstore.local.cluster import LocalCluster
-from kvstore.local.health_checks import status_of
-from kvstore.local.process import wait_until
+from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.sim.faults import Mend, isolated
 

@@ -6,8 +6,8 @@ from typing import Any, Self
 
 import pytest
 
-from kvstore.client.events import Event, EventKind
 from kvstore.client.records import Sibling
+from kvstore.client.results import Event, EventKind
 from kvstore.core.change_feed import Cursor
 from kvstore.core.ids import GroupId, TimelineId
 from tests.cli.fake_client import CommandLine, FakeClient, version

@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.group_watch import KEYSPACE, AsyncGroupWatch
-from kvstore.client.events import EventKind
+from kvstore.client.results import EventKind
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.transport import Transport
 from kvstore.core.errors import InvalidRequest

@@ -9,7 +9,7 @@ import pytest
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.events import Event, EventKind
+from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc import long_polls
 from kvstore.core.causality import Sibling, Versions
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotConnected, UnknownKeyspace

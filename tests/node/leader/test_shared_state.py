@@ -6,8 +6,11 @@ import pytest
 
 from kvstore.core import format_levels
 from kvstore.core.commands import Command, Condition, EntryPayload, Kind, Status, batch_of, encode
-from kvstore.core.group_entries import (
+from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.core.ids import GroupId, Index, Term
+from kvstore.core.log_entries import (
     DropPartitions,
+    Entry,
     GroupEntry,
     OpenPartitions,
     PartitionChange,
@@ -16,9 +19,6 @@ from kvstore.core.group_entries import (
     decode_entry,
     encode_entry,
 )
-from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.ids import GroupId, Index, Term
-from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import Check, PrepareRequest, decode_logged
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.storage.snapshot_transfer import SnapshotStore

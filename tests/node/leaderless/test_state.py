@@ -25,9 +25,8 @@ from kvstore.node.leader import client_table
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.raft_group import State
 from kvstore.node.leaderless import state as quorum_state
-from kvstore.node.leaderless.flush import Change
 from kvstore.node.leaderless.log import log_payload, read_payload
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.state import Change, QuorumState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation
 from kvstore.replication.leaderless.record_store import Table

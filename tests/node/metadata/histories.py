@@ -2,8 +2,8 @@
 
 from random import Random
 
-from kvstore.core.group_entries import Seal
 from kvstore.core.ids import ClusterId, NodeId, TimelineId
+from kvstore.core.log_entries import Seal
 from kvstore.node.metadata.state import (
     AdvanceHandOver,
     BeginHandOver,

@@ -8,6 +8,7 @@ import pytest
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import NotConnected, UnknownKeyspace
 from kvstore.core.log_entries import Entry
+from kvstore.node.metadata.group import MetadataState
 from kvstore.node.metadata.state import (
     CreateKeyspace,
     DropKeyspace,
@@ -16,7 +17,6 @@ from kvstore.node.metadata.state import (
     encode_change,
     plan_in_groups,
 )
-from kvstore.node.metadata.stored_state import MetadataState
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import Batch

@@ -19,6 +19,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import ClusterId, Index, NodeId, Term, TimelineId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.config import LimitsConfig
+from kvstore.node.metadata.group import MetadataState
 from kvstore.node.metadata.state import (
     AdmitLeader,
     Change,
@@ -35,10 +36,8 @@ from kvstore.node.metadata.state import (
     plan_in_groups,
     with_defaults,
 )
-from kvstore.node.metadata.stored_state import MetadataState
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.offline_leaders import OfflineLeader
+from kvstore.placement.nodes import NodeInfo, OfflineLeader
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import meta_key
 from kvstore.storage.memory_engine import MemoryEngine

@@ -8,11 +8,10 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import DiskSeen, Stopping
-from kvstore.node.liveness import Identity, Liveness, Peer
+from kvstore.node.liveness import Identity, Liveness, Peer, PhiAccrualDetector
 from kvstore.node.requests import Answer, Found, ReadRequest, WriteRequest, Written
 from kvstore.node.status import recovers_from_older_disk
 from kvstore.node.storage.rollback import SAVE_INTERVAL_MS, PeerDisks
-from kvstore.placement.phi_accrual import PhiAccrualDetector
 from kvstore.sim.cluster import SimCluster, SimSettings
 from kvstore.sim.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop
 from kvstore.sim.scheduler import SECOND

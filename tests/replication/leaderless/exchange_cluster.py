@@ -7,8 +7,7 @@ from kvstore.core.causality import Sibling, Versions, decode, encode, merged
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.placement.hashing import key_hash, record_digest
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome
-from kvstore.replication.leaderless.anti_entropy.replica_view import Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome, Page
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.messages import Exchange, Record
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle

@@ -8,8 +8,7 @@ import pytest
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.crdt import updates
-from kvstore.core.crdt.apply import merge_states
-from kvstore.core.crdt.state import State, encode, value_of
+from kvstore.core.crdt.state import State, encode, merge_states, value_of
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis, NodeId

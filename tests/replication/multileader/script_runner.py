@@ -19,12 +19,7 @@ from kvstore.core.causality import Context, decode_context
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import decode_commit
-from kvstore.replication.multileader.effects import (
-    Answer,
-    ReadDone,
-    Refused,
-    WriteDone,
-)
+from kvstore.replication.multileader.effects import Answer, ReadDone, Refused, WriteDone
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated
 from tests.replication.multileader.cluster import MultileaderCluster
 

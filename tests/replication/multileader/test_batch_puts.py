@@ -7,7 +7,7 @@ import pytest
 from kvstore.core.causality import encode_context
 from kvstore.core.commands import PutBatch, StampRun
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication.multileader import batch_puts
+from kvstore.replication.multileader import writes
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS, Policy
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.multileader.log import decode_step
@@ -51,7 +51,7 @@ def test_by_columns_and_one_by_one_have_the_same_effect(
     seed: int, policy: Policy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     quick, reported = played(seed, policy)
-    monkeypatch.setattr(batch_puts, "are_plain", lambda settings: False)
+    monkeypatch.setattr(writes, "are_plain", lambda settings: False)
     monkeypatch.setattr("kvstore.replication.multileader.step_log.are_plain", lambda settings: False)
     slow, replay_events = played(seed, policy)
     for name in quick.names:
@@ -73,7 +73,7 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     def taken(keys: list[bytes], contexts: list[bytes], sequence: int, needed: int = 1) -> tuple[StampRun, int] | None:
         batch = PutBatch(7, 0, sequence, keys, [b"v"] * len(keys), contexts)
         requested = WriteRequested(1, 7, batch, needed, Millis(0))
-        return batch_puts.put_all(replica, now, requested, lambda *_: None)
+        return writes.put_all(replica, now, requested, lambda *_: None)
 
     first = taken([b"a", b"b"], [], 1)
     assert first is not None and (len(first[0]), first[1]) == (2, 1)
@@ -85,4 +85,4 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     assert taken([b"a"], [first[0].contexts[0]], 3) is not None
     cluster.tables[n1].damaged.add(b"b")
     assert taken([b"b"], [first[0].contexts[1]], 4) is None
-    assert not batch_puts.are_plain(replica.settings._replace(policy=CRDT))
+    assert not writes.are_plain(replica.settings._replace(policy=CRDT))

@@ -16,12 +16,7 @@ from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.replication.events import Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
-from kvstore.replication.multileader.effects import (
-    PageDone,
-    Refused,
-    WriteRequested,
-    WritesRequested,
-)
+from kvstore.replication.multileader.effects import PageDone, Refused, WriteRequested, WritesRequested
 from kvstore.replication.multileader.messages import Applied, Commits, StateFetched, Truncated
 from tests.replication.multileader.cluster import MultileaderCluster
 

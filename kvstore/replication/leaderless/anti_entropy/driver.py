@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome
-from kvstore.replication.leaderless.anti_entropy.replica_view import Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome, Page
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts, Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.effects import Compared, Effects, RepairRequested
 from kvstore.replication.leaderless.messages import CompareTrees, Exchange, Record

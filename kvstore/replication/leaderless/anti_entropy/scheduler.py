@@ -24,9 +24,9 @@ from kvstore.replication.leaderless.anti_entropy.merkle_exchange import (
     InvalidExchangeReply,
     Outcome,
     Pause,
+    ReplicaView,
     Steps,
 )
-from kvstore.replication.leaderless.anti_entropy.replica_view import ReplicaView
 from kvstore.replication.leaderless.anti_entropy.responder import respond_to
 from kvstore.replication.leaderless.messages import (
     Answer,
