@@ -14,11 +14,13 @@ import click
 from chaos.mutations.rules import RULES
 from chaos.mutations.table import Detection, read_table, write_table
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.process_pool import map_in_processes
+from chaos.simulation.process_pool import limit_memory, map_in_processes
 from chaos.simulation.run import config_of, run_seed
 
-_OUTDATED_PATCH = re.compile(r"\w+: (TypeError|AttributeError): ")
-"""A node ended because the patch no longer fits the code. That shows nothing about the rule."""
+_INCONCLUSIVE = re.compile(r"[\w ]+: (TypeError|AttributeError|MemoryError): ")
+"""The patch no longer fits the code, or the run has reached the memory limit. That shows nothing about the rule."""
+MEMORY_BYTES_MAX = 4 << 30
+"""A broken rule can make a run grow without end."""
 UNSPECIFIC_CHECKS = ("no node crashes", "progress", "convergence")
 """Checks that do not name the broken rule. In the table, any other check may replace them."""
 
@@ -29,11 +31,11 @@ def detect(name: str, seeds: Iterable[int], seconds: int, check: str = "") -> De
     If seeds fail only other checks, the result is the first of these.
     """
     rule, other = RULES[name], None
-    with rule.broken():
+    with rule.broken(), limit_memory(MEMORY_BYTES_MAX):
         for seed in seeds:
             with forbid_nondeterminism():
                 report = run_seed(seed, seconds, mode=rule.mode)
-            if report.valid or _OUTDATED_PATCH.match(report.message):
+            if report.valid or _INCONCLUSIVE.match(report.message):
                 continue
             found = Detection(name, seed, report.check, report.message)
             if check in ("", report.check):

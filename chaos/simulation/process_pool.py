@@ -2,8 +2,10 @@
 
 import gc
 import os
+import resource
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
 from multiprocessing import get_context, parent_process
 from threading import Thread
 from typing import TypeVar
@@ -33,6 +35,17 @@ def freeze_memory() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(GC_THRESHOLD)
+
+
+@contextmanager
+def limit_memory(bytes_max: int) -> Iterator[None]:
+    """Inside the context, an allocation that takes the process beyond this size raises MemoryError."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_DATA)
+    resource.setrlimit(resource.RLIMIT_DATA, (bytes_max if soft < 0 else min(soft, bytes_max), hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
 
 
 def _init_worker() -> None:

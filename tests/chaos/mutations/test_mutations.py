@@ -5,10 +5,11 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.mutations import command
-from chaos.mutations.command import by_similarity, detect, redetect
+from chaos.mutations.command import MEMORY_BYTES_MAX, by_similarity, detect, redetect
 from chaos.mutations.patching import Rule, replace_with
 from chaos.mutations.rules import RULES
 from chaos.mutations.table import Detection, read_table
+from chaos.simulation.process_pool import limit_memory
 from chaos.simulation.run import Report, run_seed
 from kvstore.replication.raft import election
 from kvstore.storage import hard_state
@@ -96,3 +97,9 @@ def test_a_patch_that_no_longer_fits_is_no_detection(monkeypatch: pytest.MonkeyP
     with outdated.broken():
         assert "TypeError" in run_seed(0, 1).message
     assert detect("outdated", [0], seconds=1).seed is None
+
+
+def test_the_memory_of_a_run_is_limited() -> None:
+    with limit_memory(MEMORY_BYTES_MAX), pytest.raises(MemoryError):
+        bytes(MEMORY_BYTES_MAX)
+    assert len(bytes(MEMORY_BYTES_MAX)) == MEMORY_BYTES_MAX  # untouched pages take no memory
