@@ -54,7 +54,7 @@ from kvstore.sim.faults import (
 )
 from kvstore.sim.scheduler import TRUE_RATE
 
-FAULT_TYPES: dict[str, type] = {word.__name__: word for word in get_args(Fault)}
+FAULT_TYPES: dict[str, type] = {kind.__name__: kind for kind in get_args(Fault)}
 NO_NETWORK_FAULTS = NetworkFaults()
 FSYNC_US = (200, 3_000)
 """Shortest and longest time of an fsync on a healthy disk, in microseconds."""

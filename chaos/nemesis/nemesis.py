@@ -10,7 +10,7 @@ covers, and the loss would be no bug. Clients pause while this is checked.
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from random import Random
 from typing import Any, Final, Protocol
@@ -20,7 +20,7 @@ from chaos.runner.cluster import World
 from chaos.schedules import Planned, Schedule
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.sim.faults import Fault, WipeDisk
+from kvstore.sim.faults import ClientWeather, Fault, WipeDisk
 
 Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]
 Breath = Callable[[], AbstractAsyncContextManager[bool]]
@@ -39,13 +39,15 @@ class FaultInjector:
     time.
     """
     on_fault: Callable[[Fault], None] = lambda fault: None
+    repeats_requests: bool = True
+    """False: messages of clients are never repeated, see `Workload.tolerates_repeats`."""
 
     async def inject(self, *faults: Fault) -> list[Fault]:
         """Inject faults one after the other. Unsupported faults are recorded and skipped. Return those that did not
         reach their node.
         """
         undelivered = []
-        for fault in faults:
+        for fault in map(self.permitted, faults):
             began = self.world.now()
             try:
                 await self.world.inject(fault)
@@ -58,6 +60,12 @@ class FaultInjector:
                 self.injected.append(Planned(began, fault))
                 self.on_fault(fault)
         return undelivered
+
+    def permitted(self, fault: Fault) -> Fault:
+        """Return the fault without what this run must not have."""
+        if isinstance(fault, ClientWeather) and not self.repeats_requests:
+            return replace(fault, network=replace(fault.network, repeat_per_mille=0))
+        return fault
 
     async def undo(self, *faults: Fault) -> None:
         """Inject the faults that undo others. If a node was just starting, repeat them when it is up; otherwise it

@@ -72,7 +72,7 @@ class RecordingInjector(FaultInjector):
 
     async def inject(self, *faults: Fault) -> list[Fault]:
         for fault in faults:
-            self.recorder.inject(fault)
+            self.recorder.inject(self.permitted(fault))
         return []
 
 
@@ -105,7 +105,7 @@ class SimNemesis(Nemesis):
         kinds = [kind for kind in config.fault_kinds if kind not in SIMULATED_FAULTS]
         choices = (*parse_choices(kinds), *((kind,) for kind in config.fault_kinds if kind in SIMULATED_FAULTS))
         super().__init__(
-            RecordingInjector(world, recorder=self.recorder),
+            RecordingInjector(world, recorder=self.recorder, repeats_requests=not config.keyspace.merges),
             choices,
             self._cluster.streams.stream("faults"),
             self._find_leaders,

@@ -95,6 +95,7 @@ class Plan:
     async def inject_faults(self, run: Run) -> None:
         """Inject faults, scheduled or drawn, for the duration of the run."""
         run.calls.repeats_requests = self.schedule is not None or self.repeats_requests
+        run.injector.repeats_requests = run.workload.tolerates_repeats
         if self.schedule is not None:
             await follow_schedule(run.injector, self.schedule)
             return

@@ -3,7 +3,7 @@
 import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from chaos.mutations.patching import replaced
 from chaos.nemesis.recorder import FaultReplayer, FaultSource, RecordedFault
@@ -178,6 +178,9 @@ merged values, by type or by a function; `transactions` is mode leader with tran
 def config_of(seed: int, mode: str) -> RunConfig:
     """Return the complete configuration of a seed: sessions, watchers, device faults, suspensions and rollbacks."""
     config = with_device_faults(with_watchers(with_sessions(DRAW_FUNCTIONS[mode](seed))))
+    if config.keyspace.merges:  # see `Counters.tolerates_repeats`
+        behavior = replace(config.load.behavior, repeat_per_mille=0)
+        config = replace(config, load=replace(config.load, behavior=behavior))
     return with_level(with_rollbacks(with_suspensions(config)))
 
 

@@ -114,6 +114,13 @@ class Counters(MergedValues):
     name = "counter"
     about = "adds to counters: each counts exactly once"
 
+    @property
+    def tolerates_repeats(self) -> bool:
+        """Only with a leader. Otherwise the client takes a refused add to another replica, and the first replica would
+        count a late copy of it, too.
+        """
+        return self.terms.mode == LEADER
+
     def all_keys(self) -> Iterable[str]:
         return (f"count{number}" for number in range(self.key_count))
 

@@ -139,6 +139,11 @@ class Workload(ABC):
         quorums = {"read_quorum": terms.read_quorum, "write_quorum": terms.write_quorum}
         return settings | quorums if terms.mode == LEADERLESS else settings
 
+    @property
+    def tolerates_repeats(self) -> bool:
+        """Whether its guarantees hold if the network delivers a request twice, which TCP does not do."""
+        return True
+
     async def begin(self, me: RecordingClient) -> None:  # noqa: B027  # most need nothing
         """Write the data that must exist before the first fault."""
 

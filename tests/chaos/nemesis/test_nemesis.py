@@ -7,7 +7,7 @@ from chaos.nemesis.nemesis import FaultInjector, follow_schedule
 from chaos.schedules import Planned, Schedule
 from kvstore.core.errors import NotConnected
 from kvstore.core.ids import NodeId
-from kvstore.sim.faults import Fault, Heal, SlowDisk
+from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, SlowDisk
 from tests.chaos.runner.one_node import OneNode
 
 MENDED = SlowDisk(NodeId("n1"), 0, 0)
@@ -47,3 +47,10 @@ async def test_a_scheduled_fault_is_sent_again_to_a_node_that_missed_it(tmp_path
     world.is_up = True
     await following
     assert world.injected == [MENDED, heal]
+
+
+def test_a_run_without_repeats_keeps_the_other_faults_of_clients(tmp_path: Path) -> None:
+    storm = ClientWeather(NetworkFaults(loss_per_mille=50, repeat_per_mille=200))
+    assert FaultInjector(OneNode(tmp_path)).permitted(storm) == storm
+    permitted = FaultInjector(OneNode(tmp_path), repeats_requests=False).permitted(storm)
+    assert permitted == ClientWeather(NetworkFaults(loss_per_mille=50))
