@@ -10,6 +10,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader import partition, state_machine
+from kvstore.node.leader.partition_changes import PartitionChanges, SharedPartitionChanges
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.sealed_rows import SealedRows
@@ -21,7 +22,7 @@ from kvstore.storage.engine import Batch
 from kvstore.storage.feed_archive import FeedArchive
 
 
-def _write_while_sealing(self: PartitionGroup, partition: GroupId, state: PartitionState | None) -> bool:
+def _write_while_sealing(self: PartitionChanges, partition: GroupId, state: PartitionState | None) -> bool:
     return state is not None
 
 
@@ -34,7 +35,7 @@ def _unflushed_seal(self: PartitionGroup, partition: GroupId) -> Seal | None:
 
 
 def _keep_clock(missing_adoption: Callable[..., list[AdoptPartition]]) -> Callable[..., list[AdoptPartition]]:
-    def broken(self: SharedGroup, *args: Any) -> list[AdoptPartition]:
+    def broken(self: SharedPartitionChanges, *args: Any) -> list[AdoptPartition]:
         clock, self._clock = self._clock, HybridClock()
         try:
             return missing_adoption(self, *args)
@@ -59,7 +60,7 @@ RULES = (
     Rule(
         "no-writes-after-the-seal",
         "A leader proposes no writes for a partition after it has proposed the seal.",
-        replace_with(PartitionGroup, "accepts_writes", _write_while_sealing),
+        replace_with(PartitionChanges, "accepts_writes", _write_while_sealing),
     ),
     Rule(
         "spanning-writes-are-checked",
@@ -89,7 +90,7 @@ RULES = (
     Rule(
         "adoption-moves-the-clock",
         "The stamps of an adopted partition continue after those of its former group.",
-        wrap_with(SharedGroup, "_missing_adoption", _keep_clock),
+        wrap_with(SharedPartitionChanges, "_missing_adoption", _keep_clock),
     ),
     Rule(
         "positions-continue",

@@ -6,16 +6,16 @@ from typing import Any
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.leader.log_retention import LogCompaction
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft import append as appending
 from kvstore.replication.raft import commitment
-from kvstore.replication.raft.effects import Compact, Effects
+from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.log import Log
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch
-from kvstore.storage.group_metadata import GroupMetadata, put_metadata
+from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.storage.memory_engine import MemoryEngine
 
 
@@ -81,15 +81,10 @@ def _keep_log_start(self: GroupMetadata, mark: LogPosition) -> GroupMetadata:
     return GroupMetadata(self.staging, self.log_start, self.voter_status)
 
 
-def _compact_unflushed(self: RaftGroup, out: StepOutput, *, whole: bool = False) -> None:
-    state = self.state
-    assert state is not None, "there is a state: it was just flushed"
-    cut = min(state.applied.index, self.raft.last.index - 4)
-    if cut > self.raft.log_start.index:
-        self.step_replica(out, Compact(Index(cut)))
-        entry_log.compact(out.batch, self.group, self.raft.log_start.index)
-        self.group_metadata = self.group_metadata.with_log_start(self.raft.log_start)
-        put_metadata(out.batch, self.group, self.group_metadata)
+def _compact_unflushed(self: LogCompaction, out: StepOutput, *, whole: bool = False) -> None:
+    group = self._group
+    assert group.state is not None, "there is a state: it was just flushed"
+    group.cut_log(out, Index(min(group.state.applied.index, group.raft.last.index - 4)))
 
 
 class _Live:
@@ -151,6 +146,6 @@ RULES = (
     Rule(
         "cut-only-what-is-flushed",
         "The log is compacted only as far as the state is on disk.",
-        replace_with(RaftGroup, "_compact", _compact_unflushed),
+        replace_with(LogCompaction, "compact", _compact_unflushed),
     ),
 )

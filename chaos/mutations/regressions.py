@@ -44,7 +44,8 @@ def _write_only_rows(write: Function) -> Function:
 
 def _open_without_later_entries(self: RaftGroup, out: StepOutput) -> None:
     self._open_state()
-    self._sizes.clear()
+    assert self.state is not None, "the state was just opened"
+    self.compaction.restart(self.state.applied.index)
 
 
 def _commit_while_installing(follow_leader_commit: Function) -> Function:

@@ -7,10 +7,10 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader import shared_state, transactions
-from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
+from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
 from kvstore.storage.engine import Batch
 
 
@@ -50,10 +50,10 @@ def _forget_opened(apply_change: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _forget_received(install: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: SharedGroup, *args: Any) -> None:
+def _forget_received(install: Callable[..., Any]) -> Callable[..., Any]:
+    def broken(self: SharedSnapshotReceiver, *args: Any) -> Any:
         self._received = dict(list(self._received.items())[1:])
-        install(self, *args)
+        return install(self, *args)
 
     return broken
 
@@ -96,7 +96,7 @@ RULES = (
     Rule(
         "snapshots-have-all-partitions",
         "A snapshot of a group has all its partitions.",
-        wrap_with(SharedGroup, "_install", _forget_received),
+        wrap_with(SharedSnapshotReceiver, "install", _forget_received),
     ),
     Rule(
         "joint-outcome-is-recorded",

@@ -9,10 +9,10 @@ from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Instant,
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
+from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.partition_group import GroupContext, PartitionGroup
-from kvstore.node.leader.raft_group import LogLimits
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_group import SharedGroup

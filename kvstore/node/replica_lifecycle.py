@@ -147,7 +147,7 @@ class ReplicaLifecycle:
                 shared.size = group.size
         for host in replicas.raft_groups() if metadata.groups else ():
             if isinstance(host, PartitionGroup):
-                host.follow(view)
+                host.changes.follow(view)
                 if host.seals() or (hand_over is not None and hand_over.source == host.group):
                     replicas.touch(host.group)
 

@@ -318,7 +318,7 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
         data = msgspec.msgpack.encode(share)
         node.open_requests.check_transaction(share, node.groups.place_of(GroupId(number)), len(data))
         shares.append((partitions[number], share, data))
-    group.commit_together(out, handle, shares)
+    group.joints.add(out, handle, shares)
     node.groups.touch(group.group)
     node.groups.gathering.commands += 1
     return True

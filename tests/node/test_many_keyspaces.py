@@ -112,14 +112,14 @@ def test_a_partition_is_removed_if_its_keyspace_was_dropped_before_the_adoption(
     partition = stepped.nodes["n1"].ring.keyspace("k0").partitions[0]
     groups = [host for node in stepped.nodes.values() for host in node.groups.raft_groups()]
     for group in groups:
-        group._missing_adoption = lambda out, state: []
+        group.changes._missing_adoption = lambda out, state: []
     stepped.answer("n1", HandOverRequest(partition.group, partition.replicas[1]))
     stepped.run(3_000)
     assert stepped.nodes["n1"].groups.hand_over.stage == Stage.ADOPTING
     assert stepped.answer("n1", DropKeyspaceRequest("k0")) == AdminResult()
     stepped.run(100)
     for group in groups:
-        del group._missing_adoption
+        del group.changes._missing_adoption
     create(stepped, ["next"])
     stepped.run(8_000)
     assert_rows_follow_the_metadata(stepped)

@@ -1,5 +1,6 @@
-"""The past writes of a partition: in the log of its group, and before that in its archive (`storage/feed_archive.py`).
+"""Compaction of Raft logs, and the past writes of partitions, which watches read.
 
+These are in the log of the group, and before that in the archive of the partition (`storage/feed_archive.py`).
 Entries go to the archive when the log is cut, and before a hand-over. A keyspace that still fills a large part of the
 log needs no archive. So the writes of the busiest keyspaces, which cause the cuts, are not written a second time.
 """
@@ -10,20 +11,154 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import GroupId, Index, KeyspaceId
 from kvstore.core.log_entries import Entry, shares_of
-from kvstore.node.leader.raft_group import LogLimits
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Batch
 from kvstore.storage.feed_archive import LoggedWrites
+from kvstore.storage.partition_rows import NO_DATA
 
 if TYPE_CHECKING:
     from kvstore.node.leader.partition_group import PartitionGroup
+    from kvstore.node.leader.raft_group import RaftGroup
+    from kvstore.node.leader.shared_group import SharedGroup
 
+NEEDED_LOG_FACTOR = 4
+"""For followers that are catching up, a log may exceed its limit of bytes by this factor."""
 LOG_SHARES_MAX = 8
 """A group with several partitions keeps as many bytes of log as that many groups, but not of more than this."""
 ENTRIES_AT_ONCE = 256
 BYTES_AT_ONCE = 1 << 20
 """Limits for the entries that one step archives, which takes a few milliseconds."""
+
+
+class LogLimits:
+    """How much of a flushed log is kept for followers that lag."""
+
+    __slots__ = ("bytes_max", "entries_max")
+
+    def __init__(self, entries_max: int, bytes_max: int) -> None:
+        self.entries_max, self.bytes_max = entries_max, bytes_max
+
+
+class LogCompaction:
+    """Decides after each flush where the log of a group is cut."""
+
+    def __init__(self, group: "RaftGroup", limits: LogLimits) -> None:
+        self._group, self._raft, self.limits = group, group.raft, limits
+        self.is_log_needed = False
+        """Whether the last compaction left more than the limits allow, for a follower."""
+        self.appended_bytes = 0
+        self._sizes: list[tuple[Index, int]] = []
+        """(flushed index, bytes appended until then): where the log may be cut, and how much would remain."""
+
+    def on_flushed(self, out: StepOutput, flushed: Index) -> None:
+        self._sizes.append((flushed, self.appended_bytes))
+        self.compact(out)
+
+    def restart(self, applied: Index) -> None:
+        """Handle that a snapshot has replaced the state and the log."""
+        self._sizes.clear()
+
+    @property
+    def _log_bytes_max(self) -> int:
+        return self.limits.bytes_max
+
+    def _needed_after(self) -> Index | None:
+        """Return the index after which followers that are catching up need the log; None: the limits alone count."""
+        return None
+
+    def compact(self, out: StepOutput, *, whole: bool = False) -> None:
+        """Cut the log, but leave as much as the limits allow; `whole`: leave only what is not flushed."""
+        assert self._group.state is not None, "there is a state: it was just flushed"
+        flushed = self._group.state.flushed.index
+        cut = flushed if whole else min(flushed, self._raft.last.index - self.limits.entries_max)
+        needed = None if whole else self._needed_after()
+        self.is_log_needed = needed is not None and needed < cut
+        if needed is not None:
+            cut = min(cut, needed)
+        while self._sizes:
+            index, appended = self._sizes[0]
+            factor = NEEDED_LOG_FACTOR if needed is not None and index > needed else 1
+            if index > cut and self.appended_bytes - appended <= factor * self._log_bytes_max:
+                break
+            cut = max(cut, self._sizes.pop(0)[0])
+        self.cut(out, Index(cut), whole=whole)
+
+    def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
+        self._group.cut_log(out, cut)
+
+
+class SharedLogCompaction(LogCompaction):
+    """Also archives the writes of quiet keyspaces, in a group that carries many partitions."""
+
+    _group: "SharedGroup"
+
+    def __init__(self, group: "SharedGroup", limits: LogLimits, snapshots: SnapshotStore, applied: Index) -> None:
+        super().__init__(group, limits)
+        self._rows, self._snapshots, self._usage = group.rows, snapshots, LogUsage(limits, applied)
+        self.cut_wanted = Index(0)
+        """Where the log is cut as soon as the archive has the entries."""
+
+    def restart(self, applied: Index) -> None:
+        super().restart(applied)
+        self._usage, self.cut_wanted = LogUsage(self.limits, applied), Index(0)
+
+    @property
+    def _log_bytes_max(self) -> int:
+        """The log is kept for change feeds and followers, so more partitions need more of it."""
+        return self.limits.bytes_max * max(1, min(len(self._rows), LOG_SHARES_MAX))
+
+    def _needed_after(self) -> Index | None:
+        """A snapshot of all partitions takes long, and is of no use if the log is cut beyond it meanwhile."""
+        marks = [mark.index for mark in self._snapshots.marks(self._group.group)]
+        start = self._raft.log_start.index
+        matches = [each.match for each in self._raft.followers() if not each.down and each.match >= start]
+        return min(marks + matches, default=None)
+
+    def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
+        """Cut the log, as far as one step can archive the writes of quiet keyspaces. A full disk gets no archives."""
+        state, start = self._group.shared_state, self._raft.log_start.index
+        cut, self.cut_wanted = min(max(cut, self.cut_wanted), self._raft.commit, self._raft.persisted), Index(0)
+        if state is None or cut <= start:
+            return
+        if state.logged:
+            self._usage.add(state.applied.index, state.logged)
+            state.logged.clear()
+        if whole:
+            unarchived = [each for each, row in self._rows.items() if row.data != NO_DATA]
+        else:
+            busy, has_quiet = self._usage.before_cut(start, cut, lambda keyspace: len(self._stored_of(keyspace)))
+            unarchived = [each for keyspace in sorted(busy) for each in self._stored_of(keyspace)]
+            if has_quiet:
+                entries = next_piece(self._raft.log.between(start, cut))
+                if entries[-1].index < cut:
+                    cut, self.cut_wanted = entries[-1].index, cut
+                self._archive_quiet(out.batch, entries, busy)
+        for partition in unarchived:
+            self._group.archive.discard(
+                out.batch, partition, unless_upto=None if whole else cut + self._group.offset_of(partition)
+            )
+        super().cut(out, cut)
+
+    def _stored_of(self, keyspace: int) -> list[GroupId]:
+        """Return the partitions of a keyspace whose rows this group has."""
+        known = self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace))
+        numbers = self._rows if known is None else [each.group for each in known.partitions]
+        rows = ((each, self._rows.get(each)) for each in numbers)
+        return [each for each, row in rows if row and row.data != NO_DATA and row.settings.keyspace == keyspace]
+
+    def _archive_quiet(self, batch: Batch, entries: list[Entry], busy: set[int]) -> None:
+        def position_of(partition: GroupId, index: Index) -> int | None:
+            row = self._rows.get(partition)
+            if row is None or row.data == NO_DATA or row.settings.keyspace in busy or index < row.adopted_at:
+                return None
+            return index + row.offset
+
+        for partition, writes in writes_by_partition(self._group.group, entries, position_of).items():
+            after = self._group.log_start_of(partition) + self._group.offset_of(partition)
+            self._group.archive.add(batch, partition, after, writes[-1].position, writes)
 
 
 class LogUsage:

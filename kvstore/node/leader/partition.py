@@ -61,6 +61,12 @@ class QueuedWrite(NamedTuple):
         return any(each == partition.group for each, _ in self.runs) if self.runs else self.partition is partition
 
 
+def refuse(out: StepOutput, writes: list[QueuedWrite]) -> None:
+    """Answer writes that are in no log and never will be, because this node does not lead."""
+    for write in writes:
+        write.partition.fail(out, [write.handle], write.partition.not_leader())
+
+
 def _is_unconditional_write(batch: LogBatch) -> bool:
     """Whether the batch is written whatever the state is."""
     return isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
@@ -145,7 +151,7 @@ class LeaderPartition(LeaderPartitionReads):
         """
         writes, self._collected_writes = self._collected_writes, []
         state = self.carrier.state_of(self.group)
-        if not self.carrier.accepts_writes(self.group, state):
+        if not self.carrier.changes.accepts_writes(self.group, state):
             self.fail(out, [write.handle for write in writes], self.not_leader())
             return []
         taken = []
@@ -263,7 +269,7 @@ class LeaderPartition(LeaderPartitionReads):
         return not (waiting or self._arrival_stamps or self.admission.locks.may_expire)
 
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
-        return self.carrier.is_writing(self, keys, until)
+        return self.carrier.proposals.is_writing(self, keys, until)
 
     def on_validated(
         self, out: StepOutput, share: PrepareRequest, answers: Answers, *, is_counted: bool = True

@@ -9,8 +9,9 @@ from typing import Protocol
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.node.leader.log_retention import LogCompaction, LogLimits
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
+from kvstore.node.storage.snapshot_transfer import SnapshotReceiver, SnapshotStore
 from kvstore.replication.raft.effects import (
     ChunkRead,
     Compact,
@@ -29,9 +30,6 @@ from kvstore.replication.raft.snapshot import drop_if_abandoned
 from kvstore.storage import entry_log, hard_state
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
-
-NEEDED_LOG_FACTOR = 4
-"""For followers that are catching up, a log may exceed its limit of bytes by this factor."""
 
 
 class State(Protocol):
@@ -54,17 +52,8 @@ class State(Protocol):
     def end_slice(self) -> bool: ...
 
 
-class LogLimits:
-    """How much of a flushed log is kept for followers that lag."""
-
-    __slots__ = ("bytes_max", "entries_max")
-
-    def __init__(self, entries_max: int, bytes_max: int) -> None:
-        self.entries_max, self.bytes_max = entries_max, bytes_max
-
-
 class RaftGroup:
-    """Common part of both kinds of groups: rows, messages, flushes, snapshots and log compaction."""
+    """Common part of both kinds of groups: executes the effects of the replica, and flushes the state."""
 
     def __init__(
         self,
@@ -75,7 +64,8 @@ class RaftGroup:
         limits: LogLimits,
     ) -> None:
         self.group, self.raft, self.group_metadata = group, raft, group_metadata
-        self._snapshots, self._limits = snapshots, limits
+        self._snapshots = snapshots
+        self.compaction, self.receiver = LogCompaction(self, limits), SnapshotReceiver(group, snapshots)
         self.voters: tuple[NodeId, ...] = ()
         self.wake_at: Millis | None = Millis(0)
         self._replica_wake_at: Millis | None = Millis(0)
@@ -87,11 +77,6 @@ class RaftGroup:
         """Whether the replica has just recovered from the loss of its disk."""
         self._pending_snapshots = 0
         """Batches that install a snapshot and are not on disk yet."""
-        self._is_log_needed = False
-        """Whether the last compaction left more than the limits allow, for a follower."""
-        self._appended_bytes = 0
-        self._sizes: list[tuple[Index, int]] = []
-        """(flushed index, bytes appended until then): where the log may be cut, and how much would remain."""
 
     carries_partitions = False
     """Whether its state consists of those of many partitions."""
@@ -172,7 +157,7 @@ class RaftGroup:
         if effects.append or effects.truncate_from is not None:
             entry_log.append(out.batch, self.group, effects.append, effects.truncate_from)
             for entry in effects.append:
-                self._appended_bytes += len(entry.payload)
+                self.compaction.appended_bytes += len(entry.payload)
             if effects.append:
                 last = effects.append[-1]
                 out.log_ends[self.group] = LogPosition(last.term, last.index)
@@ -228,45 +213,20 @@ class RaftGroup:
     def on_slice_done(self, out: StepOutput) -> None:
         """Handle that a slice of a flush is on disk."""
         if self.state is not None and self.state.is_flushing and self.state.end_slice():
-            self._sizes.append((self.state.flushed.index, self._appended_bytes))
-            self._compact(out)
+            self.compaction.on_flushed(out, self.state.flushed.index)
 
     def _open_snapshot(self, out: StepOutput) -> None:
         """Open the snapshot as the state, and apply the entries that were committed while it was written."""
         self._open_state()
-        self._sizes.clear()
         state = self.state
         assert state is not None, "the state was just opened"
+        self.compaction.restart(state.applied.index)
         missing = self.raft.log.between(state.applied.index, self.raft.commit)
         if missing:
             self._on_committed(out, missing)
 
-    @property
-    def _log_bytes_max(self) -> int:
-        return self._limits.bytes_max
-
-    def _needed_after(self) -> Index | None:
-        """Return the index after which followers that are catching up need the log; None: the limits alone count."""
-        return None
-
-    def _compact(self, out: StepOutput, *, whole: bool = False) -> None:
-        """Cut the log, but leave as much as the limits allow; `whole`: leave only what is not flushed."""
-        assert self.state is not None, "there is a state: it was just flushed"
-        flushed = self.state.flushed.index
-        cut = flushed if whole else min(flushed, self.raft.last.index - self._limits.entries_max)
-        needed = None if whole else self._needed_after()
-        self._is_log_needed = needed is not None and needed < cut
-        if needed is not None:
-            cut = min(cut, needed)
-        while self._sizes:
-            index, appended = self._sizes[0]
-            factor = NEEDED_LOG_FACTOR if needed is not None and index > needed else 1
-            if index > cut and self._appended_bytes - appended <= factor * self._log_bytes_max:
-                break
-            cut = max(cut, self._sizes.pop(0)[0])
-        self._cut_log(out, Index(cut), whole=whole)
-
-    def _cut_log(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
+    def cut_log(self, out: StepOutput, cut: Index) -> None:
+        """Drop the entries up to an index, as far as the replica allows it."""
         if cut <= self.raft.log_start.index:
             return
         self.step_replica(out, Compact(cut))
@@ -280,10 +240,10 @@ class RaftGroup:
         delete outdated rows.
         """
         if drop_if_abandoned(self.raft):
-            self._discard_received(out.batch)
+            self.group_metadata = self.receiver.discard(out.batch, self.group_metadata)
             put_metadata(out.batch, self.group, self.group_metadata)
-        if (full or self._is_log_needed) and self.state is not None and not self.state.is_flushing:
-            self._compact(out, whole=full)
+        if (full or self.compaction.is_log_needed) and self.state is not None and not self.state.is_flushing:
+            self.compaction.compact(out, whole=full)
 
     # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -303,27 +263,10 @@ class RaftGroup:
             )
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
-        if not chunk.cursor or not self.group_metadata.staging:
-            self._discard_received(out.batch)
-            self.group_metadata = self.group_metadata.with_staging(self._snapshots.new_data_id(), chunk.mark)
-            put_metadata(out.batch, self.group, self.group_metadata)
-        self._store_rows(out.batch, decode_part(chunk.data))
-
-    def _discard_received(self, batch: Batch) -> None:
-        """Delete the rows of a snapshot that was received in part. The caller has to store `group_metadata`."""
-        if self.group_metadata.staging:
-            self._snapshots.schedule_deletion(batch, self.group_metadata.staging)
-            self.group_metadata = self.group_metadata.with_staging(0)
-
-    def _store_rows(self, batch: Batch, rows: list[tuple[bytes, bytes]]) -> None:
-        """Store received rows of a snapshot."""
-        self._snapshots.store(batch, self.group_metadata.staging, rows)
+        self.group_metadata = self.receiver.store(out.batch, self.group_metadata, chunk)
 
     def _install(self, out: StepOutput, mark: LogPosition) -> None:
-        self._snapshots.schedule_deletion(out.batch, self.group_metadata.data)
-        entry_log.compact(out.batch, self.group, mark.index)
-        self.group_metadata = self.group_metadata.with_installed_snapshot(mark)
-        put_metadata(out.batch, self.group, self.group_metadata)
+        self.group_metadata = self.receiver.install(out.batch, self.group_metadata, mark)
         out.log_ends[self.group] = mark
         out.snapshot_groups.append(self.group)
         self._pending_snapshots += 1

@@ -7,19 +7,19 @@
     follower      any replica that is fresh enough      the state that it has applied
 
 A leader may have to wait before it can answer: for the log's time, if a value has expired by its clock (see
-`partition_group.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
+`proposals.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
 progress, if the read is a snapshot read (`closed_timestamps.py`). Such reads are tried again after every entry.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, NotLeader, TransactionConflict
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import decode_lock_request
 from kvstore.node.leader.read_results import AnyRead, build_answer, finds_expired, finds_undecided
@@ -38,11 +38,13 @@ from kvstore.node.requests import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
+from kvstore.replication.raft.effects import Effects, ReadRequested
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.txn.locks import LockResult as LockAnswer
 
 if TYPE_CHECKING:
+    from kvstore.node.leader.partition import LeaderPartition
     from kvstore.node.leader.partition_group import PartitionGroup
 
 UNPROVEN_MS = 0xFFFF_FFFF
@@ -291,6 +293,57 @@ class LeaderPartitionReads:
             staleness_ms=staleness_ms,
             by_lease=by_lease,
         )
+
+
+class ReadIndexRound(NamedTuple):
+    """Reads that wait for a majority to confirm the leader, and when the round began."""
+
+    begun: Millis
+    reads: list[tuple["LeaderPartition", int, AnyRead]]
+
+
+NO_ROUND = ReadIndexRound(Millis(0), [])
+
+
+class ReadConfirmation:
+    """Confirms for the reads of all partitions of a group that this replica leads: by its lease, or in a round."""
+
+    def __init__(self, group: "PartitionGroup") -> None:
+        self._group = group
+        self._rounds: dict[int, ReadIndexRound] = {}
+        self._last_round = 0
+
+    def start(self, out: StepOutput) -> None:
+        """Serve the queued reads under the lease, or begin a round for them."""
+        group = self._group
+        reading, group.reading = group.reading, {}
+        reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
+        if group.lease_reads and group.raft.has_lease(out.now.monotonic):
+            for partition, handle, request in reads:
+                partition.serve_latest(out, handle, request, by_lease=True)
+            return
+        self._last_round += 1
+        self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, reads)
+        group.step_replica(out, ReadRequested(self._last_round))
+
+    def on_rounds_ended(self, out: StepOutput, effects: Effects) -> None:
+        """Serve or refuse the reads of the rounds that the Raft replica has completed."""
+        for context in effects.reads_failed:
+            for partition, handle, _ in self._rounds.pop(context, NO_ROUND).reads:
+                partition.fail(out, [handle], partition.not_leader())
+        for context, index in effects.reads_ready:
+            begun, reads = self._rounds.pop(context, NO_ROUND)
+            age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
+            for partition, handle, request in reads:
+                if (state := self._group.state) is None or state.applied.index < index:
+                    partition.fail(out, [handle], partition.not_leader())
+                else:
+                    partition.serve_confirmed(out, handle, request, age_ms)
+
+    def fail_reads_of(self, out: StepOutput, partition: "LeaderPartition", error: KvError) -> None:
+        """Answer the reads of a dropped partition."""
+        for confirming in self._rounds.values():
+            partition.fail(out, [handle for each, handle, _ in confirming.reads if each is partition], error)
 
 
 def _stamp_of(request: AnyRead) -> int:

@@ -61,7 +61,7 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
     Raises WrongPartition or OperationExpired.
     """
     states = _states_of(group, dict(runs))
-    if not all(map(group.accepts_writes, states, states.values())):
+    if not all(map(group.changes.accepts_writes, states, states.values())):
         raise refusal("a partition of the keys is being handed over")
     locking = {each: group.active[each] for each in group.active.keys() & states if group.active[each].has_locks}
     reads_rows = group.is_single_replica and not batch.is_unconditional_write

@@ -30,7 +30,8 @@ from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, Outcom
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition
 from kvstore.node.config import LimitsConfig
-from kvstore.node.leader.raft_group import LogLimits, RaftGroup
+from kvstore.node.leader.log_retention import LogLimits
+from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.metadata.state import (
     DEFAULT_KEYSPACE,
     AdmitLeader,

@@ -26,7 +26,11 @@ from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.flush import load_applied, load_meta
 from kvstore.node.leader.row_format import unpack_superseded
 from kvstore.replication.raft.effects import SnapshotChunkRequest
+from kvstore.replication.raft.messages import SnapshotChunk
+from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch, Engine, Snapshot
+from kvstore.storage.feed_archive import FeedArchive
+from kvstore.storage.group_metadata import GroupMetadata, put_metadata
 from kvstore.storage.keys import (
     DELETING,
     EXPIRY,
@@ -40,7 +44,15 @@ from kvstore.storage.keys import (
     deletion_key,
     table_range,
 )
-from kvstore.storage.partition_rows import PartitionRow, encode_row, load_partitions
+from kvstore.storage.partition_rows import (
+    NO_DATA,
+    PartitionRow,
+    decode_row,
+    delete_partition,
+    encode_row,
+    load_partitions,
+    put_partition,
+)
 
 DATA_ID_BYTES = 4
 PARTITION_KEY_BYTES = 5
@@ -232,6 +244,13 @@ class SnapshotStore:
         batch.put(deletion_key(data), b"")
         self._to_delete.append(data)
 
+    def delete_partition(self, batch: Batch, partition: GroupId, row: PartitionRow, archive: FeedArchive) -> None:
+        """Delete the row and the archive of a partition in a shared group, and schedule the deletion of its state."""
+        delete_partition(batch, partition, row)
+        archive.discard(batch, partition)
+        if row.data != NO_DATA:
+            self.schedule_deletion(batch, row.data)
+
     def delete_some(self, batch: Batch) -> None:
         """Delete the next slice of such a state. Many small ones, as of a dropped keyspace, share a slice."""
         rows_left = DELETED_ROWS_PER_BATCH
@@ -254,6 +273,85 @@ class SnapshotStore:
         batch.delete(deletion_key(data))
         self._to_delete.popleft()
         return max(0, rows_left)
+
+
+class SnapshotReceiver:
+    """Stores the snapshot that a group receives. Its methods return the group's new metadata."""
+
+    def __init__(self, group: GroupId, snapshots: SnapshotStore) -> None:
+        self._group, self._snapshots = group, snapshots
+
+    def store(self, batch: Batch, metadata: GroupMetadata, chunk: SnapshotChunk) -> GroupMetadata:
+        """Store a chunk. The first one of a snapshot replaces what was received before."""
+        if not chunk.cursor or not metadata.staging:
+            metadata = self.discard(batch, metadata).with_staging(self._snapshots.new_data_id(), chunk.mark)
+            put_metadata(batch, self._group, metadata)
+        self._store_rows(batch, metadata.staging, decode_part(chunk.data))
+        return metadata
+
+    def _store_rows(self, batch: Batch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
+        self._snapshots.store(batch, data, rows)
+
+    def discard(self, batch: Batch, metadata: GroupMetadata) -> GroupMetadata:
+        """Delete the rows of a snapshot that was received in part. The caller has to store the metadata."""
+        if not metadata.staging:
+            return metadata
+        self._snapshots.schedule_deletion(batch, metadata.staging)
+        return metadata.with_staging(0)
+
+    def install(self, batch: Batch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+        """Replace the state and the log with the complete snapshot."""
+        self._snapshots.schedule_deletion(batch, metadata.data)
+        entry_log.compact(batch, self._group, mark.index)
+        metadata = metadata.with_installed_snapshot(mark)
+        put_metadata(batch, self._group, metadata)
+        return metadata
+
+
+class SharedSnapshotReceiver(SnapshotReceiver):
+    """Also stores the states of the partitions that the group carries, each under a data id of its own."""
+
+    def __init__(
+        self, group: GroupId, snapshots: SnapshotStore, rows: dict[GroupId, PartitionRow], archive: FeedArchive
+    ) -> None:
+        """`rows` are those of the group's partitions. `install` replaces them."""
+        super().__init__(group, snapshots)
+        self._rows, self._archive = rows, archive
+        self._received: dict[GroupId, PartitionRow] = {}
+
+    def discard(self, batch: Batch, metadata: GroupMetadata) -> GroupMetadata:
+        for row in self._received.values():
+            if row.data != NO_DATA:
+                self._snapshots.schedule_deletion(batch, row.data)
+        self._received = {}
+        return super().discard(batch, metadata)
+
+    def _store_rows(self, batch: Batch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
+        own = [row for row in rows if row[0][:1] != PARTITION]
+        super()._store_rows(batch, data, own)
+        for key, value in rows[len(own) :]:
+            partition, name = GroupId(int.from_bytes(key[1:PARTITION_KEY_BYTES], "big")), key[PARTITION_KEY_BYTES:]
+            if name:
+                self._snapshots.store(batch, self._received[partition].data, [(name, value)])
+                continue
+            earlier, row = self._received.get(partition), decode_row(partition, value)
+            if earlier is not None and earlier.data != NO_DATA:  # the sender has begun this partition again
+                self._snapshots.schedule_deletion(batch, earlier.data)
+            self._received[partition] = row.with_data(row.data and self._snapshots.reserve(batch))
+
+    def install(self, batch: Batch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+        for partition, row in self._rows.items():
+            self._snapshots.delete_partition(batch, partition, row, self._archive)
+        for partition, row in self._received.items():
+            put_partition(batch, partition, row)
+            if row.data != NO_DATA:
+                self._snapshots.keep(batch, row.data)
+                start = max(mark.index, row.adopted_at - 1) + row.offset
+                self._archive.add(batch, partition, start, start)
+        self._rows.clear()
+        self._rows.update(self._received)
+        self._received = {}
+        return super().install(batch, metadata, mark)
 
 
 def _rows_of(snapshot: Snapshot, data: int, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -261,9 +261,9 @@ def test_a_partition_that_is_being_sealed_refuses_writes(cluster):
     cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
     group = cluster.nodes[cluster.leader].groups.partition(cluster.group_of(KEYS[0])).carrier
     for _ in steps(cluster):
-        if group._sealing is not None:
+        if group.changes._sealing is not None:
             break
-    assert group.state_of(group._sealing) is not None, "the seal is proposed, and not applied"
+    assert group.state_of(group.changes._sealing) is not None, "the seal is proposed, and not applied"
     assert_refused(cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v"))))
 
 

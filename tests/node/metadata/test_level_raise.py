@@ -134,7 +134,7 @@ def test_the_manifest_rises_before_a_row_of_the_level_is_written(
     hosts = [node.groups.raft_group(METADATA_GROUP) for node in cluster.nodes.values()]
     for host in hosts:
         assert host is not None
-        host._limits.entries_max = 0
+        host.compaction.limits.entries_max = 0
     release()
     cluster.run(8_000)
     assert levels(cluster) == [2, 2, 2] and all(host.raft.log_start.index >= 3 for host in hosts if host is not None)

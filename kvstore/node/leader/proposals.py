@@ -1,0 +1,291 @@
+"""The log entries of a group's leader: proposes the collected writes of its partitions, and answers them.
+
+Values expire by the log's time (`state_machine.py`), which stands still without writes. So a leader proposes an entry
+without commands when a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a
+linearizable read finds such a value. The read waits for that entry. So no client gets a value that has expired by the
+leader's clock, and none gets the answer that it has expired before all replicas agree.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from msgspec.msgpack import encode
+
+from kvstore.core.commands import EntryPayload, StampRun
+from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
+from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.ids import GroupId, Index, Millis, Term
+from kvstore.core.log_entries import (
+    Entry,
+    GroupEntry,
+    LogPosition,
+    PartitionChange,
+    Share,
+    encode_entry,
+)
+from kvstore.core.transaction_messages import (
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    PrepareRequest,
+    keys_written,
+)
+from kvstore.node.leader.client_table import Answers
+from kvstore.node.leader.memtable import NEVER
+from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
+from kvstore.node.requests import Acks, Failure, Receipt, Written
+from kvstore.node.step_output import StepOutput
+from kvstore.replication.raft.effects import Propose
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.partition_group import PartitionGroup
+
+PAYLOAD_BYTES_MAX = 4 << 20
+TIME_ENTRY_INTERVAL_MS = 200
+PARTLY_APPLIED = "a transaction has locked one of the keys, and others may be written: retry for each partition"
+_LEADER, _ALL = Acks.LEADER, Acks.ALL  # members of an enum are slow to look up
+
+
+def _arrival(write: QueuedWrite) -> int:
+    """Order the writes of a client: handles count up, and those of forwarded requests down from 0."""
+    return abs(write.handle)
+
+
+class ProposedEntry:
+    """The writes of one log entry that is not applied yet."""
+
+    __slots__ = ("_keys", "answers_early", "first_stamp", "term", "writes")
+
+    def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
+        self.term, self.writes, self.first_stamp = term, writes, first_stamp
+        self.answers_early = _LEADER in [write.acks for write in writes]
+        """Whether a write is answered as soon as this disk has it."""
+        self._keys: dict[int, frozenset[bytes]] = {}
+
+    def fail(self, out: StepOutput, error: KvError) -> None:
+        _fail(out, self.writes, error)
+
+    def changes(self, partition: LeaderPartition, keys: list[bytes] | None) -> bool:
+        """Whether it writes any key of a partition (None), or one of these keys of the partition's keyspace."""
+        if keys is None:
+            return any(write.concerns(partition) for write in self.writes)
+        return not self._keys_of(partition.settings.keyspace).isdisjoint(keys)
+
+    def _keys_of(self, keyspace: int) -> frozenset[bytes]:
+        """Return the keys that it writes. They are computed when needed, which is only with transactions."""
+        keys = self._keys.get(keyspace)
+        if keys is None:
+            batches = (write.batch for write in self.writes if write.partition.settings.keyspace == keyspace)
+            keys = self._keys[keyspace] = frozenset(key for batch in batches for key in keys_written(batch))
+        return keys
+
+
+class Proposals:
+    """The entries that this leader has proposed, until their writes are answered."""
+
+    def __init__(self, group: "PartitionGroup", clock: HybridClock) -> None:
+        self._group, self._raft, self._clock = group, group.raft, clock
+        self._encode = _encode_shares if group.carries_partitions else _encode_batches
+        self.entries: dict[Index, ProposedEntry] = {}
+        """Those that are not applied yet."""
+        self.awaiting_all_replicas: deque[tuple[Index, QueuedWrite, Answers]] = deque()
+        self.time = Millis(0)
+        """The log's time after this leader's latest entry."""
+
+    def is_writing(self, partition: LeaderPartition, keys: list[bytes] | None, until: int) -> bool:
+        """Whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
+        for proposed in self.entries.values():
+            if proposed.first_stamp > until:
+                return False
+            if proposed.changes(partition, keys):
+                return True
+        return False
+
+    def propose_collected(self, out: StepOutput) -> None:
+        """Propose the collected writes, and then the transactions, with as many in each entry as fit."""
+        group = self._group
+        partitions, group.writing = group.writing, {}
+        writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
+        if len(partitions) > 1 and any(write.runs for write in writes):
+            writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
+        while writes:
+            size = taken = 0
+            while taken < len(writes) and (not taken or size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX):
+                size += len(writes[taken].data)
+                taken += 1
+            self.propose_entry(out, writes[:taken])
+            writes = writes[taken:]
+        if group.joints.ready:
+            for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX):
+                self.propose_entry(out, joints)
+
+    def propose_entry(
+        self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
+    ) -> bool:
+        """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
+        group, count = self._group, sum([write.stamps for write in writes])
+        if (state := group.state) is not None:
+            self._clock.observe(Stamp(state.stamp))
+            group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
+        first = self._clock.reserve(out.now.wall, max(1, count))
+        payload = self._encode(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
+        effects = group.step_replica(out, Propose((payload,)))
+        if effects.accepted is not None:
+            term, index = effects.accepted
+            self.entries[index] = ProposedEntry(term, writes, first)
+            self.time = wall_of(first)
+            return True
+        group.closed_timestamps.on_entry_refused()
+        if effects.overloaded:
+            error = Overloaded("the partition's log is full of uncommitted writes", retry_after_ms=50)
+            _fail(out, writes, error)
+        else:
+            refuse(out, writes)
+        return False
+
+    def propose_time(self, out: StepOutput, due: Millis) -> Millis | None:
+        """Propose an entry without writes if the next value, which expires at `due`, needs it now. Return when to check
+        again.
+        """
+        wall = out.now.wall
+        if due == NEVER or due <= self.time or self._group.writing:  # an entry with that time is on its way
+            return None
+        if not any(partition.has_blocked_reads for partition in self._group.blocked.values()):
+            due = max(due, Millis(self.time + TIME_ENTRY_INTERVAL_MS))
+        if due <= wall:
+            self.propose_entry(out, [])
+            due = Millis(wall + TIME_ENTRY_INTERVAL_MS)
+        return Millis(out.now.monotonic + due - wall)
+
+    # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def pop_committed(self, out: StepOutput, entry: Entry) -> ProposedEntry | None:
+        """Return the writes of a committed entry, if this leader has proposed it."""
+        proposed = self.entries.pop(entry.index, None)
+        if proposed is not None and proposed.term != entry.term:
+            # The entry of another leader has this index, so this leader's entry can never be committed.
+            refuse(out, proposed.writes)
+            return None
+        return proposed
+
+    def answer(self, out: StepOutput, index: Index, proposed: ProposedEntry, answers: list[Answers | None]) -> None:
+        """Answer the writes of an entry that was applied."""
+        partition: LeaderPartition | None = None
+        receipt: Receipt | None = None
+        replicas = self._raft.replicas_with(index)
+        for write, results in zip(proposed.writes, answers, strict=True):
+            if write.joint is not None:
+                if not write.joint.on_applied(out, index, results):
+                    self._group.joints.blocked.append(write.joint)
+                continue
+            if results is None and write.runs:
+                _fail(out, [write], OutcomeUnknown(PARTLY_APPLIED))
+                continue
+            if results is None:
+                write.partition.block(write)
+                continue
+            if isinstance(write.batch, PrepareRequest):
+                write.partition.on_validated(out, write.batch, results)
+            if write.acks == _ALL and self._raft.stored_on_all < index:
+                self.awaiting_all_replicas.append((index, write, results))
+            elif write.acks != _LEADER or write.handle:
+                if receipt is None or write.partition is not partition:
+                    partition, receipt = write.partition, write.partition.receipt(index, replicas)
+                out.reply(write.handle, Written(encode(results), receipt))
+
+    def answer_fully_replicated(self, out: StepOutput) -> None:
+        """Answer the writes that waited for every replica."""
+        while self.awaiting_all_replicas and self.awaiting_all_replicas[0][0] <= self._raft.stored_on_all:
+            index, write, results = self.awaiting_all_replicas.popleft()
+            out.reply(write.handle, Written(encode(results), write.partition.receipt(index)))
+
+    def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
+        """Handle that this disk has the log up to `end`."""
+        early: list[tuple[Index, ProposedEntry]] = []
+        for index, proposed in self.entries.items():
+            if index > end.index or proposed.term != end.term:
+                break
+            early.append((index, proposed))
+        if any(proposed.answers_early for _, proposed in early):
+            self._answer_early(out, early)
+
+    def _answer_early(self, out: StepOutput, entries: list[tuple[Index, ProposedEntry]]) -> None:
+        """Answer writes with `acks=leader`, since they are on this disk. The receipt counts one replica.
+
+        A write that may be a retry waits until it is applied, because its answer is that of the first attempt. That one
+        was applied, or is in an earlier entry: a leader proposes only when it has applied everything that it found in
+        its log. A write also waits if the state is damaged, or if it has transactions that an earlier leader prepared.
+        """
+        seen: dict[tuple[GroupId, int], int] = {}
+        """The largest operation number of each client in a partition's entries that are not applied yet."""
+        for index, proposed in entries:
+            stamp = proposed.first_stamp
+            for position, write in enumerate(proposed.writes):
+                batch, state = write.batch, write.partition.state
+                if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
+                    stamp += len(batch)
+                    continue
+                is_new = batch.first > seen.get((write.partition.group, batch.client), 0)
+                is_new = is_new and state is not None and state.takes_at_once(batch)
+                if is_new and write.acks == Acks.LEADER and write.handle:
+                    receipt = write.partition.receipt(index)
+                    out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
+                    proposed.writes[position] = write._replace(handle=0)
+                for partition, _ in write.runs or [(write.partition.group, 0)]:
+                    seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
+                stamp += len(batch)
+
+    def on_leadership_lost(self, out: StepOutput) -> None:
+        """Answer all writes in progress: the next leader may commit them or not."""
+        lost = OutcomeUnknown("leadership moved while the write was in progress")
+        _fail(out, self._unanswered(), lost)
+        self.entries.clear()
+        self.awaiting_all_replicas.clear()
+        self.time = Millis(0)
+
+    def fail_writes_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+        """Answer the writes in progress of a dropped partition."""
+        _fail(out, [write for write in self._unanswered() if write.partition is partition], OutcomeUnknown(str(error)))
+
+    def _unanswered(self) -> list[QueuedWrite]:
+        proposed = [write for entry in self.entries.values() for write in entry.writes]
+        return proposed + [write for _, write, _ in self.awaiting_all_replicas]
+
+
+def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:
+    """Answer writes that still wait for their answer with an error."""
+    failure = Failure.of(error)
+    for write in writes:
+        if write.handle:
+            out.reply(write.handle, failure)
+
+
+def _encode_batches(
+    first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+) -> bytes:
+    """Return the entry of a group with a single partition."""
+    if changes:
+        return encode_entry(GroupEntry(first_stamp, first_stamp, closed_timestamp, [], list(changes)))
+    return encode(EntryPayload(first_stamp, [write.data for write in writes], closed_timestamp))
+
+
+def _encode_shares(
+    first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+) -> bytes:
+    """Return the entry of a group that carries many partitions."""
+    shares: list[Share] = []
+    stamp: int = first_stamp
+    joints = 0
+    for write in writes:
+        if write.joint is not None:
+            joints += bool(write.handle)
+            shares.append(Share(write.partition.group, stamp, [write.data], joints))
+        elif write.runs:
+            shares.append(Share(write.partition.group, stamp, [write.data], 0, write.runs))
+        elif shares and shares[-1].partition == write.partition.group and not shares[-1].runs:
+            shares[-1].batches.append(write.data)
+        else:
+            shares.append(Share(write.partition.group, stamp, [write.data]))
+        stamp += write.stamps
+    return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
