@@ -110,7 +110,7 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
 def test_a_partition_is_removed_if_its_keyspace_was_dropped_before_the_adoption():
     stepped = cluster(1)
     partition = stepped.nodes["n1"].ring.keyspace("k0").partitions[0]
-    groups = [host for node in stepped.nodes.values() for host in node.groups.raft_groups()]
+    groups = [host for node in stepped.nodes.values() for host in node.groups.raft_groups() if host.group]
     for group in groups:
         group.changes._missing_adoption = lambda out, state: []
     stepped.answer("n1", HandOverRequest(partition.group, partition.replicas[1]))
