@@ -4,6 +4,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, NoReturn, TypeVar
 
+Class = TypeVar("Class", bound=type)
 Method = TypeVar("Method", bound=Callable[..., Any])
 
 _PUT, _SCAN, _COUNTER = "put(key, value)", "scan(prefix)", "counter(key).increment()"
@@ -70,15 +71,16 @@ class _Missing:
         raise AttributeError(f"{message}: use {self._use}" if has_other else message, name=self._name, obj=instance)
 
 
-class MethodHints:
-    """Base class of spaces and transactions."""
+def with_method_hints(cls: Class) -> Class:
+    """Add the hints to a class. They are not in its body, so type checkers still report the names as missing."""
 
-    def __dir__(self) -> list[str]:
-        return [name for name in super().__dir__() if name not in METHODS or hasattr(type(self), name)]
+    def without_hints(self: object) -> list[str]:
+        return [name for name in object.__dir__(self) if name not in METHODS or hasattr(type(self), name)]
 
-
-for _name, _use in METHODS.items():  # not in the class body, so type checkers still report the names as missing
-    setattr(MethodHints, _name, _Missing(_name, _use))
+    hints = {name: _Missing(name, use) for name, use in METHODS.items() if not hasattr(cls, name)}
+    for name, attribute in {**hints, "__dir__": without_hints}.items():
+        setattr(cls, name, attribute)
+    return cls
 
 
 def takes_no_value(method: Method) -> Method:

@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, NamedTuple, SupportsIndex, TypeVar
 from kvstore.client.clocks import clocks
 from kvstore.client.keys import version_of
 from kvstore.client.records import KeyspaceInfo, Record, Written
-from kvstore.client.rpc.session_state import Session
+from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMode
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, STAMP_MAX, last_stamp_at
 from kvstore.core.ids import Millis, TimelineId
@@ -97,7 +97,7 @@ class ReadMode(NamedTuple):
     level: int = 0
     max_staleness_ms: int = 0
     quorum: int = 0
-    session: Session | None = None
+    session: SessionTracker | None = None
     as_of: int = 0
 
 
@@ -107,7 +107,7 @@ class WriteMode(NamedTuple):
     acks: int = 0
     quorum: int = 0
     sloppy: int = 0
-    session: Session | None = None
+    session: SessionTracker | None = None
 
 
 READ_LEVELS = {
@@ -308,7 +308,7 @@ class Options:
     sloppy: bool | None = None
     resolver: Resolver | str | None = None
     """Resolves siblings in leaderless and multi-leader keyspaces; None: reading them raises a ConflictError."""
-    session: Session | None = None
+    session: SessionTracker | None = None
     """Session whose guarantees apply; None: requests are independent of each other."""
     snapshot: SnapshotTime | None = None
     """Leader mode: the snapshot that reads use; None: the current state."""

@@ -30,27 +30,34 @@ COPIED = {"watch"}
 """Methods whose body is copied because the class that they return depends on the arguments."""
 BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 """Methods of sync/client.py: closing ends the thread, too."""
-FUNCTIONS = {
-    ("AsyncLock", "acquire"): "acquire_lock",
-    ("AsyncKeys", "get"): "get_value",
-    ("AsyncKeys", "put"): "put_value",
-}
+FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
 """Methods that call a function of sync/handle.py instead."""
-BASES = {
-    "AsyncSpace": ["SpaceMappingMixin[V]", "MethodHints"],
-    "AsyncTransactionSpace": ["Handle", "Generic[V]", "MethodHints"],
+DIRECT = {
+    ("AsyncSpace", "get"): """
+if {}:
+    try:
+        return self._inner._read_directly(key, default)
+    except KvError:
+        pass""",
+    ("AsyncSpace", "put"): """
+if {} and isinstance(self._thread, LoopThread):
+    put = self._inner._direct_put(key, value)
+    if put is not None:
+        return self._thread.complete(put)""",
 }
-"""Base classes that are the same as, or missing in, the asynchronous client."""
+"""What methods try first if they have no options and the node runs in this process."""
+BASES = {"AsyncSpace": ["SpaceHandle[V]"]}
+"""Base classes that are written by hand."""
 BLOCKS = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__anext__": "__next__"}
 PROTOCOLS = BLOCKS | {"__getitem__": "__getitem__", "__len__": "__len__"}
 IMPORTS = """
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Generic
-from kvstore.client.method_hints import MethodHints
-from kvstore.client.sync.handle import Handle, acquire_lock, get_value, put_value
-from kvstore.client.sync.mapping import SpaceMappingMixin
-from kvstore.core.errors import ClientClosed
+from kvstore.client.sync.handle import Handle, acquire_lock
+from kvstore.client.sync.loop_thread import LoopThread
+from kvstore.client.sync.mapping import SpaceHandle
+from kvstore.core.errors import ClientClosed, KvError
 """
 """What generated code may need besides the imports of its source; ruff removes the rest."""
 
@@ -211,7 +218,7 @@ class ClassTranslator:
                 body += properties(method)
             elif self.has(method.name):
                 body.append(self._translated(method))
-        node = ast.ClassDef(NAMES[name], [expression(each) for each in bases], [], body, [])
+        node = ast.ClassDef(NAMES[name], [expression(each) for each in bases], [], body, self._node.decorator_list)
         return ast.unparse(ast.fix_missing_locations(node))
 
     def _translated(self, method: Function) -> ast.stmt:
@@ -251,6 +258,8 @@ class ClassTranslator:
             return f"with suppress(ClientClosed):\n    {call}"
         if return_type(method) == "Self":
             return f"{call}\nreturn self"
+        if direct := DIRECT.get((self._node.name, method.name)):
+            return direct.format(" and ".join(direct_conditions(method.args))) + f"\nreturn {call}"
         return call if return_type(method) == "None" else f"return {call}"
 
 
@@ -262,6 +271,13 @@ def forwarded(arguments: ast.arguments) -> Iterator[str]:
     if arguments.vararg:
         yield f"*{arguments.vararg.arg}"
     yield from (f"{each.arg}={each.arg}" for each in arguments.kwonlyargs)
+
+
+def direct_conditions(arguments: ast.arguments) -> Iterator[str]:
+    """The conditions for a call that needs no request: the node runs in this process, and no option is given."""
+    yield "self._inner._dispatcher.direct_node is not None"
+    for each, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True):
+        yield f"{each.arg} is {ast.unparse(default)}"
 
 
 def properties(constructor: Function) -> Iterator[ast.stmt]:
@@ -288,6 +304,7 @@ def module_source(name: str, module: ast.Module) -> str:
             target = node.targets[0] if isinstance(node, ast.Assign) else getattr(node, "target", None)
             head.append(f"from kvstore.client.aio.{name} import {ast.unparse(target) if target else node.name}")
     classes = "\n".join(ClassTranslator(node, lazy_imports).source() for node in classes_of(module))
+    lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes}
     if lazy_imports:
         head += ["if TYPE_CHECKING:", *(f"    {line}" for line in lazy_imports.values())]
     head += [ast.unparse(node) for node in variables if re.search(rf"\b{ast.unparse(node.targets[0])}\b", classes)]

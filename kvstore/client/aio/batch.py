@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from types import TracebackType
 from typing import NamedTuple, Self, TypeVar
 
-from kvstore.client.aio.view import View, check_size, combined_error
+from kvstore.client.aio.view import KeyspaceView, check_size, combined_error
 from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, write_condition_of
 from kvstore.client.options import Options, Ttl, ttl_ms_of
-from kvstore.client.rpc.bulk import Bulk, Ended, Write, WriteColumns, check_atomic_size, in_slices
+from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns, check_atomic_size, in_slices
 from kvstore.client.rpc.routing import Route
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind
@@ -21,7 +21,7 @@ class _BufferedWrite(NamedTuple):
     """A buffered write with the arguments of its call."""
 
     original_key: Key
-    write: Write
+    write: BulkWrite
     if_absent: bool
     if_version: Token | None
     context: Token | None
@@ -31,7 +31,7 @@ class _BufferedWrite(NamedTuple):
         return self.if_absent or self.if_version is not None or self.context is not None
 
 
-class AsyncBatch(View[V]):
+class AsyncBatch(KeyspaceView[V]):
     """Buffered writes. Created by `batch()` and used as a context manager.
 
         async with db.batch() as b:
@@ -48,7 +48,7 @@ class AsyncBatch(View[V]):
     keys one by one (by hints, read repair and anti-entropy), so for a while it has only some of them.
     """
 
-    def __init__(self, view: View[V], atomic: bool, options: Options, timeout: float | str | None) -> None:
+    def __init__(self, view: KeyspaceView[V], atomic: bool, options: Options, timeout: float | str | None) -> None:
         super().__init__(view._dispatcher, view._keyspace, view._prefix, view._codec, options)
         self._atomic, self._send_timeout = atomic, timeout
         self._buffered: dict[bytes, _BufferedWrite] = {}
@@ -79,14 +79,14 @@ class AsyncBatch(View[V]):
         ttl: Ttl | None = None,
     ) -> None:
         """Add a put. Key, value and ttl are validated now; conditions, contexts and sizes when the batch is sent."""
-        write = Write(Kind.PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
+        write = BulkWrite(Kind.PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
         self._buffer(_BufferedWrite(key, write, if_absent, if_version, context))
 
     def delete(self, key: Key, *, if_version: Token | None = None, context: Token | None = None) -> None:
         """Add a delete. In a leaderless keyspace, without a `context`, it deletes the versions that exist when the
         batch is sent.
         """
-        self._buffer(_BufferedWrite(key, Write(Kind.DELETE, self._stored_key(key)), False, if_version, context))
+        self._buffer(_BufferedWrite(key, BulkWrite(Kind.DELETE, self._stored_key(key)), False, if_version, context))
 
     def _buffer(self, item: _BufferedWrite) -> None:
         if self._sent:
@@ -144,7 +144,7 @@ class AsyncBatch(View[V]):
                         route, write.key, item.if_absent, item.if_version, item.context, write.ttl_ms
                     )
                 items.append(item)
-                writes.append(Write(write.kind, write.key, write.value, *terms))
+                writes.append(BulkWrite(write.kind, write.key, write.value, *terms))
         if writes:
             ended = await Bulk(self._dispatcher, route, deadline).write(
                 WriteColumns.of(writes), way, atomic=self._atomic

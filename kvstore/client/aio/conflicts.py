@@ -1,12 +1,10 @@
 """AsyncConflicts: lists and restores values that were dropped in conflicts, for asyncio."""
 
 from datetime import UTC, datetime
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
-from kvstore.client import codecs
-from kvstore.client.aio.keys import AsyncKeys
 from kvstore.client.aio.outcomes import OperationReference, operation_of
-from kvstore.client.aio.view import View, time_limit_of
+from kvstore.client.aio.view import KeyspaceView, time_limit_of
 from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
 from kvstore.client.records import Written, expiry_time
@@ -16,14 +14,21 @@ from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
 from kvstore.core.ids import OperationId
 from kvstore.v1 import admin_pb2 as pb
 
+if TYPE_CHECKING:
+    from kvstore.client.aio.space import AsyncSpace
+
 V = TypeVar("V")
 
 
-class AsyncConflicts(View[V]):
+class AsyncConflicts(KeyspaceView[V]):
     """The conflict ledger of a space: values that were dropped or refused because of a concurrent write.
 
     Each node keeps the values that it dropped for a day, or as configured in its section `[conflicts]`.
     """
+
+    def __init__(self, space: "AsyncSpace[V]") -> None:
+        super().__init__(space._dispatcher, space._keyspace, space._prefix, space._codec, space._options)
+        self._space = space
 
     async def show(
         self, lost: OperationReference | LostValue[V], *, timeout: float | str | None = None
@@ -47,7 +52,7 @@ class AsyncConflicts(View[V]):
         with time_limit_of(self, timeout):
             found = await self._find(lost, self._deadline(None))
             key = found.key[len(self._prefix) :]
-            keys = AsyncKeys(self._dispatcher, self._keyspace, self._prefix, codecs.raw, self._options)
+            keys = self._space._raw_space(self._options)
             is_leaderless = (await self._route(self._deadline(None))).is_leaderless
             seen = await keys.read(key) if is_leaderless else None
             if not found.loser.HasField("value"):

@@ -6,16 +6,15 @@
 
 Handles raise WrongType if the key has a value of another type, and the errors of `put` and `get`.
 
-`AsyncCrdtMixin` sends the updates of the handles and reads their state.
+`CrdtLocation` sends the updates of the handles and reads their state.
 """
 
-from abc import ABC, abstractmethod
 from asyncio import sleep
 from dataclasses import replace
 from itertools import count
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
-from kvstore.client.aio.view import View, check_size
+from kvstore.client.aio.view import KeyspaceView, check_size
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.method_hints import takes_no_value
 from kvstore.client.options import Ttl, ttl_ms_of
@@ -24,7 +23,7 @@ from kvstore.client.rpc.bulk import acquire_capacity
 from kvstore.client.rpc.read_requests import Row
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.retry_policy import delay_s
-from kvstore.client.rpc.write_requests import UnretriableWrites, Writes
+from kvstore.client.rpc.write_requests import SingleWrites, UnretriableWrites
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Condition, Kind, Status, Stored
 from kvstore.core.crdt import updates
@@ -38,7 +37,6 @@ from kvstore.core.versions import Version
 
 # ── crdt updates ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-V = TypeVar("V")
 _PUT, _UPDATE = int(Kind.PUT), int(Kind.UPDATE)
 LEADER_ACTOR: Final = 1
 """Actor id of updates in keyspaces with a leader, which puts all updates in one order."""
@@ -47,69 +45,84 @@ EXPIRY_STEP_MS: Final = 1_000
 client has computed it. Rounding removes this delay: otherwise each addition would move the expiry.
 """
 _PLAIN_VALUE: Final = 0
+Timeout = float | str | None
 
 
-class AsyncCrdtMixin(View[V]):
-    """The methods of a view on which CRDT handles (`crdt_values.py`) are based."""
+class CrdtLocation(NamedTuple):
+    """Location of a CRDT value: a key of a view, and the path of field names in the map that is stored there."""
 
-    async def _update_value(self, key: Key, update: Update, timeout: float | str | None) -> Version | None:
-        """Send a validated update. Returns None if there was nothing to remove."""
-        version: Version | None = await self._update(key, update, timeout, full=False)
+    view: KeyspaceView[Any]
+    key: Key
+    path: tuple[str, ...] = ()
+
+    def field(self, name: Any) -> "CrdtLocation":
+        """Return the location of a field of this map. Raises InvalidRequest."""
+        check_name(name)
+        return self._replace(path=(*self.path, name))
+
+    async def update(self, kind: Type, verb: Verb, arguments: tuple[Any, ...], timeout: Timeout) -> Version | None:
+        """Send an update. Returns None if there was nothing to remove."""
+        version: Version | None = await self._send(self._create_update(kind, verb, arguments), timeout, full=False)
         return version
 
-    async def _update_with_receipt(self, key: Key, update: Update, timeout: float | str | None) -> Written:
-        """Send a validated update that is no removal, and return its receipt, too."""
-        written: Written = await self._update(key, update, timeout, full=True)
-        return written
+    async def update_with_receipt(
+        self, kind: Type, verb: Verb, arguments: tuple[Any, ...], timeout: Timeout
+    ) -> Written:
+        """Send an update that is no removal, and return its receipt, too."""
+        written: Written = await self._send(self._create_update(kind, verb, arguments), timeout, full=True)
+        return replace(written, key=encode_key(self.key))
 
-    async def _update(self, key: Key, update: Update, timeout: float | str | None, *, full: bool) -> Any:
+    async def _send(self, update: Update, timeout: Timeout, *, full: bool) -> Any:
         """Send an update. Returns a Version or None, or Written with `full`.
 
         In a leaderless keyspace a removal reads the value first, because it removes only what was seen. An addition to
         a counter is not retried there after an attempt that may have been executed: the caller gets the error and can
         check `outcome(error)`.
         """
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
-        route = await self._route(deadline)
-        seen, request_type = b"", Writes
+        view = self.view
+        stored, deadline = view._stored_key(self.key), view._deadline(timeout)
+        route = await view._route(deadline)
+        seen, request_type = b"", SingleWrites
         if route.is_leaderless:
-            request_type = Writes if update.is_repeatable else UnretriableWrites
+            request_type = SingleWrites if update.is_repeatable else UnretriableWrites
             if update.verb == Verb.REMOVE:
-                _, row, _ = await self._read_row_with_receipt(stored, deadline, self._options)
+                _, row, _ = await view._read_row_with_receipt(stored, deadline, view._options)
                 assert isinstance(row, Versions), "a leaderless keyspace has no other rows"
                 if not _has_effect(stored, state_of(stored, row), update):
                     return None
                 seen = encode_context(row.context)
-        batcher = self._dispatcher.batchers.writes(
-            route, self._options.write_mode(route.info), full=full, batch_type=request_type
+        batcher = view._dispatcher.batchers.writes(
+            route, view._options.write_mode(route.info), full=full, batch_type=request_type
         )
         data = encode(update)
-        await acquire_capacity(self._dispatcher, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
+        await acquire_capacity(view._dispatcher, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
         try:
             return await batcher.add(_UPDATE, stored, data, 0, 0, deadline, seen)
         except PreconditionFailed as error:
             raise PreconditionFailed(describe_bounds(stored, update), **error.facts) from None
 
-    async def _replace_value(
-        self, key: Key, update: Update, ttl_ms: int, timeout: float | str | None
-    ) -> tuple[Version, State]:
+    async def replace_value(
+        self, kind: Type, verb: Verb, arguments: tuple[Any, ...], ttl_ms: int, timeout: Timeout
+    ) -> tuple[Version, Any]:
         """Apply an update here, write the result if the key has not changed meanwhile, and otherwise repeat.
+        Return the version and the new value.
 
         An update that the leader applies does not return the new state, and removes the expiry of the key. This keeps
         it, or begins it with `ttl_ms` if the key has none.
         """
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
-        route = await self._route(deadline)
+        view, update = self.view, self._create_update(kind, verb, arguments)
+        stored, deadline = view._stored_key(self.key), view._deadline(timeout)
+        route = await view._route(deadline)
         if route.is_leaderless:
             raise WrongMode(
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept additions independently, so a "
                 "counter has no sum at the time of one, and no ttl; use `add` without one and `value`"
             )
-        writes = self._dispatcher.batchers.writes(route, self._options.write_mode(route.info))
-        reads = self._dispatcher.batchers.snapshot_reads(route, 0)
+        writes = view._dispatcher.batchers.writes(route, view._options.write_mode(route.info))
+        reads = view._dispatcher.batchers.snapshot_reads(route, 0)
         weight = len(stored) + OPERATION_BYTES + route.value_bytes
         for tries in count(1):
-            await acquire_capacity(self._dispatcher, route, 1, weight, deadline)
+            await acquire_capacity(view._dispatcher, route, 1, weight, deadline)
             row, receipt = await reads.add_in_full(stored, deadline, weight)  # its stamp is the leader's present time
             assert not isinstance(row, Versions), "there is a leader"
             now_ms = wall_of(Stamp(receipt.stamp))
@@ -121,21 +134,33 @@ class AsyncCrdtMixin(View[V]):
             check_size(route, stored, data)
             terms = (Condition.ABSENT, 0) if row is None else (Condition.STAMP, row.stamp)
             left_ms = min(max(0, expires - now_ms), TTL_MS_MAX)
-            await acquire_capacity(self._dispatcher, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
+            await acquire_capacity(view._dispatcher, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
             try:
                 version = await writes.add(_PUT, stored, data, *terms, deadline, b"", left_ms)
             except PreconditionFailed as error:
-                await sleep(delay_s(error, tries, "", self._dispatcher.rng))
+                await sleep(delay_s(error, tries, "", view._dispatcher.rng))
                 continue
             assert version is not None, "a put that succeeds has a version"
-            return version, decode(data)
+            return version, value_at(decode(data).fields, self.path, kind)
         raise AssertionError("it returns or raises")
 
-    async def _read_state(self, key: Key, timeout: float | str | None) -> State:
-        """Read the state of a CRDT value. Raises WrongType if the key has a plain value, and the errors of `get`."""
-        stored = self._stored_key(key)
-        _, row, _ = await self._read_row_with_receipt(stored, self._deadline(timeout), self._options)
-        return state_of(stored, row)
+    def _create_update(self, kind: Type, verb: Verb, arguments: tuple[Any, ...]) -> Update:
+        update = Update(kind, verb, arguments, self.path)
+        check(update)
+        return update
+
+    async def value(self, kind: Type, timeout: Timeout) -> Any:
+        """Read the value; None if it does not exist. Raises WrongType and the errors of `get`."""
+        view = self.view
+        stored = view._stored_key(self.key)
+        _, row, _ = await view._read_row_with_receipt(stored, view._deadline(timeout), view._options)
+        try:
+            return value_at(state_of(stored, row).fields, self.path, kind)
+        except TypeDiffers as other:
+            raise wrong_type_error(encode_key(self.key), other.args[0]) from None
+
+    def __str__(self) -> str:
+        return "".join([repr(self.key), *(f"[{name!r}]" for name in self.path)])
 
 
 def state_of(key: bytes, row: Row | None) -> State:
@@ -191,51 +216,8 @@ def _has_effect(key: bytes, state: State, update: Update) -> bool:
 
 # ── crdt values ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-Timeout = float | str | None
 
-
-class CrdtLocation(NamedTuple):
-    """Location of a CRDT value: a key of a view, and the path of field names in the map that is stored there."""
-
-    view: AsyncCrdtMixin[Any]
-    key: Key
-    path: tuple[str, ...] = ()
-
-    async def update(self, kind: Type, verb: Verb, arguments: tuple[Any, ...], timeout: Timeout) -> Version | None:
-        return await self.view._update_value(self.key, self._create_update(kind, verb, arguments), timeout)
-
-    async def update_with_receipt(
-        self, kind: Type, verb: Verb, arguments: tuple[Any, ...], timeout: Timeout
-    ) -> Written:
-        written = await self.view._update_with_receipt(self.key, self._create_update(kind, verb, arguments), timeout)
-        return replace(written, key=encode_key(self.key))
-
-    async def replace_value(
-        self, kind: Type, verb: Verb, arguments: tuple[Any, ...], ttl_ms: int, timeout: Timeout
-    ) -> tuple[Version, Any]:
-        """Update the value like `update`, and return the new one, too. See `AsyncCrdtMixin._replace_value`."""
-        update = self._create_update(kind, verb, arguments)
-        version, state = await self.view._replace_value(self.key, update, ttl_ms, timeout)
-        return version, value_at(state.fields, self.path, kind)
-
-    def _create_update(self, kind: Type, verb: Verb, arguments: tuple[Any, ...]) -> Update:
-        update = Update(kind, verb, arguments, self.path)
-        check(update)
-        return update
-
-    async def value(self, kind: Type, timeout: Timeout) -> Any:
-        """Read the value; None if it does not exist."""
-        state = await self.view._read_state(self.key, timeout)
-        try:
-            return value_at(state.fields, self.path, kind)
-        except TypeDiffers as other:
-            raise wrong_type_error(encode_key(self.key), other.args[0]) from None
-
-    def __str__(self) -> str:
-        return "".join([repr(self.key), *(f"[{name!r}]" for name in self.path)])
-
-
-class AsyncValue:
+class AsyncCrdtHandle:
     """Base class of the handles: a location and the type of its value."""
 
     kind: Type
@@ -255,7 +237,7 @@ class AsyncValue:
         return f"<{type(self).__name__} {self._location}>"
 
 
-class AsyncCounter(AsyncValue):
+class AsyncCounter(AsyncCrdtHandle):
     """A number to which all clients can add concurrently."""
 
     kind = Type.COUNTER
@@ -313,7 +295,7 @@ def _addition(amount: int, at_least: int | None, at_most: int | None) -> tuple[i
     return amount, -INTEGER_MAX if at_least is None else at_least, INTEGER_MAX if at_most is None else at_most
 
 
-class AsyncSet(AsyncValue):
+class AsyncSet(AsyncCrdtHandle):
     """A set of str, bytes and int. If an element is added and removed concurrently, it stays in the set."""
 
     kind = Type.SET
@@ -342,7 +324,7 @@ class AsyncSet(AsyncValue):
         return frozenset(await self._location.value(self.kind, timeout) or ())
 
 
-class AsyncRegister(AsyncValue):
+class AsyncRegister(AsyncCrdtHandle):
     """A single value: str, bytes, a number or a bool. Of concurrent assignments the newest wins."""
 
     kind = Type.REGISTER
@@ -360,7 +342,7 @@ class AsyncRegister(AsyncValue):
         return found
 
 
-class AsyncMultiRegister(AsyncValue):
+class AsyncMultiRegister(AsyncCrdtHandle):
     """A register that keeps all values that were assigned concurrently."""
 
     kind = Type.MULTI_REGISTER
@@ -374,7 +356,7 @@ class AsyncMultiRegister(AsyncValue):
         return list(await self._location.value(self.kind, timeout) or ())
 
 
-class AsyncFlag(AsyncValue):
+class AsyncFlag(AsyncCrdtHandle):
     """A bool. If it is enabled and disabled concurrently, it is enabled."""
 
     kind = Type.FLAG
@@ -394,7 +376,7 @@ class AsyncFlag(AsyncValue):
         return bool(await self._location.value(self.kind, timeout))
 
 
-class AsyncMaximum(AsyncValue):
+class AsyncMaximum(AsyncCrdtHandle):
     """The largest number that was assigned."""
 
     kind = Type.MAXIMUM
@@ -418,72 +400,48 @@ class AsyncMinimum(AsyncMaximum):
     kind = Type.MINIMUM
 
 
-class AsyncValueContainer(ABC):
-    """Creates handles of CRDT values, for the keys of a space or the fields of a map."""
-
-    @abstractmethod
-    def _location_of(self, name: Any) -> CrdtLocation: ...
+class AsyncFields(AsyncCrdtHandle):
+    """Creates handles of the fields of a map."""
 
     def counter(self, key: Key, *, ttl: Ttl | None = None) -> AsyncCounter:
-        """Return a handle of a counter: `await db.counter("visits").add(3)`.
-
-        With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
-        begins again at 0. Later additions do not change the time, unless they come from a handle without `ttl`: its
-        `add` removes the expiry. This needs a keyspace with a leader.
-        """
-        return AsyncCounter(self._location_of(key), ttl)
+        """Return a handle of the field `key` as a counter. A `ttl` is refused: a map expires only as a whole."""
+        return AsyncCounter(self._location.field(key), ttl)
 
     @takes_no_value
     def set(self, key: Key) -> AsyncSet:
-        """Return a handle of a set: `await db.set("cart:42").add("milk")`."""
-        return AsyncSet(self._location_of(key))
+        """Return a handle of the field `key` as a set."""
+        return AsyncSet(self._location.field(key))
 
     def register(self, key: Key) -> AsyncRegister:
-        """Return a handle of a register, which keeps the newest value: `await db.register("motd").assign("hello")`."""
-        return AsyncRegister(self._location_of(key))
+        """Return a handle of the field `key` as a register."""
+        return AsyncRegister(self._location.field(key))
 
     def multi_register(self, key: Key) -> AsyncMultiRegister:
-        """Return a handle of a register that keeps all concurrently assigned values."""
-        return AsyncMultiRegister(self._location_of(key))
+        """Return a handle of the field `key` as a register that keeps all concurrently assigned values."""
+        return AsyncMultiRegister(self._location.field(key))
 
     def flag(self, key: Key) -> AsyncFlag:
-        """Return a handle of a flag: `await db.flag("dark-mode").enable()`."""
-        return AsyncFlag(self._location_of(key))
+        """Return a handle of the field `key` as a flag."""
+        return AsyncFlag(self._location.field(key))
 
     def maximum(self, key: Key) -> AsyncMaximum:
-        """Return a handle that keeps the largest number assigned: `await db.maximum("highscore").assign(9000)`."""
-        return AsyncMaximum(self._location_of(key))
+        """Return a handle of the field `key` as a maximum."""
+        return AsyncMaximum(self._location.field(key))
 
     def minimum(self, key: Key) -> AsyncMinimum:
-        """Return a handle that keeps the smallest number assigned."""
-        return AsyncMinimum(self._location_of(key))
+        """Return a handle of the field `key` as a minimum."""
+        return AsyncMinimum(self._location.field(key))
 
     def map(self, key: Key) -> "AsyncMap":
-        """Return a handle of a map, whose fields are CRDT values of any type, including maps.
-
-        user = db.map("user:1")
-        await user["tags"].add("admin")  # a field is used as a set by default
-        await user.counter("visits").add()
-        await user["address"].register("city").assign("London")
-        """
-        return AsyncMap(self._location_of(key))
-
-
-class AsyncFields(AsyncValueContainer):
-    """Creates handles of the fields of a map."""
-
-    _location: CrdtLocation
-
-    def _location_of(self, name: Any) -> CrdtLocation:
-        check_name(name)
-        return self._location._replace(path=(*self._location.path, name))
+        """Return a handle of the field `key` as a map."""
+        return AsyncMap(self._location.field(key))
 
     def __getitem__(self, name: str) -> "AsyncField":
         """Return a handle of a field: a set by default; its methods return handles of fields below it."""
-        return AsyncField(self._location_of(name))
+        return AsyncField(self._location.field(name))
 
 
-class AsyncMap(AsyncValue, AsyncFields):
+class AsyncMap(AsyncFields):
     """Named fields with CRDT values of any type. If a field is updated and removed concurrently, the update
     survives.
     """

@@ -11,16 +11,16 @@ from asyncio import Task, get_running_loop, shield, sleep
 from collections.abc import Awaitable, Callable
 from math import inf
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
-from kvstore.client import codecs
-from kvstore.client.aio.keys import AsyncKeys
-from kvstore.client.aio.view import View
 from kvstore.client.keys import Key, Token, encode_key
 from kvstore.client.options import Acks, Options, Ttl, ttl_ms_of
 from kvstore.client.records import Record
 from kvstore.core.errors import ClientClosed, InvalidRequest, KvError, LockHeld, LockLost, PreconditionFailed, WrongMode
 from kvstore.core.versions import Version
+
+if TYPE_CHECKING:
+    from kvstore.client.aio.space import AsyncSpace
 
 V = TypeVar("V")
 T = TypeVar("T")
@@ -44,9 +44,9 @@ class AsyncLock:
     raises an exception.
     """
 
-    def __init__(self, view: View[Any], name: Key, ttl: Ttl, timeout: float | str | None) -> None:
+    def __init__(self, view: "AsyncSpace[Any]", name: Key, ttl: Ttl, timeout: float | str | None) -> None:
         options = Options(timeout_s=view._timeout_s, acks=Acks.MAJORITY)
-        self._keys = AsyncKeys(view._dispatcher, view._keyspace, view._prefix, codecs.raw, options)
+        self._keys = view._raw_space(options)
         self._dispatch = view._dispatcher
         self._clock, self._rng = view._dispatcher.clock, view._dispatcher.rng
         self._name, self._ttl_s, self._timeout = encode_key(name), ttl_ms_of(ttl) / 1000, timeout

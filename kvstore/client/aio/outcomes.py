@@ -6,7 +6,7 @@ from typing import Any
 
 from kvstore.client.records import Outcome, Verdict, Written
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.read_requests import OutcomeRequest
+from kvstore.client.rpc.read_requests import OutcomeCall
 from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import Result, Status
 from kvstore.core.errors import (
@@ -58,7 +58,7 @@ async def find_outcome(
     targets = [(group, node) for group in groups for node in _nodes_to_query(dispatch, route, group)]
     queries: list[Future[Any]] = []
     for group, node in targets:
-        query = OutcomeRequest(route, group, deadline, operation, node)
+        query = OutcomeCall(route, group, deadline, operation, node)
         queries.append(query.create_future(dispatch.loop))
         dispatch.enqueue(query)
     answers = await _wait_for_first_result(queries)

@@ -5,7 +5,7 @@ from typing import Self, TypeVar
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.rpc.session_state import Session
+from kvstore.client.rpc.session_state import SessionTracker
 
 V = TypeVar("V")
 
@@ -35,7 +35,7 @@ class AsyncSession(AsyncSpace[V]):
         return str(self._session.state)
 
     @property
-    def _session(self) -> Session:
+    def _session(self) -> SessionTracker:
         session = self._options.session
         assert session is not None, "made by `session()`"
         return session

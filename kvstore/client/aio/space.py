@@ -1,21 +1,54 @@
-"""AsyncSpace: access to the keys of a keyspace, or to those with a common prefix, for asyncio."""
+"""AsyncSpace: access to the keys of a keyspace, or to those with a common prefix, for asyncio.
 
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+This is the public interface, with its documentation. Operations on keys are implemented here; `put` and `get` are the
+hot path of the client. The other methods create the object that does the work: a batch, scan, transaction, handle of a
+CRDT, lock or watch.
+"""
+
+from asyncio import sleep
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Literal, TypeVar, overload
+from functools import wraps
+from itertools import count
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
+from kvstore.client import codecs
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.aio.conflicts import AsyncConflicts
-from kvstore.client.aio.crdt_values import AsyncCrdtMixin, AsyncValueContainer, CrdtLocation
-from kvstore.client.aio.keys import AsyncKeys
+from kvstore.client.aio.crdt_values import (
+    AsyncCounter,
+    AsyncFlag,
+    AsyncMap,
+    AsyncMaximum,
+    AsyncMinimum,
+    AsyncMultiRegister,
+    AsyncRegister,
+    AsyncSet,
+    CrdtLocation,
+)
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.aio.outcomes import OperationReference, find_outcome
-from kvstore.client.aio.transaction import AsyncTransactionMixin
-from kvstore.client.aio.view import check_size, combined_error
+from kvstore.client.aio.transaction import (
+    RETRIES,
+    AsyncTransaction,
+    begin_attempt,
+    retry_delay_s,
+    strategy_after,
+)
+from kvstore.client.aio.view import KeyspaceView, check_size, combined_error, current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
-from kvstore.client.keys import Key, encode_key_part
-from kvstore.client.method_hints import MethodHints
+from kvstore.client.keys import (
+    Key,
+    Token,
+    WriteCondition,
+    context_of,
+    delete_condition_of,
+    encode_key_part,
+    write_condition_of,
+)
+from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -23,22 +56,35 @@ from kvstore.client.options import (
     ConsistencyLevel,
     Options,
     ReplicaCount,
+    TransactionLevel,
+    TransactionStrategy,
     Ttl,
     check_limit,
     ttl_ms_of,
 )
-from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record
+from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
 from kvstore.client.rpc.admin_requests import call_admin
-from kvstore.client.rpc.bulk import Bulk, Ended, WriteColumns, in_slices
-from kvstore.client.rpc.read_requests import PageRow, Row
-from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.scan import Range, Scan
-from kvstore.client.rpc.session_state import Session
+from kvstore.client.rpc.bulk import Bulk, WriteColumns, acquire_capacity, in_slices, wait_for_capacity
+from kvstore.client.rpc.read_requests import PageRow
+from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.rpc.scan import Range, ScanCursor, read_history
+from kvstore.client.rpc.session_state import SessionTracker
+from kvstore.client.siblings import is_present
+from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind, Stored
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    PreconditionFailed,
+    RequestTooLarge,
+    TransactionConflict,
+    ValueTooLarge,
+)
+from kvstore.core.ids import OperationId
 from kvstore.core.ranges import range_after
-from kvstore.core.versions import Version
+from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import admin_pb2
 
@@ -49,21 +95,434 @@ V = TypeVar("V")
 W = TypeVar("W")
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
-_PUT = int(Kind.PUT)
+D = TypeVar("D")
+P = ParamSpec("P")
+_PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
-class AsyncSpace(
-    AsyncKeys[V],
-    AsyncCrdtMixin[V],
-    AsyncTransactionMixin[V],
-    AsyncValueContainer,
-    MethodHints,
-):
+@with_method_hints
+class AsyncSpace(KeyspaceView[V]):
     """The keys of a keyspace, or those with a common prefix. A codec converts the values.
 
     Keys are str (stored as UTF-8) or bytes, 1 to 480 bytes long, and are returned as bytes. Every call ends within its
     timeout (in seconds, default 5) or raises DeadlineExceeded. All errors inherit from `kvstore.errors.KvError`.
     """
+
+    # --- writes of single keys ----------------------------------------------------------------------------------------
+
+    async def put(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Version:
+        """Write a value and return its version.
+
+            version = await db.put("user:1", b"Ada")
+            await db.put("lock", b"me", if_absent=True)            # only if the key does not exist
+            await db.put("user:1", b"Ada L.", if_version=version)  # compare-and-set
+            await db.put("session:1", b"Ada", ttl=1800)            # expires after half an hour; also "30m", a timedelta
+            await carts.put("42", b"tea", context=record)          # leaderless: replaces what was read
+
+        `if_version` and `context` accept a Version, a Record, or the text of a version. `acks` is `majority`, `all` or
+        `leader`; the default is a setting of the keyspace. Retries carry the same operation id, so the write takes
+        effect at most once. After `ttl` the value no longer exists, for reads and conditions alike. A put without `ttl`
+        never expires, even if it replaces a value that would.
+
+        In a leaderless keyspace a put replaces the versions that `context` covers, and becomes a sibling of all others.
+        Without a `context` it replaces nothing. The returned version is a context for the next put. `write` is the
+        number of replicas that must have the value on disk (`one`, `quorum`, `all`, or a number). With `sloppy`, hints
+        for replicas that are down count, too.
+
+        Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
+        WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
+        with `outcome(error)`.
+        """
+        data, encoded = self._stored_key(key), self._encode(value)
+        deadline = self._deadline(timeout)
+        batcher, options = self._default_write_batcher, self._options
+        if acks is not None or write is not None or sloppy is not None:
+            options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
+        if batcher is None or not batcher.route.is_valid:
+            batcher = await self._write_batcher(deadline, options)
+        if len(encoded) > batcher.value_bytes_max:
+            raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
+        condition, stamp, seen, ttl_ms = 0, 0, b"", 0
+        if if_absent or if_version is not None or ttl is not None:
+            terms = write_condition_of(batcher.route, data, if_absent, if_version, context, ttl_ms_of(ttl))
+            condition, stamp, seen, ttl_ms = terms
+        elif context is not None:
+            seen = context_of(batcher.route, data, context)
+        weight = len(data) + len(encoded) + OPERATION_BYTES
+        if not self._in_flight_limit.try_acquire(1, weight):
+            await wait_for_capacity(self._dispatcher, batcher.route, 1, weight, deadline)
+        try:
+            version = await batcher.add(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
+        except PreconditionFailed as error:
+            raise await self._add_current_record(error, key, deadline) from None
+        assert version is not None, "a put that succeeds has a version"
+        return version
+
+    async def write(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Written:
+        """Write a value like `put`, and return its version, operation id and receipt.
+
+        written = await db.write("user:1", b"Ada", acks="all")
+        written.version, written.operation, written.receipt.on_disk
+        """
+        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
+        deadline = self._deadline(timeout)
+        data, route = self._stored_key(key), await self._route(deadline)
+        encoded = self._encode_checked(value, data, route)
+        terms = write_condition_of(route, data, if_absent, if_version, context, ttl_ms_of(ttl))
+        return await self._write_with_receipt(_PUT, key, encoded, terms, deadline, options)
+
+    async def delete(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> bool:
+        """Delete a key. Returns whether it existed.
+
+            await db.delete("user:1")
+            await db.delete("user:1", if_version=record)  # only if it has not changed since it was read
+            await carts.delete("42", context=record)      # leaderless: only what was read
+
+        In a leaderless keyspace, without a `context`, the key is read first, and the versions found are deleted. A
+        value that is written concurrently remains. Raises the errors of `put`.
+        """
+        data = self._stored_key(key)
+        deadline = self._deadline(timeout)
+        batcher, options = self._default_write_batcher, self._options
+        if acks is not None or write is not None or sloppy is not None:
+            options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
+        if batcher is None or not batcher.route.is_valid:
+            batcher = await self._write_batcher(deadline, options)
+        terms = delete_condition_of(batcher.route, data, if_version, context)
+        if batcher.route.is_leaderless and context is None:
+            try:
+                known, _ = await self._read_siblings(data, deadline)
+            except RequestTooLarge:
+                terms = WriteCondition()  # too many siblings to be read: delete without a context
+            else:
+                if known.is_deleted:
+                    return False
+                terms = WriteCondition(context=encode_context(known.context))
+        await acquire_capacity(self._dispatcher, batcher.route, 1, len(data) + OPERATION_BYTES, deadline)
+        try:
+            return (
+                await batcher.add(_DELETE, data, b"", terms.condition, terms.stamp, deadline, terms.context) is not None
+            )
+        except PreconditionFailed as error:
+            raise await self._add_current_record(error, key, deadline) from None
+
+    async def erase(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Written:
+        """Delete a key like `delete`, and return `.found`, the operation id and the receipt.
+
+        If a key of a leaderless keyspace does not exist, no write is sent, and the receipt is that of the read.
+        """
+        options = self._options.changed(acks=acks, write=write, sloppy=sloppy)
+        data = self._stored_key(key)
+        deadline = self._deadline(timeout)
+        route = await self._route(deadline)
+        terms = delete_condition_of(route, data, if_version, context)
+        if route.is_leaderless and context is None:
+            options.write_mode(route.info)
+            known, receipt = await self._read_siblings(data, deadline)
+            if known.is_deleted:
+                operation = OperationId(
+                    self._dispatcher.operation_ids.client, self._dispatcher.operation_ids.allocate(1)
+                )
+                return Written(data[len(self._prefix) :], None, operation, receipt)
+            terms = WriteCondition(context=encode_context(known.context))
+        return await self._write_with_receipt(_DELETE, key, b"", terms, deadline, options)
+
+    async def resolve(
+        self,
+        record: Record[V],
+        value: V | Sibling[V],
+        *,
+        ttl: Ttl | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Version:
+        """Replace all siblings of a record by one value, or by one of the siblings. For leaderless keyspaces.
+
+            record = await carts.read("42")
+            await carts.resolve(record, record.siblings[-1])  # the newest
+
+        Values that were written after the record was read remain as siblings. Raises the errors of `put`.
+        """
+        chosen: V = value.value if isinstance(value, Sibling) else value
+        return await self.put(record.key, chosen, context=record, ttl=ttl, write=write, sloppy=sloppy, timeout=timeout)
+
+    async def update(
+        self,
+        key: Key,
+        change: Callable[[V | None], V],
+        *,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        read: ReplicaCount | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        resolver: ConflictResolution | None = None,
+        timeout: float | str | None = None,
+    ) -> V:
+        """Read a value, change it, and write it if the key has not changed meanwhile; otherwise repeat. Returns the new
+        value.
+
+            count = await db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
+
+        `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
+        its exceptions are passed on. `ttl` is as in `put`. Raises the errors of `put`, and DeadlineExceeded if other
+        clients keep changing the key.
+
+        In a leaderless keyspace `change` gets the same value as `get` returns, resolved if there are siblings, and the
+        result replaces all of them. Values that are written concurrently remain as siblings.
+        """
+        with time_limit_of(self, timeout):
+            record, value = await self.read_for_update(key, read=read, resolver=resolver)
+            if isinstance(record.version, CausalVersion):
+                value = change(value)
+                await self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
+                return value
+            while True:
+                value = change(record.value)
+                try:
+                    await self.put(
+                        key, value, if_absent=not record.exists, if_version=record.version, ttl=ttl, acks=acks,
+                        write=write, sloppy=sloppy,
+                    )  # fmt: skip
+                    return value
+                except PreconditionFailed as error:
+                    record = current_record_of(error) or await self.read(key)
+
+    async def read_for_update(
+        self, key: Key, *, read: ReplicaCount | None = None, resolver: ConflictResolution | None = None
+    ) -> tuple[Record[V], V | None]:
+        """Return the record of a key and the value that `get` would return: the first half of `update`."""
+        options = self._options.changed(read=read, resolver=resolver)
+        data = self._stored_key(key)
+        route, row, receipt = await self._read_row_with_receipt(data, self._deadline(None), options)
+        values = self._resolved_values(route, data, row, options)
+        return self._record(route, data, row, receipt), values[0] if values else None
+
+    async def _write_with_receipt(
+        self, kind: int, key: Key, encoded: bytes, terms: WriteCondition, deadline: float, options: Options
+    ) -> Written:
+        data = self._stored_key(key)
+        batcher = await self._write_batcher(deadline, options, full=True)
+        await acquire_capacity(self._dispatcher, batcher.route, 1, len(data) + len(encoded) + OPERATION_BYTES, deadline)
+        try:
+            written = await batcher.add_in_full(
+                kind, data, encoded, terms.condition, terms.stamp, deadline, terms.context, terms.ttl_ms
+            )
+        except PreconditionFailed as error:
+            raise await self._add_current_record(error, key, deadline) from None
+        return replace(written, key=data[len(self._prefix) :])
+
+    async def _add_current_record(self, error: PreconditionFailed, key: Key, deadline: float) -> KvError:
+        """Add the current record to a failed condition. The node returns only its version, so the value must be
+        read.
+        """
+        left_s = deadline - self._clock()
+        try:
+            if left_s > 0:
+                error.facts["current"] = await self.read(key, consistency="linearizable", timeout=left_s)
+                return error
+        except KvError as failed:
+            error.add_note(f"the current record could not be read: {failed}")
+        return self._convert_error(error)
+
+    # --- reads of single keys -----------------------------------------------------------------------------------------
+
+    @overload
+    async def get(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | None: ...
+
+    @overload
+    async def get(
+        self,
+        key: Key,
+        default: D,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D: ...
+
+    async def get(
+        self,
+        key: Key,
+        default: D | None = None,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D | None:
+        """Return the value of a key, or `default` if it does not exist.
+
+            value = await db.get("user:1")
+            await db.get("user:1", b"?", consistency="follower", max_staleness=2.0)
+            await db.get("user:1", as_of="5m")                 # as it was five minutes ago
+
+        `consistency` is `linearizable` (default), `leader` or `follower`. `max_staleness` (in seconds) limits the age
+        of a follower's data.
+
+        `as_of` reads a snapshot of the past, the same for all partitions. It is a version (of any key), a datetime with
+        a time zone, seconds since 1970, or an age (`30s`, a timedelta). Raises HistoryGone if the snapshot is no longer
+        available, and WrongMode if the keyspace has no leader.
+
+        In a leaderless keyspace `read` is the number of replicas that must answer (`one`, `quorum`, `all`, or a
+        number). If the key has siblings, ConflictError is raised, with all of them in `.record`, unless there is a
+        `resolver`. This is a function of the key and the list of values, oldest first, or `lww` for the newest write.
+        Its result is returned but not stored; `update` stores it.
+        """
+        has_read_options = consistency is not None or read is not None or max_staleness is not None
+        has_read_options = has_read_options or resolver is not None or as_of is not None
+        if self._dispatcher.direct_node is not None and not has_read_options and timeout is None:
+            with suppress(KvError):  # a request is necessary, or reports the same error
+                value = self._read_directly(key, default)
+                await sleep(0)  # other tasks run as during a request
+                return value
+        data = self._stored_key(key)
+        deadline = self._deadline(timeout)
+        batcher, options = self._default_read_batcher, self._options
+        if has_read_options:
+            options = options.changed(
+                consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
+            )
+            batcher = None
+        if batcher is None or not batcher.route.is_valid:
+            batcher = await self._read_batcher(deadline, options)
+        weight = len(data) + OPERATION_BYTES + batcher.route.value_bytes
+        if not self._in_flight_limit.try_acquire(1, weight):
+            await wait_for_capacity(self._dispatcher, batcher.route, 1, weight, deadline)
+        row = await batcher.add(data, deadline, weight)
+        if row is None:
+            return default
+        if isinstance(row, Versions):
+            values = self._resolved_values(batcher.route, data, row, options)
+            return values[0] if values else default
+        return self._decode(row.value)
+
+    async def read(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+    ) -> Record[V]:
+        """Read a key and return a record: whether it exists, value, version, time of the write, and receipt.
+
+            record = await db.read("user:1")
+            await db.put("user:1", b"Ada L.", if_version=record)
+
+        In a leaderless keyspace the record has all siblings, and a version even if the key does not exist. `put(…,
+        context=record)` replaces exactly what was read.
+        """
+        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
+        data = self._stored_key(key)
+        route, row, receipt = await self._read_row_with_receipt(data, self._deadline(timeout), options)
+        return self._record(route, data, row, receipt)
+
+    async def exists(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+    ) -> bool:
+        """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
+        options = self._options.changed(consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of)
+        _, row, _ = await self._read_row_with_receipt(self._stored_key(key), self._deadline(timeout), options)
+        return is_present(row, options.resolver) if isinstance(row, Versions) else row is not None
+
+    async def history(
+        self,
+        key: Key,
+        *,
+        limit: int | None = None,
+        consistency: ConsistencyLevel | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+    ) -> list[Record[V]]:
+        """Return the versions of a key that are still stored, newest first, at most `limit`.
+
+            for record in await db.history("user:1"):
+                print(record.written, record.value if record.exists else "deleted")
+
+        The settings `history_versions` and `history_seconds` of the keyspace (see `info`) define how much is kept. A
+        deletion is a record with `exists=False`. The record of an expired value has the time in `expires`. To restore
+        an old value, `put` it again. Raises WrongMode in keyspaces without a leader, whose dropped values are in
+        `conflicts`.
+        """
+        check_limit(limit)
+        options = self._options.changed(consistency=consistency, max_staleness=max_staleness)
+        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        route = await self._route(deadline)
+        mode, kept = options.read_mode(route.info, route.timeline), max(1, route.info.history_versions)
+        versions = await read_history(self._dispatcher, route, mode, stored, min(kept, limit or kept), deadline)
+        return [self._old_record(route, stored, version) for version in versions]
 
     # --- many keys ----------------------------------------------------------------------------------------------------
 
@@ -120,19 +579,6 @@ class AsyncSpace(
         found = zip(given, stored, rows, strict=True)
         return {key: self._record(route, inner, row) for key, inner, row in found}
 
-    async def _read_rows(
-        self, keys: list[K], options: Options, timeout: float | str | None
-    ) -> tuple[Route, list[bytes], list[Row | None]]:
-        """Return the route, the stored keys, and their rows."""
-        deadline = self._deadline(timeout)
-        stored: list[bytes] = []
-        async for some in in_slices(self._dispatcher, keys, deadline):
-            stored += [self._stored_key(key) for key in some]
-        route = await self._route(deadline)
-        way = options.read_mode(route.info, route.timeline)
-        rows = await Bulk(self._dispatcher, route, deadline).read(stored, way) if keys else []
-        return route, stored, rows
-
     async def put_many(
         self,
         items: Mapping[K, V] | Iterable[tuple[K, V]],
@@ -175,12 +621,9 @@ class AsyncSpace(
         if ttl_ms:
             writes.special_fields.update(dict.fromkeys(range(len(given)), (_PUT, 0, 0, b"", ttl_ms)))
         ended = await Bulk(self._dispatcher, route, deadline).write(writes, options.write_mode(route.info))
-        return self._versions_or_error(given, ended)
-
-    def _versions_or_error(self, keys: list[K], ended: list[Ended]) -> dict[K, Version]:
-        versions = {key: end for key, end in zip(keys, ended, strict=True) if isinstance(end, Version)}
-        if len(versions) < len(keys):
-            failed = {key: end for key, end in zip(keys, ended, strict=True) if isinstance(end, KvError)}
+        versions = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, Version)}
+        if len(versions) < len(given):
+            failed = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, KvError)}
             raise combined_error(failed, versions)
         return versions
 
@@ -323,7 +766,7 @@ class AsyncSpace(
         max_staleness: float | str | None = None,
         as_of: AsOf | None = None,
         resolver: ConflictResolution | None = None,
-    ) -> Scan:
+    ) -> ScanCursor:
         """Begin a scan that is read in chunks. For internal use; applications use `scan`."""
         options = self._options.changed(
             consistency=consistency,
@@ -333,7 +776,7 @@ class AsyncSpace(
             as_of=as_of,
             resolver=resolver,
         )
-        return Scan(self._dispatcher, self._route, what, options, lambda: self._deadline(options.timeout_s))
+        return ScanCursor(self._dispatcher, self._route, what, options, lambda: self._deadline(options.timeout_s))
 
     def range_of(
         self, prefix: str | bytes, start: str | bytes, end: str | bytes, limit: int | None, keys_only: bool
@@ -351,14 +794,14 @@ class AsyncSpace(
     def key_of(self, row: PageRow) -> bytes:
         return row[0][len(self._prefix) :]
 
-    def pair_of(self, scan: Scan, row: PageRow) -> tuple[bytes, V]:
+    def pair_of(self, scan: ScanCursor, row: PageRow) -> tuple[bytes, V]:
         (value,) = self._resolved_values(scan.route, *row, scan.options)  # a scan skips deleted keys
         return row[0][len(self._prefix) :], value
 
-    def record_of(self, scan: Scan, row: PageRow) -> Record[V]:
+    def record_of(self, scan: ScanCursor, row: PageRow) -> Record[V]:
         return self._record(scan.route, *row)
 
-    async def _iterate(self, scan: Scan, shape: Callable[[PageRow], T]) -> AsyncIterator[T]:
+    async def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> AsyncIterator[T]:
         try:
             while rows := await scan.chunk():
                 for row in rows:
@@ -366,10 +809,215 @@ class AsyncSpace(
         finally:
             scan.close()
 
+    # --- transactions -------------------------------------------------------------------------------------------------
+
+    def transaction(
+        self,
+        *,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> "AsyncTransaction[V]":
+        """Begin a transaction: several reads and writes that succeed or fail together, of any keys in keyspaces with a
+        leader.
+
+            async with db.transaction() as tx:
+                await tx.put("a", b"1")
+                await tx.put("b", b"2")
+
+        `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
+        default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
+        changed before the commit, and a read-only transaction never fails because of that.
+
+        `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
+        have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A
+        transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
+        returns what is left.
+        """
+        return self.begin_transaction(strategy, level, timeout, 0)
+
+    def begin_transaction(
+        self, strategy: TransactionStrategy | None, level: TransactionLevel, timeout: float | str | None, started: int
+    ) -> "AsyncTransaction[V]":
+        """Begin a transaction with the age of an earlier attempt, so that it has priority for locks."""
+        attempt = begin_attempt(self, strategy, level, timeout, started)
+        return AsyncTransaction(self, self._keyspace, self._prefix, self._codec, attempt)
+
+    async def run_transaction(
+        self,
+        work: Callable[..., Awaitable[T]],
+        *arguments: Any,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> T:
+        """Call `work` with a transaction and the arguments, commit, and return its result.
+
+            left = await db.run_transaction(transfer, "acct:a", "acct:b", 30)
+
+        After a TransactionConflict `work` is called again, at most `retries` times, so it should have no other side
+        effects. Without a `strategy`, locks are used after the second conflict, so that the transaction succeeds
+        eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
+        attempt, see `transaction`.
+        """
+        started = 0
+        for tries in count():
+            tx: AsyncTransaction[V] = self.begin_transaction(strategy_after(tries, strategy), level, timeout, started)
+            try:
+                async with tx:
+                    return await work(tx, *arguments)
+            except TransactionConflict:
+                if tries >= retries:
+                    raise
+            started = tx.started
+            await sleep(retry_delay_s(tries, self._dispatcher.rng))
+        raise AssertionError("it returns or raises")
+
+    @overload
+    def transactional(
+        self, work: "Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]]", /
+    ) -> Callable[P, Awaitable[T]]: ...
+
+    @overload
+    def transactional(
+        self,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> "Callable[[Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]]], Callable[P, Awaitable[T]]]": ...
+
+    def transactional(
+        self,
+        work: Any = None,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> Any:
+        """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
+        `run_transaction`.
+
+            @db.transactional(retries=10)
+            async def transfer(tx, source, target, amount): ...
+
+            await transfer("acct:a", "acct:b", 30)
+        """
+
+        def decorate(function: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+            @wraps(function)
+            async def run(*arguments: Any, **named: Any) -> Any:
+                return await self.run_transaction(
+                    lambda tx: function(tx, *arguments, **named),
+                    retries=retries,
+                    strategy=strategy,
+                    level=level,
+                    timeout=timeout,
+                )
+
+            return run
+
+        return decorate if work is None else decorate(work)
+
     # --- CRDTs --------------------------------------------------------------------------------------------------------
 
-    def _location_of(self, name: Key) -> CrdtLocation:
-        return CrdtLocation(self, name)
+    def counter(self, key: Key, *, ttl: Ttl | None = None) -> AsyncCounter:
+        """Return a handle of a counter: `await db.counter("visits").add(3)`.
+
+        With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
+        begins again at 0. Later additions do not change the time, unless they come from a handle without `ttl`: its
+        `add` removes the expiry. This needs a keyspace with a leader.
+        """
+        return AsyncCounter(CrdtLocation(self, key), ttl)
+
+    @takes_no_value
+    def set(self, key: Key) -> AsyncSet:
+        """Return a handle of a set: `await db.set("cart:42").add("milk")`."""
+        return AsyncSet(CrdtLocation(self, key))
+
+    def register(self, key: Key) -> AsyncRegister:
+        """Return a handle of a register, which keeps the newest value: `await db.register("motd").assign("hello")`."""
+        return AsyncRegister(CrdtLocation(self, key))
+
+    def multi_register(self, key: Key) -> AsyncMultiRegister:
+        """Return a handle of a register that keeps all concurrently assigned values."""
+        return AsyncMultiRegister(CrdtLocation(self, key))
+
+    def flag(self, key: Key) -> AsyncFlag:
+        """Return a handle of a flag: `await db.flag("dark-mode").enable()`."""
+        return AsyncFlag(CrdtLocation(self, key))
+
+    def maximum(self, key: Key) -> AsyncMaximum:
+        """Return a handle that keeps the largest number assigned: `await db.maximum("highscore").assign(9000)`."""
+        return AsyncMaximum(CrdtLocation(self, key))
+
+    def minimum(self, key: Key) -> AsyncMinimum:
+        """Return a handle that keeps the smallest number assigned."""
+        return AsyncMinimum(CrdtLocation(self, key))
+
+    def map(self, key: Key) -> AsyncMap:
+        """Return a handle of a map, whose fields are CRDT values of any type, including maps.
+
+        user = db.map("user:1")
+        await user["tags"].add("admin")  # a field is used as a set by default
+        await user.counter("visits").add()
+        await user["address"].register("city").assign("London")
+        """
+        return AsyncMap(CrdtLocation(self, key))
+
+    # --- locks and watches --------------------------------------------------------------------------------------------
+
+    def lock(self, name: Key, ttl: Ttl = 30, *, timeout: float | str | None = None) -> AsyncLock:
+        """Return a lock that has one holder at a time, for at most `ttl` unless it is renewed.
+
+            async with db.lock("report", ttl="1m", timeout=10) as lock:
+                print(lock.fence)  # higher than that of every earlier holder
+
+        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. The lock is stored
+        under the key `name`, where `get` shows its holder. It needs a keyspace with a leader. See `AsyncLock` for the
+        use of `fence`.
+        """
+        return AsyncLock(self, name, ttl, timeout)
+
+    def watch(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: str | bytes = "",
+        since: str | None = None,
+        snapshot: bool = False,
+        progress: float | str | None = None,
+        outage: float | str | None = None,
+        group: str | None = None,
+    ) -> AsyncWatch[V]:
+        """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
+
+            async with db.watch(prefix="user:", since=saved) as events:
+                async for event in events:  # event.kind: "put", "delete" …, see `EventKind`
+                    print(event.key, event.value)
+                    saved = event.cursor  # text, can be stored
+
+        `snapshot=True` first returns all existing keys and then all later changes, without a gap. It does so again if
+        the cursor is too old. Without it, this raises FeedCompacted. A cursor is valid as long as the logs of the
+        partitions are kept (`raft.log_bytes_max`).
+
+        `progress`: after this many seconds without a change there is a PROGRESS event with a current cursor. `outage`:
+        a partition that is unreachable for this many seconds raises an error (default 60). After shorter outages the
+        watch continues without losing changes.
+
+        `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
+        once, and the cluster stores their positions, so no cursor is needed. See `AsyncGroupWatch`.
+        """
+        if group is None:
+            return AsyncWatch(self, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage)
+        from kvstore.client.aio.group_watch import AsyncGroupWatch
+
+        return AsyncGroupWatch(
+            self, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage, group=group
+        )
 
     # --- other views --------------------------------------------------------------------------------------------------
 
@@ -451,70 +1099,25 @@ class AsyncSpace(
         """
         from kvstore.client.aio.session import AsyncSession
 
-        options = replace(self._options, session=Session(token))
+        options = replace(self._options, session=SessionTracker(token))
         return AsyncSession(self._dispatcher, self._keyspace, self._prefix, self._codec, options)
+
+    def _raw_space(self, options: Options) -> "AsyncSpace[bytes]":
+        """Return a space for the same keys without a codec."""
+        return AsyncSpace(self._dispatcher, self._keyspace, self._prefix, codecs.raw, options)
+
+    # --- inspection ---------------------------------------------------------------------------------------------------
 
     async def info(self, *, timeout: float | str | None = None) -> KeyspaceInfo:
         """Return the settings of this keyspace: mode, replicas, limits, default options."""
         return (await self._route(self._deadline(timeout))).info
-
-    def lock(self, name: Key, ttl: Ttl = 30, *, timeout: float | str | None = None) -> AsyncLock:
-        """Return a lock that has one holder at a time, for at most `ttl` unless it is renewed.
-
-            async with db.lock("report", ttl="1m", timeout=10) as lock:
-                print(lock.fence)  # higher than that of every earlier holder
-
-        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. The lock is stored
-        under the key `name`, where `get` shows its holder. It needs a keyspace with a leader. See `AsyncLock` for the
-        use of `fence`.
-        """
-        return AsyncLock(self, name, ttl, timeout)
-
-    def watch(
-        self,
-        key: Key | None = None,
-        *,
-        prefix: str | bytes = "",
-        since: str | None = None,
-        snapshot: bool = False,
-        progress: float | str | None = None,
-        outage: float | str | None = None,
-        group: str | None = None,
-    ) -> AsyncWatch[V]:
-        """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
-
-            async with db.watch(prefix="user:", since=saved) as events:
-                async for event in events:  # event.kind: "put", "delete" …, see `EventKind`
-                    print(event.key, event.value)
-                    saved = event.cursor  # text, can be stored
-
-        `snapshot=True` first returns all existing keys and then all later changes, without a gap. It does so again if
-        the cursor is too old. Without it, this raises FeedCompacted. A cursor is valid as long as the logs of the
-        partitions are kept (`raft.log_bytes_max`).
-
-        `progress`: after this many seconds without a change there is a PROGRESS event with a current cursor. `outage`:
-        a partition that is unreachable for this many seconds raises an error (default 60). After shorter outages the
-        watch continues without losing changes.
-
-        `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
-        once, and the cluster stores their positions, so no cursor is needed. See `AsyncGroupWatch`.
-        """
-        if group is None:
-            return AsyncWatch(self, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage)
-        from kvstore.client.aio.group_watch import AsyncGroupWatch
-
-        return AsyncGroupWatch(
-            self, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage, group=group
-        )
-
-    # --- inspection ---------------------------------------------------------------------------------------------------
 
     @property
     def conflicts(self) -> AsyncConflicts[V]:
         """Values of these keys that were dropped in conflicts, with methods to `list`, `show`, `restore` and `count`
         them.
         """
-        return AsyncConflicts(self._dispatcher, self._keyspace, self._prefix, self._codec, self._options)
+        return AsyncConflicts(self)
 
     async def where(self, key: Key, *, timeout: float | str | None = None) -> KeyLocation:
         """Return where a key is stored: hash, partition, group, replicas, and the leader if known.

@@ -1,22 +1,16 @@
-"""AsyncTransaction: several reads and writes that succeed or fail together, for asyncio.
+"""AsyncTransaction: several reads and writes that succeed or fail together, for asyncio."""
 
-`AsyncTransactionMixin` starts transactions and retries them after conflicts.
-"""
-
-from asyncio import sleep
-from collections.abc import AsyncIterator, Awaitable, Callable
-from functools import wraps
-from itertools import count
+from collections.abc import AsyncIterator
 from random import Random
 from types import TracebackType
-from typing import Any, Concatenate, Final, Literal, ParamSpec, Self, TypeVar, overload
+from typing import Any, Final, Literal, Self, TypeVar, overload
 
 from kvstore.client import codecs
 from kvstore.client.aio.crdt_values import state_of
-from kvstore.client.aio.view import View
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.codecs import Codec
 from kvstore.client.keys import Key, encode_key_part
-from kvstore.client.method_hints import MethodHints
+from kvstore.client.method_hints import with_method_hints
 from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, seconds_of, ttl_ms_of
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.scan import Range
@@ -25,7 +19,7 @@ from kvstore.client.transactions.read_write_set import Remaining, TransactionSca
 from kvstore.core.commands import Command, Kind, Stored
 from kvstore.core.crdt.maps import value_at
 from kvstore.core.crdt.updates import Type
-from kvstore.core.errors import InvalidRequest, TransactionConflict
+from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import OperationId
 from kvstore.core.ranges import range_after
 
@@ -37,7 +31,8 @@ D = TypeVar("D")
 _PUT: Final = int(Kind.PUT)
 
 
-class AsyncTransactionSpace(View[V], MethodHints):
+@with_method_hints
+class AsyncTransactionSpace(KeyspaceView[V]):
     """The keys of a keyspace, or those with a common prefix, as seen by a transaction.
 
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
@@ -45,7 +40,9 @@ class AsyncTransactionSpace(View[V], MethodHints):
     limits, TransactionExpired, and WrongMode in a keyspace without a leader. In all these cases nothing was written.
     """
 
-    def __init__(self, view: View[Any], keyspace: str, prefix: bytes, codec: Codec[V], attempt: Attempt) -> None:
+    def __init__(
+        self, view: KeyspaceView[Any], keyspace: str, prefix: bytes, codec: Codec[V], attempt: Attempt
+    ) -> None:
         super().__init__(view._dispatcher, keyspace, prefix, codec, view._options)
         self._attempt = attempt
 
@@ -287,11 +284,9 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
         return f"<{type(self).__name__} {attempt.end_state or 'open'}, {attempt.read_write_set.operations} operations>"
 
 
-# ── transaction runner ───────────────────────────────────────────────────────────────────────────────────────────────
+# ── begin and retry ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-T = TypeVar("T")
-P = ParamSpec("P")
 RETRIES: Final = 10
 RETRY_DELAY_S_FIRST: Final = 0.005
 RETRY_DELAY_S_MAX: Final = 0.1
@@ -313,126 +308,22 @@ def strategy_after(tries: int, chosen: TransactionStrategy | None) -> Transactio
     return "pessimistic" if chosen is None and tries >= LOCKS_AFTER_CONFLICTS else chosen
 
 
-class AsyncTransactionMixin(View[V]):
-    """Adds transactions to a view."""
-
-    def transaction(
-        self,
-        *,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> "AsyncTransaction[V]":
-        """Begin a transaction: several reads and writes that succeed or fail together, of any keys in keyspaces with a
-        leader.
-
-            async with db.transaction() as tx:
-                await tx.put("a", b"1")
-                await tx.put("b", b"2")
-
-        `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
-        default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
-        changed before the commit, and a read-only transaction never fails because of that.
-
-        `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
-        have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A
-        transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
-        returns what is left.
-        """
-        return self.begin_transaction(strategy, level, timeout, 0)
-
-    def begin_transaction(
-        self, strategy: TransactionStrategy | None, level: TransactionLevel, timeout: float | str | None, started: int
-    ) -> "AsyncTransaction[V]":
-        """Begin a transaction with the age of an earlier attempt, so that it has priority for locks."""
-        if self._options.session is not None:
-            raise InvalidRequest("transactions cannot be used in a session and do not need one: begin it outside")
-        if strategy is not None and strategy not in _STRATEGIES:
-            raise InvalidRequest(f"strategy {strategy!r} does not exist; choose one of: {', '.join(Strategy)}")
-        if level not in _LEVELS:
-            raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(Isolation)}")
-        seconds = DURATION_S_MAX if timeout is None else seconds_of(timeout)
-        if seconds > DURATION_S_MAX:
-            raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
-        chosen = None if strategy is None else Strategy(strategy)
-        attempt = Attempt(self._dispatcher, chosen, Isolation(level), seconds, started)
-        return AsyncTransaction(self, self._keyspace, self._prefix, self._codec, attempt)
-
-    async def run_transaction(
-        self,
-        work: Callable[..., Awaitable[T]],
-        *arguments: Any,
-        retries: int = RETRIES,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> T:
-        """Call `work` with a transaction and the arguments, commit, and return its result.
-
-            left = await db.run_transaction(transfer, "acct:a", "acct:b", 30)
-
-        After a TransactionConflict `work` is called again, at most `retries` times, so it should have no other side
-        effects. Without a `strategy`, locks are used after the second conflict, so that the transaction succeeds
-        eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
-        attempt, see `transaction`.
-        """
-        started = 0
-        for tries in count():
-            tx: AsyncTransaction[V] = self.begin_transaction(strategy_after(tries, strategy), level, timeout, started)
-            try:
-                async with tx:
-                    return await work(tx, *arguments)
-            except TransactionConflict:
-                if tries >= retries:
-                    raise
-            started = tx.started
-            await sleep(retry_delay_s(tries, self._dispatcher.rng))
-        raise AssertionError("it returns or raises")
-
-    @overload
-    def transactional(
-        self, work: "Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]]", /
-    ) -> Callable[P, Awaitable[T]]: ...
-
-    @overload
-    def transactional(
-        self,
-        *,
-        retries: int = RETRIES,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> "Callable[[Callable[Concatenate[AsyncTransaction[V], P], Awaitable[T]]], Callable[P, Awaitable[T]]]": ...
-
-    def transactional(
-        self,
-        work: Any = None,
-        *,
-        retries: int = RETRIES,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> Any:
-        """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
-        `run_transaction`.
-
-            @db.transactional(retries=10)
-            async def transfer(tx, source, target, amount): ...
-
-            await transfer("acct:a", "acct:b", 30)
-        """
-
-        def decorate(function: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-            @wraps(function)
-            async def run(*arguments: Any, **named: Any) -> Any:
-                return await self.run_transaction(
-                    lambda tx: function(tx, *arguments, **named),
-                    retries=retries,
-                    strategy=strategy,
-                    level=level,
-                    timeout=timeout,
-                )
-
-            return run
-
-        return decorate if work is None else decorate(work)
+def begin_attempt(
+    view: KeyspaceView[Any],
+    strategy: TransactionStrategy | None,
+    level: TransactionLevel,
+    timeout: float | str | None,
+    started: int,
+) -> Attempt:
+    """Check the arguments of `AsyncSpace.transaction` and begin an attempt. Raises InvalidRequest."""
+    if view._options.session is not None:
+        raise InvalidRequest("transactions cannot be used in a session and do not need one: begin it outside")
+    if strategy is not None and strategy not in _STRATEGIES:
+        raise InvalidRequest(f"strategy {strategy!r} does not exist; choose one of: {', '.join(Strategy)}")
+    if level not in _LEVELS:
+        raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(Isolation)}")
+    seconds = DURATION_S_MAX if timeout is None else seconds_of(timeout)
+    if seconds > DURATION_S_MAX:
+        raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
+    chosen = None if strategy is None else Strategy(strategy)
+    return Attempt(view._dispatcher, chosen, Isolation(level), seconds, started)

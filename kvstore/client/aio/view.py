@@ -1,4 +1,6 @@
-"""View: keyspace, key prefix, codec and options of requests. The base class of spaces and batches."""
+"""KeyspaceView: keyspace, key prefix, codec and options of requests. The base class of spaces, transactions,
+batches and watches.
+"""
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
@@ -14,7 +16,7 @@ from kvstore.client.options import Options, seconds_of
 from kvstore.client.records import Receipt, Record, expiry_time
 from kvstore.client.rpc.admin_requests import find_route
 from kvstore.client.rpc.batching import ReadBatcher, WriteBatcher
-from kvstore.client.rpc.bulk import acquire_capacity
+from kvstore.client.rpc.bulk import Bulk, acquire_capacity, in_slices
 from kvstore.client.rpc.direct_puts import DirectPut
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import Row
@@ -22,12 +24,14 @@ from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
+from kvstore.core.commands import StoredVersion
 from kvstore.core.crdt.state import MAGIC, to_plain_value
 from kvstore.core.errors import (
     DeadlineExceeded,
     KvError,
     NotReady,
     NotYetAvailable,
+    PreconditionFailed,
     ValueTooLarge,
 )
 from kvstore.core.hybrid_clock import Stamp
@@ -36,10 +40,11 @@ from kvstore.core.versions import Version
 
 V = TypeVar("V")
 D = TypeVar("D")
+K = TypeVar("K", str, bytes)
 SERVED_MODES: Final = ("leader", "leaderless", "multileader")
 
 
-class View(Generic[V]):
+class KeyspaceView(Generic[V]):
     """A keyspace with a key prefix, a codec and default options. It is cheap to create and holds no connection."""
 
     def __init__(
@@ -52,11 +57,6 @@ class View(Generic[V]):
         self._in_flight_limit, self._clock = dispatch.in_flight_limit, dispatch.clock
         self._default_read_batcher: ReadBatcher | None = None
         self._default_write_batcher: WriteBatcher | None = None
-
-    @property
-    def _has_direct_node(self) -> bool:
-        """Whether the node runs in this process."""
-        return self._dispatcher.direct_node is not None
 
     def _deadline(self, timeout: float | str | None) -> float:
         """Return the deadline of a call that begins now. Raises DeadlineExceeded if that of a surrounding block has
@@ -142,6 +142,25 @@ class View(Generic[V]):
         row, receipt = await batcher.add_in_full(stored, deadline, weight)
         return batcher.route, row, receipt
 
+    async def _read_siblings(self, stored: bytes, deadline: float) -> tuple[Versions, Receipt]:
+        """Return all siblings of a key in a leaderless keyspace."""
+        _, row, receipt = await self._read_row_with_receipt(stored, deadline, self._options)
+        assert isinstance(row, Versions), "a leaderless keyspace has no other rows"
+        return row, receipt
+
+    async def _read_rows(
+        self, keys: list[K], options: Options, timeout: float | str | None
+    ) -> tuple[Route, list[bytes], list[Row | None]]:
+        """Return the route, the stored keys, and their rows."""
+        deadline = self._deadline(timeout)
+        stored: list[bytes] = []
+        async for some in in_slices(self._dispatcher, keys, deadline):
+            stored += [self._stored_key(key) for key in some]
+        route = await self._route(deadline)
+        way = options.read_mode(route.info, route.timeline)
+        rows = await Bulk(self._dispatcher, route, deadline).read(stored, way) if keys else []
+        return route, stored, rows
+
     def _stored_key(self, key: Key) -> bytes:
         data = key.encode() if type(key) is str and key.isascii() else key
         if type(data) is bytes and 0 < len(data) <= self._key_bytes_max:
@@ -173,6 +192,13 @@ class View(Generic[V]):
         version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
         return Record(key, True, self._decode(row.value), version, receipt, expires=expiry_time(row.expires))
 
+    def _old_record(self, route: Route, stored: bytes, found: StoredVersion) -> Record[V]:
+        """Return the record of a version in the history of a key."""
+        key, version = stored[len(self._prefix) :], Version(route.timeline, route.group_of(stored), Stamp(found.stamp))
+        if found.value is None:
+            return Record(key, False, None, version)
+        return Record(key, True, self._decode(found.value), version, expires=expiry_time(found.expires))
+
     def _convert_error(self, error: KvError) -> KvError:
         """Convert the current record in an error, if there is one: remove the key prefix and decode the value."""
         current = error.facts.get("current")
@@ -198,9 +224,15 @@ def _decoder_of(codec: Codec[V]) -> Callable[[bytes], V]:
     return read
 
 
-def time_limit_of(view: View[Any], timeout: float | str | None) -> AbstractContextManager[None]:
+def time_limit_of(view: KeyspaceView[Any], timeout: float | str | None) -> AbstractContextManager[None]:
     """Return a common time limit for several calls of a view; by default the timeout of a single call."""
     return time_limit(view._timeout_s if timeout is None else timeout)
+
+
+def current_record_of(error: PreconditionFailed) -> Record[V] | None:
+    """Return the current record from a failed condition, if it is complete."""
+    current: Record[V] | None = error.current
+    return current if current is not None and current.exists == (current.value is not None) else None
 
 
 def check_size(route: Route, key: bytes, data: bytes) -> None:

@@ -12,15 +12,15 @@ from functools import partial
 from types import TracebackType
 from typing import Final, Self, TypeVar
 
-from kvstore.client.aio.view import View
+from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import seconds_of
 from kvstore.client.records import expiry_time
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage, Row
-from kvstore.client.rpc.scan import Range, Scan
-from kvstore.client.rpc.session_state import Session
+from kvstore.client.rpc.scan import Range, ScanCursor
+from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
 from kvstore.core.change_feed import Change, Cursor, RecentWrites, Source, session_position
 from kvstore.core.errors import FeedCompacted, InvalidRequest
@@ -35,7 +35,7 @@ LAGGING_S: Final = 5.0
 """Lag in seconds from which a LAGGING event is sent."""
 
 
-class AsyncWatch(View[V]):
+class AsyncWatch(KeyspaceView[V]):
     """A stream of changes. Created by `watch()` and used as a context manager.
 
         async with db.watch(prefix="user:") as events:
@@ -50,7 +50,7 @@ class AsyncWatch(View[V]):
 
     def __init__(
         self,
-        view: View[V],
+        view: KeyspaceView[V],
         key: Key | None,
         prefix: str | bytes,
         *,
@@ -74,7 +74,7 @@ class AsyncWatch(View[V]):
         """Position after all events that were queued."""
         self._events: deque[Event[V]] = deque()
         self._last_event: Event[V] | None = None
-        self._scan: Scan | None = None
+        self._scan: ScanCursor | None = None
         self._is_scan_next = True
         self._changed_keys: set[bytes] = set()
         """Keys that the snapshot skips, because they have changed."""
@@ -231,7 +231,7 @@ class AsyncWatch(View[V]):
             self._stop_scan()
             self._cursor = cursor._replace(scanned=None)
 
-    def _begin_scan(self, cursor: Cursor) -> Scan:
+    def _begin_scan(self, cursor: Cursor) -> ScanCursor:
         """Scan the rest of the range, on replicas that have reached the watch's position."""
         start, end = (
             self._key_or_prefix,
@@ -239,11 +239,11 @@ class AsyncWatch(View[V]):
         )
         if cursor.scanned:
             start = max(start, cursor.scanned + b"\0")
-        session = Session()
+        session = SessionTracker()
         for (group, _), position in cursor.positions.items():
             session.state.record_position(group, session_position(position, self._route_found.info.mode))
         options = replace(self._options, session=session)
-        return Scan(self._dispatcher, self._route, Range(start, end), options, lambda: self._deadline(None))
+        return ScanCursor(self._dispatcher, self._route, Range(start, end), options, lambda: self._deadline(None))
 
     def _stop_scan(self) -> None:
         if self._scan is not None:

@@ -6,7 +6,7 @@ from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
-from kvstore.client.rpc.connection import State
+from kvstore.client.rpc.connection import ConnectionState
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.retry_policy import Fail, retry_decision
 from kvstore.client.rpc.routing import Route
@@ -67,7 +67,7 @@ async def _open_transport(
         connection = dispatcher.pool.find_any(first, avoid=avoid)
         if connection is None:
             raise dispatcher.pool.unreachable_error()
-        if connection.state is State.OPEN and connection.transport is not None:
+        if connection.state is ConnectionState.OPEN and connection.transport is not None:
             return connection.transport, connection.node
         if dispatcher.clock() >= deadline:
             raise NotConnected(f"{connection.address} could not be reached before the deadline; nothing was sent")

@@ -16,7 +16,7 @@ from mmh3 import mmh3_x64_128_utupledigest
 
 from kvstore.client.options import ReadMode, WriteMode
 from kvstore.client.records import Written
-from kvstore.client.rpc.read_requests import FullRow, Reads, Row, reads_may_span
+from kvstore.client.rpc.read_requests import FullRow, Row, SingleReads, reads_may_span
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
     CALL_OPERATIONS_MAX,
@@ -25,7 +25,7 @@ from kvstore.client.rpc.request_batch import (
     KeysBatch,
 )
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.write_requests import Writes, writes_may_span
+from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
 from kvstore.core.versions import Version
@@ -66,7 +66,7 @@ class WriteBatcher(Batcher):
     __slots__ = ("_batch_type", "is_plain", "mode", "value_bytes_max")
 
     def __init__(
-        self, dispatcher: "RequestDispatcher", route: Route, mode: WriteMode, full: bool, batch_type: type[Writes]
+        self, dispatcher: "RequestDispatcher", route: Route, mode: WriteMode, full: bool, batch_type: type[SingleWrites]
     ) -> None:
         super().__init__(dispatcher, route, full, not full and writes_may_span(route, mode))
         self.mode, self._batch_type = mode, batch_type
@@ -90,7 +90,7 @@ class WriteBatcher(Batcher):
         The future gets a Version, or None if there was nothing to delete; with `full` it gets Written.
         """
         group = self._groups[mmh3_x64_128_utupledigest(key)[0] >> self._shift]
-        batch: Writes | None = self._open_batches.get(group)
+        batch: SingleWrites | None = self._open_batches.get(group)
         if batch is None:
             batch = self._batch_type(self.route, group, deadline, self.mode, self._dispatcher.operation_ids, self._full)
             self._open(batch)
@@ -125,7 +125,7 @@ class WriteBatcher(Batcher):
         """Add a write to a batcher with `full` responses."""
         assert self._full, "only batchers with `full` have full responses"
         answer = self.add(kind, key, value, condition, stamp, deadline, context, ttl_ms)
-        return answer  # type: ignore[return-value]  # see Writes.full
+        return answer  # type: ignore[return-value]  # see SingleWrites.full
 
 
 class ReadBatcher(Batcher):
@@ -147,9 +147,9 @@ class ReadBatcher(Batcher):
         The future gets a row, or None if the key does not exist; with `full` it gets a FullRow.
         """
         group = self._groups[mmh3_x64_128_utupledigest(key)[0] >> self._shift]
-        batch: Reads | None = self._open_batches.get(group)
+        batch: SingleReads | None = self._open_batches.get(group)
         if batch is None:
-            batch = Reads(self.route, group, deadline, self._mode, self._full)
+            batch = SingleReads(self.route, group, deadline, self._mode, self._full)
             self._open(batch)
         batch.keys.append(key)
         future: Future[Row | None] = self._create_future()
@@ -166,7 +166,7 @@ class ReadBatcher(Batcher):
     def add_in_full(self, key: bytes, deadline: float, weight: int) -> "Future[FullRow]":
         """Add a read to a batcher with `full` responses."""
         assert self._full, "only batchers with `full` have full responses"
-        return self.add(key, deadline, weight)  # type: ignore[return-value]  # see Reads.full
+        return self.add(key, deadline, weight)  # type: ignore[return-value]  # see SingleReads.full
 
 
 class Batchers:
@@ -174,12 +174,12 @@ class Batchers:
 
     def __init__(self, dispatcher: "RequestDispatcher") -> None:
         self._dispatcher = dispatcher
-        self._writes: dict[tuple[Route, WriteMode, bool, type[Writes]], WriteBatcher] = {}
+        self._writes: dict[tuple[Route, WriteMode, bool, type[SingleWrites]], WriteBatcher] = {}
         self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher] = {}
         self._snapshot_reads: dict[tuple[Route, int], ReadBatcher] = {}
 
     def writes(
-        self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[Writes] = Writes
+        self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[SingleWrites] = SingleWrites
     ) -> WriteBatcher:
         if mode.session is not None:
             make = partial(WriteBatcher, self._dispatcher, route, mode, full, batch_type)

@@ -7,10 +7,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.client.options import ReadMode, WriteMode
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.read_requests import MultiGetRequest, Row, reads_may_span
+from kvstore.client.rpc.read_requests import MultiGetCall, Row, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.write_requests import BulkWriteRequest, SpecialFields, select_fields, writes_may_span
+from kvstore.client.rpc.write_requests import BulkWriteCall, SpecialFields, select_fields, writes_may_span
 from kvstore.core.commands import alternative_to_atomic
 from kvstore.core.errors import (
     ClientClosed,
@@ -31,7 +31,7 @@ ATOMIC_OPERATIONS_MAX: Final = 10_000
 """A node accepts no more operations in one message."""
 
 
-class Write(NamedTuple):
+class BulkWrite(NamedTuple):
     """One write of a bulk operation: checked and encoded, without an operation number yet."""
 
     kind: int
@@ -48,7 +48,7 @@ class Write(NamedTuple):
 
 
 class WriteColumns(NamedTuple):
-    """The writes of a bulk operation in the form of a `WriteRequest`: a plain put is only a key and a value."""
+    """The writes of a bulk operation in the form of a `WriteCall`: a plain put is only a key and a value."""
 
     keys: list[bytes]
     values: list[bytes]
@@ -56,7 +56,7 @@ class WriteColumns(NamedTuple):
     contexts: dict[int, bytes]
 
     @classmethod
-    def of(cls, writes: Sequence[Write]) -> "WriteColumns":
+    def of(cls, writes: Sequence[BulkWrite]) -> "WriteColumns":
         special_fields = {
             position: (write.kind, write.condition, write.stamp, write.context, write.ttl_ms)
             for position, write in enumerate(writes)
@@ -138,7 +138,7 @@ class Bulk:
             self._check_atomic(writes)
         may_span = not atomic and writes_may_span(self._route, mode)
         ended: list[Ended] = [None] * len(writes.keys)
-        in_flight: list[tuple[list[int], BulkWriteRequest, Future[Any]]] = []
+        in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []
         try:
             try:
                 async for positions in self._split_into_calls(writes, atomic, may_span):
@@ -210,12 +210,10 @@ class Bulk:
 
     def _send_writes(
         self, writes: WriteColumns, mode: WriteMode, atomic: bool, may_span: bool, size: int
-    ) -> tuple[BulkWriteRequest, "Future[Any]"]:
+    ) -> tuple[BulkWriteCall, "Future[Any]"]:
         dispatcher, route = self._dispatcher, self._route
         keys, values, special_fields, contexts = writes
-        batch = BulkWriteRequest(
-            route, self._target_of(keys[0], may_span), self._deadline, mode, dispatcher.operation_ids
-        )
+        batch = BulkWriteCall(route, self._target_of(keys[0], may_span), self._deadline, mode, dispatcher.operation_ids)
         batch.keys, batch.values, batch.special_fields, batch.contexts = keys, values, special_fields, contexts
         batch.atomic, batch.may_span, batch.size = atomic, may_span, size
         batch.close()
@@ -264,7 +262,7 @@ class Bulk:
                     weight = route.value_bytes + OPERATION_BYTES
                     call = part[start : start + max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))]
                     start += len(call)
-                    batch = MultiGetRequest(route, self._target_of(keys[call[0]], may_span), self._deadline, mode)
+                    batch = MultiGetCall(route, self._target_of(keys[call[0]], may_span), self._deadline, mode)
                     batch.keys, batch.size = [keys[position] for position in call], len(call) * weight
                     batch.may_span = may_span
                     await acquire_capacity(dispatcher, route, batch.count, batch.size, self._deadline)
@@ -297,7 +295,7 @@ def _cancel_all(futures: Iterable["Future[Any]"]) -> None:
             future.exception()  # retrieved, so that the event loop does not log it
 
 
-def _outcomes_of(batch: BulkWriteRequest, answer: Sequence[Ended] | BaseException) -> Sequence[Ended]:
+def _outcomes_of(batch: BulkWriteCall, answer: Sequence[Ended] | BaseException) -> Sequence[Ended]:
     if isinstance(answer, KvError):
         return batch.errors(answer)
     if isinstance(answer, BaseException):

@@ -42,7 +42,7 @@ _LATENCY_SAMPLE_INTERVAL: Final = 8
 """The latency of one call in this many is measured."""
 
 
-class State(Enum):
+class ConnectionState(Enum):
     """State of the connection."""
 
     IDLE = "never tried"
@@ -51,7 +51,7 @@ class State(Enum):
     DOWN = "down"
 
 
-OPEN: Final = State.OPEN
+OPEN: Final = ConnectionState.OPEN
 
 
 class _HedgedRequest(NamedTuple):
@@ -74,7 +74,7 @@ class NodeConnection:
         clock: Callable[[], float],
     ) -> None:
         self.address, self.node = address, ""
-        self.state = State.IDLE
+        self.state = ConnectionState.IDLE
         self.failures = 0
         """Number of consecutive failures to connect or to stay connected."""
         self.retry_at = -inf
@@ -102,14 +102,14 @@ class NodeConnection:
 
     def is_usable(self, now: float) -> bool:
         """Whether batches can be queued here: connected, or due for another attempt to connect."""
-        return self.state is not State.DOWN or now >= self.retry_at
+        return self.state is not ConnectionState.DOWN or now >= self.retry_at
 
     def open(self, hello: pb.SessionHello) -> None:
         """Connect, unless that is done or in progress. Raises the errors of `connect`, such as ClientClosed."""
-        if self.state in (State.CONNECTING, State.OPEN):
+        if self.state in (ConnectionState.CONNECTING, ConnectionState.OPEN):
             return
         self.transport = self._connect(self.address)
-        self.state, self.is_silent, self.connecting_since = State.CONNECTING, False, self._clock()
+        self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
         self.transport.open(hello, self)
 
     def put(self, batch: RequestBatch) -> None:
@@ -252,7 +252,7 @@ class NodeConnection:
             self._dispatcher.on_late_response(late.batch, late.as_sent, answer)
 
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
-        self.node, self.state = welcome.node, State.OPEN
+        self.node, self.state = welcome.node, ConnectionState.OPEN
         self.failures, self.error, self.is_refused = 0, None, False
         self._dispatcher.on_welcome(self, welcome)
         self.on_writable()
@@ -277,8 +277,8 @@ class NodeConnection:
         waiting = self.pop_queued()
         in_flight, self.in_flight, self._hedged = list(self.in_flight.values()), {}, {}
         foreign = isinstance(error, WrongCluster | WrongTimeline)
-        self.is_refused = foreign or (self.state is State.CONNECTING and not error.retryable)
-        self.transport, self.state, self.error, self.is_silent = None, State.DOWN, error, False
+        self.is_refused = foreign or (self.state is ConnectionState.CONNECTING and not error.retryable)
+        self.transport, self.state, self.error, self.is_silent = None, ConnectionState.DOWN, error, False
         self.failures += 1
         for batch in in_flight:
             _release(batch)
@@ -288,7 +288,7 @@ class NodeConnection:
         """Close the transport. The caller must fail the pending batches."""
         self._stop_gathering()
         transport, self.transport = self.transport, None
-        self.state, self.retry_at = State.DOWN, inf
+        self.state, self.retry_at = ConnectionState.DOWN, inf
         self._queued, self.in_flight, self._hedged = [], {}, {}
         if transport is not None:
             await transport.close()

@@ -9,7 +9,7 @@ from contextlib import suppress
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from kvstore.client.rpc.connection import OPEN, NodeConnection, State
+from kvstore.client.rpc.connection import OPEN, ConnectionState, NodeConnection
 from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import DELAY_S_FIRST, DELAY_S_MAX
 from kvstore.client.rpc.routing import ClusterMap
@@ -61,7 +61,7 @@ class ConnectionPool:
     @property
     def is_any_connected(self) -> bool:
         """Whether any node is connected."""
-        return any(connection.state is State.OPEN for connection in self._by_address.values())
+        return any(connection.state is ConnectionState.OPEN for connection in self._by_address.values())
 
     def _connection_at(self, address: str) -> NodeConnection:
         known = self._by_address.get(address)
@@ -74,7 +74,7 @@ class ConnectionPool:
         """Return the connection to a node of the ring; None if its address is unknown."""
         known, info = self._by_node.get(node), self._cluster_map.nodes.get(node)
         if known is not None and (
-            known.state is not State.DOWN or info is None or info.client_address == known.address
+            known.state is not ConnectionState.DOWN or info is None or info.client_address == known.address
         ):
             return known
         if info is None or not info.client_address:
@@ -98,7 +98,7 @@ class ConnectionPool:
         )
         candidates = [*(self._connection_to(node) for node in order), *self._seeds]
         if isinstance(batch.last_error, NotConnected):  # connected nodes know more about the cause
-            candidates.sort(key=lambda one: one is None or one.state is not State.OPEN)
+            candidates.sort(key=lambda one: one is None or one.state is not ConnectionState.OPEN)
         return self._first_usable(candidates)
 
     def find_any(self, first: str = "", avoid: str = "") -> NodeConnection | None:
@@ -107,7 +107,7 @@ class ConnectionPool:
         """
         ring = [connection for node in self._cluster_map.nodes if (connection := self._connection_to(node)) is not None]
         known = list(dict.fromkeys([*self._by_address.values(), *ring]))
-        known.sort(key=lambda one: (one.state is not State.OPEN, bool(avoid) and one.node == avoid))
+        known.sort(key=lambda one: (one.state is not ConnectionState.OPEN, bool(avoid) and one.node == avoid))
         return self._first_usable([self._connection_to(first) if first else None, *known])
 
     def _first_usable(self, candidates: Sequence[NodeConnection | None]) -> NodeConnection | None:
@@ -120,7 +120,7 @@ class ConnectionPool:
                 continue
             if connection.is_silent:
                 silent = silent or connection
-            elif connection.state is State.OPEN or not connection.failures:
+            elif connection.state is ConnectionState.OPEN or not connection.failures:
                 connection.open(self._hello())
                 return connection
             elif failed is None:
@@ -131,20 +131,20 @@ class ConnectionPool:
     def connect_to_seeds(self) -> float:
         """Connect to a few endpoints at once to learn the ring. Returns the seconds after which to try again."""
         now = self._clock()
-        connecting = sum(connection.state is State.CONNECTING for connection in self._by_address.values())
+        connecting = sum(connection.state is ConnectionState.CONNECTING for connection in self._by_address.values())
         for seed in self._seeds:
             if connecting >= _CONNECTING_MAX:
                 break
-            if seed.state in (State.IDLE, State.DOWN) and seed.is_usable(now):
+            if seed.state in (ConnectionState.IDLE, ConnectionState.DOWN) and seed.is_usable(now):
                 seed.open(self._hello())
                 connecting += 1
-        retries = [seed.retry_at - now for seed in self._seeds if seed.state is State.DOWN]
+        retries = [seed.retry_at - now for seed in self._seeds if seed.state is ConnectionState.DOWN]
         return max(DELAY_S_FIRST, min(retries, default=DELAY_S_MAX))
 
     @property
     def all_failed(self) -> bool:
         """Whether every endpoint was tried and failed."""
-        return all(seed.state is State.DOWN or seed.failures for seed in self._seeds)
+        return all(seed.state is ConnectionState.DOWN or seed.failures for seed in self._seeds)
 
     def on_connection_lost(self, connection: NodeConnection) -> None:
         """Set the time of the next attempt to connect; the delay grows with every failure."""

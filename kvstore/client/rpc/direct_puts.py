@@ -12,7 +12,7 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.transport import DirectNode
-from kvstore.client.rpc.write_requests import Writes
+from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.core.commands import PutBatch, StampRun, decode_response, encode
 from kvstore.core.errors import KvError, OutcomeUnknown
 from kvstore.core.hybrid_clock import Stamp
@@ -20,7 +20,7 @@ from kvstore.core.versions import Version
 
 
 class DirectPut:
-    """One put. It is a `PendingOperation`, and a job of a `LoopThread`."""
+    """One put. It is a `PendingOperation`, and a `LoopCall`."""
 
     __slots__ = (
         "_batch", "_deadline", "_dispatcher", "_group", "_key", "_mode", "_node", "_result", "_route", "_started_at",
@@ -75,7 +75,7 @@ class DirectPut:
     def _resume(self, error: KvError) -> None:
         """Let the dispatcher continue after this error."""
         dispatcher = self._dispatcher
-        batch = Writes(self._route, self._group, self._deadline, self._mode, dispatcher.operation_ids, full=False)
+        batch = SingleWrites(self._route, self._group, self._deadline, self._mode, dispatcher.operation_ids, full=False)
         batch.resume([self._key], [self._value], self.first)
         batch.size = len(self._key) + len(self._value) + OPERATION_BYTES
         batch.first_sent = self._started_at

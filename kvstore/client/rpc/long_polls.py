@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.read_requests import FeedPage, FeedRequest
+from kvstore.client.rpc.read_requests import FeedCall, FeedPage
 from kvstore.client.rpc.routing import Route
 from kvstore.core.change_feed import Cursor, Source, Sources, successful_responses
 from kvstore.core.errors import FeedCompacted, KvError
@@ -50,7 +50,7 @@ class LongPolls:
             for source in self.sources_of(group):
                 self._sources.add(source)
         self._pending: dict[Source, asyncio.Future[FeedPage]] = {}
-        self._last_requests: dict[Source, tuple[float, FeedRequest]] = {}
+        self._last_requests: dict[Source, tuple[float, FeedCall]] = {}
         """The last request to each source, and when it was sent."""
         self._ready: deque[Source] = deque()
         self._unread = 0
@@ -100,7 +100,7 @@ class LongPolls:
     def _send_request(self, source: Source, position: bytes, wait_s: float) -> "asyncio.Future[FeedPage]":
         feed = pb.Feed(after=position, prefix=self._prefix, is_key=self._is_key, wait_ms=int(wait_s * 1_000))
         group, node = source
-        batch = FeedRequest(self._route, group, self._dispatcher.clock() + wait_s + TRANSFER_S_MAX, feed, node)
+        batch = FeedCall(self._route, group, self._dispatcher.clock() + wait_s + TRANSFER_S_MAX, feed, node)
         self._last_requests[source] = self._dispatcher.clock(), batch
         future = batch.create_future(self._dispatcher.loop)
         self._dispatcher.enqueue(batch)

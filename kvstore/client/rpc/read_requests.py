@@ -13,7 +13,7 @@ from kvstore.client.options import ReadMode
 from kvstore.client.records import Receipt
 from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.session_state import Session
+from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, single_sibling
 from kvstore.core.change_feed import Change, decode_changes, decode_records
 from kvstore.core.commands import Result, Stored, StoredRow, StoredVersion
@@ -75,7 +75,7 @@ def reads_may_span(route: Route, mode: ReadMode) -> bool:
     return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and needs_leader
 
 
-class ReadRequest(KeysBatch):
+class ReadCall(KeysBatch):
     """State and encoding that all batches of reads share."""
 
     __slots__ = ("any_replica", "mode", "proves_leader")
@@ -135,7 +135,7 @@ class ReadRequest(KeysBatch):
         return rows
 
 
-class Reads(ReadRequest):
+class SingleReads(ReadCall):
     """Batch of single reads. Each future gets a row or None; with `full` it gets the receipt, too."""
 
     __slots__ = ("full",)
@@ -176,7 +176,7 @@ class Reads(ReadRequest):
         return copy_error(error, key=self.keys[position])
 
 
-class MultiGetRequest(ReadRequest):
+class MultiGetCall(ReadCall):
     """Reads of one call. The single future gets the rows, in the order of the keys."""
 
     __slots__ = ()
@@ -202,7 +202,7 @@ class MultiGetRequest(ReadRequest):
         self._join_futures(parts, fail)
 
 
-class ScanPageRequest(RequestBatch):
+class ScanPageCall(RequestBatch):
     """One page of a scan in one partition. The future gets the rows and whether there are more."""
 
     __slots__ = ("any_replica", "page", "session")
@@ -210,7 +210,7 @@ class ScanPageRequest(RequestBatch):
     counts_towards_limit = False
 
     def __init__(
-        self, route: Route, group: GroupId, deadline: float, page: pb.Page, session: Session | None = None
+        self, route: Route, group: GroupId, deadline: float, page: pb.Page, session: SessionTracker | None = None
     ) -> None:
         super().__init__(route, group, deadline)
         self.page, self.session = page, session
@@ -239,7 +239,7 @@ class ScanPageRequest(RequestBatch):
             self.futures[0].set_result((rows, reply.page.more))
 
 
-class HistoryRequest(RequestBatch):
+class HistoryCall(RequestBatch):
     """One page of a key's history, older than `before`. The future gets the versions and whether there are more."""
 
     __slots__ = ("any_replica", "history", "session")
@@ -271,7 +271,7 @@ class HistoryRequest(RequestBatch):
             self.futures[0].set_result((versions, reply.page.more))
 
 
-class OutcomeRequest(RequestBatch):
+class OutcomeCall(RequestBatch):
     """Outcome of an operation, as recorded by one partition. The future gets a Result or None."""
 
     __slots__ = ("only_node", "operation")
@@ -307,7 +307,7 @@ class FeedPage(NamedTuple):
     """Size of the encoded rows in bytes."""
 
 
-class FeedRequest(RequestBatch):
+class FeedCall(RequestBatch):
     """Changes of a partition after a position, as a long poll. The future gets a `FeedPage`, after `poll_s` at the
     latest.
     """

@@ -3,9 +3,9 @@
 A batch has the keys of one partition, or it *spans* partitions that one Raft group carries. If a node cannot serve such
 a batch, it is replaced by one batch for each partition (`node/leader/spanning.py`).
 
-There are two kinds. `Writes` and `Reads` are filled while they wait for their node, with one future for each operation.
-The others (`BulkWriteRequest`, `MultiGetRequest`, `ScanPageRequest` …) are complete from the beginning and have one
-future. A batch encodes itself as a Call and decodes the Reply. The dispatcher decides where to send it and when to
+There are two kinds. `SingleWrites` and `SingleReads` are filled while they wait for their node, with one future for
+each operation. The others (`BulkWriteCall`, `MultiGetCall`, `ScanPageCall` …) are complete from the beginning and have
+one future. A batch encodes itself as a Call and decodes the Reply. The dispatcher decides where to send it and when to
 retry.
 
     UNASSIGNED ──▶ QUEUED ──▶ SENT ──▶ DONE        a reply, an error that is final, or the deadline

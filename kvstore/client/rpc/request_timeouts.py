@@ -18,7 +18,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple
 
-from kvstore.client.rpc.connection import NodeConnection, RetryBudget, State
+from kvstore.client.rpc.connection import ConnectionState, NodeConnection, RetryBudget
 from kvstore.client.rpc.connection_pool import ConnectionPool
 from kvstore.client.rpc.request_batch import RequestBatch
 
@@ -100,7 +100,7 @@ class TimeoutMonitor:
         """Remove and return the queued batches if the node does not accept them. A stopped process accepts
         connections, but never sends a welcome.
         """
-        if connection.state is State.CONNECTING and now >= connection.connecting_since + WELCOME_TIMEOUT_S:
+        if connection.state is ConnectionState.CONNECTING and now >= connection.connecting_since + WELCOME_TIMEOUT_S:
             connection.is_silent = True
         if connection.is_silent and self._pool.has_alternative(connection, trusted=True):
             return connection.pop_queued()

@@ -1,8 +1,10 @@
-"""Scan: returns the keys of all partitions in order. Pages are fetched ahead, while the caller processes earlier ones.
+"""Scans: return the keys of all partitions in order. Pages are fetched while the caller processes earlier ones.
 
 Each partition returns its keys in order. Rows up to the smallest last key of all current pages can be returned, because
 no partition can still deliver a smaller key. So rows are merged in chunks, by sorting, not one by one. A scan is not a
 snapshot of the cluster: each page shows its partition at the time when the page is read.
+
+The history of a key is read in pages, too.
 """
 
 from asyncio import Future
@@ -11,12 +13,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvstore.client.options import Options
+from kvstore.client.options import Options, ReadMode
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.read_requests import PageRow, Row, ScanPageRequest
+from kvstore.client.rpc.read_requests import HistoryCall, PageRow, Row, ScanPageCall
 from kvstore.client.rpc.routing import Route
 from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
+from kvstore.core.commands import StoredVersion
 from kvstore.core.ids import GroupId
 from kvstore.v1 import kv_pb2 as pb
 
@@ -40,7 +43,7 @@ class Range:
         return bool(self.end) and self.start >= self.end
 
 
-class Pages:
+class PartitionPages:
     """The pages of one partition. The next page is requested while the current one is in use."""
 
     def __init__(self, group: GroupId, request_page: Callable[[GroupId, bytes], "Future[Any]"], start: bytes) -> None:
@@ -79,7 +82,7 @@ class Pages:
         self._next = None
 
 
-class Scan:
+class ScanCursor:
     """A scan in progress. `chunk` returns the next rows in order, and an empty list at the end."""
 
     def __init__(
@@ -95,16 +98,16 @@ class Scan:
         self.options = options
         self._left = what.limit
         self._client = dispatcher.operation_ids.client
-        self._partitions: list[Pages] | None = None
+        self._partitions: list[PartitionPages] | None = None
 
-    async def _begin(self) -> list[Pages]:
+    async def _begin(self) -> list[PartitionPages]:
         self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(self.route.info, self.route.timeline)
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
         return [self._pages(group) for group in self.route.groups]
 
-    def _pages(self, group: GroupId) -> Pages:
-        return Pages(group, self._request_page, self._range.start)
+    def _pages(self, group: GroupId) -> PartitionPages:
+        return PartitionPages(group, self._request_page, self._range.start)
 
     def _page(self, start: bytes) -> pb.Page:
         """Build the request for a page."""
@@ -122,7 +125,7 @@ class Scan:
         )
 
     def _request_page(self, group: GroupId, start: bytes) -> "Future[Any]":
-        batch = ScanPageRequest(self.route, group, self._deadline(), self._page(start), self._mode.session)
+        batch = ScanPageCall(self.route, group, self._deadline(), self._page(start), self._mode.session)
         future = batch.create_future(self._dispatcher.loop)
         future.add_done_callback(_retrieve_error)
         self._dispatcher.enqueue(batch)
@@ -145,7 +148,7 @@ class Scan:
             self.close()
             raise
 
-    async def _merge(self, partitions: list[Pages]) -> list[PageRow]:
+    async def _merge(self, partitions: list[PartitionPages]) -> list[PageRow]:
         for partition in partitions:
             await partition.refill()
         partitions[:] = [partition for partition in partitions if partition.rows]
@@ -178,3 +181,19 @@ def _retrieve_error(page: "Future[Any]") -> None:
     """Retrieve the error of a page, so that asyncio does not log it when the scan was closed before it arrived."""
     if not page.cancelled():
         page.exception()
+
+
+async def read_history(
+    dispatcher: RequestDispatcher, route: Route, mode: ReadMode, key: bytes, limit: int, deadline: float
+) -> list[StoredVersion]:
+    """Return the stored versions of a key, newest first, at most `limit`."""
+    versions: list[StoredVersion] = []
+    more = True
+    while more and len(versions) < limit:
+        before = versions[-1].stamp if versions else 0
+        request = HistoryCall(route, deadline, mode, key, limit - len(versions), before)
+        answer = request.create_future(dispatcher.loop)
+        dispatcher.enqueue(request)
+        page, more = await answer
+        versions += page
+    return versions

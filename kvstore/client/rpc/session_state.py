@@ -1,4 +1,4 @@
-"""Session: tracks what a session has read and written, and adds these requirements to its requests.
+"""SessionTracker: tracks what a session has read and written, and adds these requirements to its requests.
 
 A session is part of the mode of its requests (`options.ReadMode`, `WriteMode`), so that they have their own batchers
 and batches. The batches call the session when they are encoded and when their replies are decoded. `core.session_token`
@@ -25,13 +25,13 @@ from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.request_batch import RequestBatch
-    from kvstore.client.rpc.write_requests import WriteRequest
+    from kvstore.client.rpc.write_requests import WriteCall
 
 L = TypeVar("L")
 _PUT, _WRITTEN = int(Kind.PUT), int(Status.WRITTEN)
 
 
-class Session:
+class SessionTracker:
     """State of one session. It belongs to the client that created it."""
 
     def __init__(self, token: str | None = None) -> None:
@@ -74,7 +74,7 @@ class Session:
             smallest = max(smallest, majority_of(replicas))
         return smallest + batch.failed_attempts % (replicas - smallest + 1)
 
-    def add_contexts(self, batch: "WriteRequest") -> None:
+    def add_contexts(self, batch: "WriteCall") -> None:
         """Add contexts to puts that have none, so that they replace the versions which the session has seen."""
         if not batch.route.is_leaderless:
             return
@@ -140,7 +140,7 @@ class Session:
             del state.keys[name]  # one of them had it and has removed it since
         return found
 
-    def on_written(self, batch: "WriteRequest", answers: list[Result] | StampRun, receipt: pb.Receipt) -> None:
+    def on_written(self, batch: "WriteCall", answers: list[Result] | StampRun, receipt: pb.Receipt) -> None:
         """Record the versions that were written."""
         self.on_receipt(batch, receipt)
         if not batch.route.is_leaderless:

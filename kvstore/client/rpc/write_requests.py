@@ -129,7 +129,7 @@ def writes_may_span(route: Route, mode: WriteMode) -> bool:
     return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and not is_early
 
 
-class WriteRequest(KeysBatch):
+class WriteCall(KeysBatch):
     """State and encoding that all batches of writes share."""
 
     __slots__ = (
@@ -214,7 +214,7 @@ class WriteRequest(KeysBatch):
             self.keep(sorted(range(len(partitions)), key=partitions.__getitem__))
             partitions.sort()
 
-    def _take_writes(self, whole: "WriteRequest", positions: list[int]) -> None:
+    def _take_writes(self, whole: "WriteCall", positions: list[int]) -> None:
         """Take over the writes at these positions of another batch, with their numbers."""
         self.keys = [whole.keys[position] for position in positions]
         self.values = [whole.values[position] for position in positions]
@@ -229,7 +229,7 @@ class WriteRequest(KeysBatch):
 
     def split_by_partition(self) -> Sequence[RequestBatch]:
         parts = super().split_by_partition()
-        self.operation_ids.add_parts(part for part in parts if isinstance(part, WriteRequest))
+        self.operation_ids.add_parts(part for part in parts if isinstance(part, WriteCall))
         return parts
 
     def _batch(self) -> WriteBatch:
@@ -311,7 +311,7 @@ class WriteRequest(KeysBatch):
         return self.error_at(position, error)
 
 
-class Writes(WriteRequest):
+class SingleWrites(WriteCall):
     """Batch of single writes. Each future gets the Version, or None if there was nothing to delete; with `full` it
     gets Written.
     """
@@ -378,7 +378,7 @@ class Writes(WriteRequest):
             future.set_result(Written(self.keys[position], version, self.operation(position), receipt))
 
 
-class UnretriableWrites(Writes):
+class UnretriableWrites(SingleWrites):
     """Writes that must not be sent to a second node of a leaderless keyspace: increments of counters.
 
     A node that has not received the first attempt would count again, and the duplicate could not be detected later.
@@ -389,7 +389,7 @@ class UnretriableWrites(Writes):
     is_unretriable = True
 
 
-class BulkWriteRequest(WriteRequest):
+class BulkWriteCall(WriteCall):
     """Writes of one call, atomic or not. The single future gets the outcome of each."""
 
     __slots__ = ()
@@ -418,7 +418,7 @@ class BulkWriteRequest(WriteRequest):
         return part
 
     def _split_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
-        self._join_futures(parts, BulkWriteRequest.errors)
+        self._join_futures(parts, BulkWriteCall.errors)
 
     def _outcomes(self, answers: list[Result] | StampRun) -> Sequence[Version | KvError | None]:
         if isinstance(answers, StampRun):

@@ -1,10 +1,10 @@
 """Generated from kvstore/client/aio/crdt_values.py by tests/conventions/regenerate.py: do not edit."""
 
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kvstore.client.aio.crdt_values import (
     AsyncCounter,
-    AsyncCrdtMixin,
+    AsyncCrdtHandle,
     AsyncField,
     AsyncFields,
     AsyncFlag,
@@ -14,8 +14,6 @@ from kvstore.client.aio.crdt_values import (
     AsyncMultiRegister,
     AsyncRegister,
     AsyncSet,
-    AsyncValue,
-    AsyncValueContainer,
     Timeout,
 )
 from kvstore.client.keys import Key
@@ -26,22 +24,14 @@ from kvstore.client.sync.handle import Handle
 from kvstore.core.crdt.updates import Element, Scalar
 from kvstore.core.versions import Version
 
-V = TypeVar("V")
 
-
-class CrdtMixin(Handle, Generic[V]):
-    """The methods of a view on which CRDT handles (`crdt_values.py`) are based."""
-
-    _inner: AsyncCrdtMixin[V]
-
-
-class Value(Handle):
+class CrdtHandle(Handle):
     """Base class of the handles: a location and the type of its value."""
 
-    _inner: AsyncValue
+    _inner: AsyncCrdtHandle
 
 
-class Counter(Value):
+class Counter(CrdtHandle):
     """A number to which all clients can add concurrently."""
 
     _inner: AsyncCounter
@@ -80,7 +70,7 @@ class Counter(Value):
         return self._thread.run(self._inner.value(timeout=timeout))
 
 
-class Set(Value):
+class Set(CrdtHandle):
     """A set of str, bytes and int. If an element is added and removed concurrently, it stays in the set."""
 
     _inner: AsyncSet
@@ -109,7 +99,7 @@ class Set(Value):
         return self._thread.run(self._inner.value(timeout=timeout))
 
 
-class Register(Value):
+class Register(CrdtHandle):
     """A single value: str, bytes, a number or a bool. Of concurrent assignments the newest wins."""
 
     _inner: AsyncRegister
@@ -126,7 +116,7 @@ class Register(Value):
         return self._thread.run(self._inner.value(timeout=timeout))
 
 
-class MultiRegister(Value):
+class MultiRegister(CrdtHandle):
     """A register that keeps all values that were assigned concurrently."""
 
     _inner: AsyncMultiRegister
@@ -140,7 +130,7 @@ class MultiRegister(Value):
         return self._thread.run(self._inner.value(timeout=timeout))
 
 
-class Flag(Value):
+class Flag(CrdtHandle):
     """A bool. If it is enabled and disabled concurrently, it is enabled."""
 
     _inner: AsyncFlag
@@ -160,7 +150,7 @@ class Flag(Value):
         return self._thread.run(self._inner.value(timeout=timeout))
 
 
-class Maximum(Value):
+class Maximum(CrdtHandle):
     """The largest number that was assigned."""
 
     _inner: AsyncMaximum
@@ -183,67 +173,50 @@ class Minimum(Maximum):
     _inner: AsyncMinimum
 
 
-class ValueContainer(Handle):
-    """Creates handles of CRDT values, for the keys of a space or the fields of a map."""
+class Fields(CrdtHandle):
+    """Creates handles of the fields of a map."""
 
-    _inner: AsyncValueContainer
+    _inner: AsyncFields
 
     def counter(self, key: Key, *, ttl: Ttl | None = None) -> Counter:
-        """Return a handle of a counter: `db.counter("visits").add(3)`.
-
-        With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
-        begins again at 0. Later additions do not change the time, unless they come from a handle without `ttl`: its
-        `add` removes the expiry. This needs a keyspace with a leader.
-        """
+        """Return a handle of the field `key` as a counter. A `ttl` is refused: a map expires only as a whole."""
         return Counter(self._inner.counter(key, ttl=ttl), self._thread)
 
     @takes_no_value
     def set(self, key: Key) -> Set:
-        """Return a handle of a set: `db.set("cart:42").add("milk")`."""
+        """Return a handle of the field `key` as a set."""
         return Set(self._inner.set(key), self._thread)
 
     def register(self, key: Key) -> Register:
-        """Return a handle of a register, which keeps the newest value: `db.register("motd").assign("hello")`."""
+        """Return a handle of the field `key` as a register."""
         return Register(self._inner.register(key), self._thread)
 
     def multi_register(self, key: Key) -> MultiRegister:
-        """Return a handle of a register that keeps all concurrently assigned values."""
+        """Return a handle of the field `key` as a register that keeps all concurrently assigned values."""
         return MultiRegister(self._inner.multi_register(key), self._thread)
 
     def flag(self, key: Key) -> Flag:
-        """Return a handle of a flag: `db.flag("dark-mode").enable()`."""
+        """Return a handle of the field `key` as a flag."""
         return Flag(self._inner.flag(key), self._thread)
 
     def maximum(self, key: Key) -> Maximum:
-        """Return a handle that keeps the largest number assigned: `db.maximum("highscore").assign(9000)`."""
+        """Return a handle of the field `key` as a maximum."""
         return Maximum(self._inner.maximum(key), self._thread)
 
     def minimum(self, key: Key) -> Minimum:
-        """Return a handle that keeps the smallest number assigned."""
+        """Return a handle of the field `key` as a minimum."""
         return Minimum(self._inner.minimum(key), self._thread)
 
     def map(self, key: Key) -> "Map":
-        """Return a handle of a map, whose fields are CRDT values of any type, including maps.
-
-        user = db.map("user:1")
-        user["tags"].add("admin")  # a field is used as a set by default
-        user.counter("visits").add()
-        user["address"].register("city").assign("London")
-        """
+        """Return a handle of the field `key` as a map."""
         return Map(self._inner.map(key), self._thread)
-
-
-class Fields(ValueContainer):
-    """Creates handles of the fields of a map."""
-
-    _inner: AsyncFields
 
     def __getitem__(self, name: str) -> "Field":
         """Return a handle of a field: a set by default; its methods return handles of fields below it."""
         return Field(self._inner.__getitem__(name), self._thread)
 
 
-class Map(Value, Fields):
+class Map(Fields):
     """Named fields with CRDT values of any type. If a field is updated and removed concurrently, the update
     survives.
     """

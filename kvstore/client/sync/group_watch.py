@@ -2,15 +2,13 @@
 
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from kvstore.client.aio.group_watch import AsyncGroupWatch
 from kvstore.client.results import Event
 from kvstore.client.sync.watch import Watch
 from kvstore.core.errors import ClientClosed
 
-if TYPE_CHECKING:
-    pass
 V = TypeVar("V")
 
 

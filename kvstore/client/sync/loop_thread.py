@@ -49,7 +49,7 @@ def without_internals(error: KvError) -> KvError:
     return error if sys.flags.dev_mode else error.with_traceback(None)
 
 
-class Job(Protocol[T_co]):
+class LoopCall(Protocol[T_co]):
     """Work on the event loop for which another thread waits."""
 
     @property
@@ -74,8 +74,8 @@ class Job(Protocol[T_co]):
         ...
 
 
-class _Call(Generic[T]):
-    """A coroutine as a job.
+class _CoroutineCall(Generic[T]):
+    """A coroutine as a call.
 
     `asyncio.run_coroutine_threadsafe` does the same with two futures and a condition, and takes twice as long.
     """
@@ -146,27 +146,27 @@ class LoopThread:
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine over there and return its result; Ctrl-C cancels it. Context variables go with it."""
         try:
-            return self.complete(_Call(work))
+            return self.complete(_CoroutineCall(work))
         except KvError as error:  # without the frame of `complete`
             raise without_internals(error) from error.__cause__
 
-    def complete(self, job: Job[T]) -> T:
-        """Run a job over there and return its result; Ctrl-C cancels it."""
+    def complete(self, call: LoopCall[T]) -> T:
+        """Run a call over there and return its result; Ctrl-C cancels it."""
         try:
             loop = self._loop if self._loop is not None and not self._stopped else self._started()
             if get_ident() == self._thread_id:
                 raise RuntimeError("a synchronous client cannot be used on its own event loop")
         except BaseException:
-            job.discard()
+            call.discard()
             raise
-        loop.call_soon_threadsafe(job.start)
+        loop.call_soon_threadsafe(call.start)
         try:
-            job.done.acquire()  # a signal handler may raise here
+            call.done.acquire()  # a signal handler may raise here
         except BaseException:
-            loop.call_soon_threadsafe(job.cancel)
+            loop.call_soon_threadsafe(call.cancel)
             raise
         try:
-            return job.result()
+            return call.result()
         except KvError as error:
             raise without_internals(error) from error.__cause__
 

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.records import Record
+from kvstore.client.sync.handle import Handle
 from kvstore.core.errors import InvalidRequest, NotFound, PreconditionFailed
 
 if TYPE_CHECKING:
@@ -91,8 +92,8 @@ class SpaceMapping(MutableMapping[Key, V]):
         return f"<SpaceMapping of {self._space!r}>"
 
 
-class SpaceMappingMixin(Generic[V]):
-    """Single keys of a space with the operators of a dict, and the whole space as a mapping.
+class SpaceHandle(Handle, Generic[V]):
+    """What only a synchronous space has: the operators of a dict for single keys, and the whole space as a mapping.
 
     A space itself is no mapping: `update` has another meaning there, and `bool(db)` or `len(db)` would scan all keys.
     """

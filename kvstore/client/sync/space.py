@@ -1,35 +1,50 @@
 """Generated from kvstore/client/aio/space.py by tests/conventions/regenerate.py: do not edit."""
 
+from asyncio import sleep
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Literal, TypeVar, overload
+from functools import wraps
+from itertools import count
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
 from kvstore.client.aio.outcomes import OperationReference
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_after
+from kvstore.client.aio.view import current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
-from kvstore.client.keys import Key
-from kvstore.client.method_hints import MethodHints
+from kvstore.client.keys import (
+    Key,
+    Token,
+)
+from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
     ConflictResolution,
     ConsistencyLevel,
     ReplicaCount,
+    TransactionLevel,
+    TransactionStrategy,
     Ttl,
 )
-from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record
+from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
 from kvstore.client.rpc.read_requests import PageRow
-from kvstore.client.rpc.scan import Scan
+from kvstore.client.rpc.scan import ScanCursor
 from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.conflicts import Conflicts
-from kvstore.client.sync.crdt_values import CrdtMixin, ValueContainer
-from kvstore.client.sync.keys import Keys
+from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
 from kvstore.client.sync.lock import Lock
-from kvstore.client.sync.mapping import SpaceMappingMixin
-from kvstore.client.sync.transaction import TransactionMixin
+from kvstore.client.sync.loop_thread import LoopThread
+from kvstore.client.sync.mapping import SpaceHandle
+from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import Watch
-from kvstore.core.versions import Version
+from kvstore.core.errors import (
+    KvError,
+    PreconditionFailed,
+    TransactionConflict,
+)
+from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.ring import KeyLocation
 
 if TYPE_CHECKING:
@@ -38,9 +53,12 @@ V = TypeVar("V")
 W = TypeVar("W")
 T = TypeVar("T")
 K = TypeVar("K", str, bytes)
+D = TypeVar("D")
+P = ParamSpec("P")
 
 
-class Space(Keys[V], CrdtMixin[V], TransactionMixin[V], ValueContainer, SpaceMappingMixin[V], MethodHints):
+@with_method_hints
+class Space(SpaceHandle[V]):
     """The keys of a keyspace, or those with a common prefix. A codec converts the values.
 
     Keys are str (stored as UTF-8) or bytes, 1 to 480 bytes long, and are returned as bytes. Every call ends within its
@@ -48,6 +66,369 @@ class Space(Keys[V], CrdtMixin[V], TransactionMixin[V], ValueContainer, SpaceMap
     """
 
     _inner: AsyncSpace[V]
+
+    def put(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Version:
+        """Write a value and return its version.
+
+            version = db.put("user:1", b"Ada")
+            db.put("lock", b"me", if_absent=True)            # only if the key does not exist
+            db.put("user:1", b"Ada L.", if_version=version)  # compare-and-set
+            db.put("session:1", b"Ada", ttl=1800)            # expires after half an hour; also "30m", a timedelta
+            carts.put("42", b"tea", context=record)          # leaderless: replaces what was read
+
+        `if_version` and `context` accept a Version, a Record, or the text of a version. `acks` is `majority`, `all` or
+        `leader`; the default is a setting of the keyspace. Retries carry the same operation id, so the write takes
+        effect at most once. After `ttl` the value no longer exists, for reads and conditions alike. A put without `ttl`
+        never expires, even if it replaces a value that would.
+
+        In a leaderless keyspace a put replaces the versions that `context` covers, and becomes a sibling of all others.
+        Without a `context` it replaces nothing. The returned version is a context for the next put. `write` is the
+        number of replicas that must have the value on disk (`one`, `quorum`, `all`, or a number). With `sloppy`, hints
+        for replicas that are down count, too.
+
+        Raises PreconditionFailed (its `.current` is the existing Record), SiblingsExceeded, KeyTooLarge, ValueTooLarge,
+        WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
+        with `outcome(error)`.
+        """
+        if (
+            self._inner._dispatcher.direct_node is not None
+            and if_absent is False
+            and (if_version is None)
+            and (context is None)
+            and (ttl is None)
+            and (acks is None)
+            and (write is None)
+            and (sloppy is None)
+            and (timeout is None)
+            and isinstance(self._thread, LoopThread)
+        ):
+            put = self._inner._direct_put(key, value)
+            if put is not None:
+                return self._thread.complete(put)
+        return self._thread.run(
+            self._inner.put(
+                key,
+                value,
+                if_absent=if_absent,
+                if_version=if_version,
+                context=context,
+                ttl=ttl,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
+            )
+        )
+
+    def write(
+        self,
+        key: Key,
+        value: V,
+        *,
+        if_absent: bool = False,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Written:
+        """Write a value like `put`, and return its version, operation id and receipt.
+
+        written = db.write("user:1", b"Ada", acks="all")
+        written.version, written.operation, written.receipt.on_disk
+        """
+        return self._thread.run(
+            self._inner.write(
+                key,
+                value,
+                if_absent=if_absent,
+                if_version=if_version,
+                context=context,
+                ttl=ttl,
+                acks=acks,
+                write=write,
+                sloppy=sloppy,
+                timeout=timeout,
+            )
+        )
+
+    def delete(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> bool:
+        """Delete a key. Returns whether it existed.
+
+            db.delete("user:1")
+            db.delete("user:1", if_version=record)  # only if it has not changed since it was read
+            carts.delete("42", context=record)      # leaderless: only what was read
+
+        In a leaderless keyspace, without a `context`, the key is read first, and the versions found are deleted. A
+        value that is written concurrently remains. Raises the errors of `put`.
+        """
+        return self._thread.run(
+            self._inner.delete(
+                key, if_version=if_version, context=context, acks=acks, write=write, sloppy=sloppy, timeout=timeout
+            )
+        )
+
+    def erase(
+        self,
+        key: Key,
+        *,
+        if_version: Token | None = None,
+        context: Token | None = None,
+        acks: AcksLevel | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Written:
+        """Delete a key like `delete`, and return `.found`, the operation id and the receipt.
+
+        If a key of a leaderless keyspace does not exist, no write is sent, and the receipt is that of the read.
+        """
+        return self._thread.run(
+            self._inner.erase(
+                key, if_version=if_version, context=context, acks=acks, write=write, sloppy=sloppy, timeout=timeout
+            )
+        )
+
+    def resolve(
+        self,
+        record: Record[V],
+        value: V | Sibling[V],
+        *,
+        ttl: Ttl | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        timeout: float | str | None = None,
+    ) -> Version:
+        """Replace all siblings of a record by one value, or by one of the siblings. For leaderless keyspaces.
+
+            record = carts.read("42")
+            carts.resolve(record, record.siblings[-1])  # the newest
+
+        Values that were written after the record was read remain as siblings. Raises the errors of `put`.
+        """
+        return self._thread.run(
+            self._inner.resolve(record, value, ttl=ttl, write=write, sloppy=sloppy, timeout=timeout)
+        )
+
+    def update(
+        self,
+        key: Key,
+        change: Callable[[V | None], V],
+        *,
+        ttl: Ttl | None = None,
+        acks: AcksLevel | None = None,
+        read: ReplicaCount | None = None,
+        write: ReplicaCount | None = None,
+        sloppy: bool | None = None,
+        resolver: ConflictResolution | None = None,
+        timeout: float | str | None = None,
+    ) -> V:
+        """Read a value, change it, and write it if the key has not changed meanwhile; otherwise repeat. Returns the new
+        value.
+
+            count = db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
+
+        `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
+        its exceptions are passed on. `ttl` is as in `put`. Raises the errors of `put`, and DeadlineExceeded if other
+        clients keep changing the key.
+
+        In a leaderless keyspace `change` gets the same value as `get` returns, resolved if there are siblings, and the
+        result replaces all of them. Values that are written concurrently remain as siblings.
+        """
+        with time_limit_of(self._inner, timeout):
+            record, value = self._thread.run(self._inner.read_for_update(key, read=read, resolver=resolver))
+            if isinstance(record.version, CausalVersion):
+                value = change(value)
+                self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
+                return value
+            while True:
+                value = change(record.value)
+                try:
+                    self.put(
+                        key,
+                        value,
+                        if_absent=not record.exists,
+                        if_version=record.version,
+                        ttl=ttl,
+                        acks=acks,
+                        write=write,
+                        sloppy=sloppy,
+                    )
+                    return value
+                except PreconditionFailed as error:
+                    record = current_record_of(error) or self.read(key)
+
+    @overload
+    def get(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | None: ...
+
+    @overload
+    def get(
+        self,
+        key: Key,
+        default: D,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D: ...
+
+    def get(
+        self,
+        key: Key,
+        default: D | None = None,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+        resolver: ConflictResolution | None = None,
+    ) -> V | D | None:
+        """Return the value of a key, or `default` if it does not exist.
+
+            value = db.get("user:1")
+            db.get("user:1", b"?", consistency="follower", max_staleness=2.0)
+            db.get("user:1", as_of="5m")                 # as it was five minutes ago
+
+        `consistency` is `linearizable` (default), `leader` or `follower`. `max_staleness` (in seconds) limits the age
+        of a follower's data.
+
+        `as_of` reads a snapshot of the past, the same for all partitions. It is a version (of any key), a datetime with
+        a time zone, seconds since 1970, or an age (`30s`, a timedelta). Raises HistoryGone if the snapshot is no longer
+        available, and WrongMode if the keyspace has no leader.
+
+        In a leaderless keyspace `read` is the number of replicas that must answer (`one`, `quorum`, `all`, or a
+        number). If the key has siblings, ConflictError is raised, with all of them in `.record`, unless there is a
+        `resolver`. This is a function of the key and the list of values, oldest first, or `lww` for the newest write.
+        Its result is returned but not stored; `update` stores it.
+        """
+        if (
+            self._inner._dispatcher.direct_node is not None
+            and consistency is None
+            and (read is None)
+            and (timeout is None)
+            and (max_staleness is None)
+            and (as_of is None)
+            and (resolver is None)
+        ):
+            try:
+                return self._inner._read_directly(key, default)
+            except KvError:
+                pass
+        return self._thread.run(
+            self._inner.get(
+                key,
+                default,
+                consistency=consistency,
+                read=read,
+                timeout=timeout,
+                max_staleness=max_staleness,
+                as_of=as_of,
+                resolver=resolver,
+            )
+        )
+
+    def read(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+    ) -> Record[V]:
+        """Read a key and return a record: whether it exists, value, version, time of the write, and receipt.
+
+            record = db.read("user:1")
+            db.put("user:1", b"Ada L.", if_version=record)
+
+        In a leaderless keyspace the record has all siblings, and a version even if the key does not exist. `put(…,
+        context=record)` replaces exactly what was read.
+        """
+        return self._thread.run(
+            self._inner.read(
+                key, consistency=consistency, read=read, timeout=timeout, max_staleness=max_staleness, as_of=as_of
+            )
+        )
+
+    def exists(
+        self,
+        key: Key,
+        *,
+        consistency: ConsistencyLevel | None = None,
+        read: ReplicaCount | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+        as_of: AsOf | None = None,
+    ) -> bool:
+        """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
+        return self._thread.run(
+            self._inner.exists(
+                key, consistency=consistency, read=read, timeout=timeout, max_staleness=max_staleness, as_of=as_of
+            )
+        )
+
+    def history(
+        self,
+        key: Key,
+        *,
+        limit: int | None = None,
+        consistency: ConsistencyLevel | None = None,
+        timeout: float | str | None = None,
+        max_staleness: float | str | None = None,
+    ) -> list[Record[V]]:
+        """Return the versions of a key that are still stored, newest first, at most `limit`.
+
+            for record in db.history("user:1"):
+                print(record.written, record.value if record.exists else "deleted")
+
+        The settings `history_versions` and `history_seconds` of the keyspace (see `info`) define how much is kept. A
+        deletion is a record with `exists=False`. The record of an expired value has the time in `expires`. To restore
+        an old value, `put` it again. Raises WrongMode in keyspaces without a leader, whose dropped values are in
+        `conflicts`.
+        """
+        return self._thread.run(
+            self._inner.history(key, limit=limit, consistency=consistency, timeout=timeout, max_staleness=max_staleness)
+        )
 
     def get_many(
         self,
@@ -259,13 +640,218 @@ class Space(Keys[V], CrdtMixin[V], TransactionMixin[V], ValueContainer, SpaceMap
         )
         return self._iterate(pages, lambda row: self._inner.record_of(pages, row))
 
-    def _iterate(self, scan: Scan, shape: Callable[[PageRow], T]) -> Iterator[T]:
+    def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> Iterator[T]:
         try:
             while rows := self._thread.run(scan.chunk()):
                 for row in rows:
                     yield shape(row)
         finally:
             self._thread.post(scan.close)
+
+    def transaction(
+        self,
+        *,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> "Transaction[V]":
+        """Begin a transaction: several reads and writes that succeed or fail together, of any keys in keyspaces with a
+        leader.
+
+            with db.transaction() as tx:
+                tx.put("a", b"1")
+                tx.put("b", b"2")
+
+        `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
+        default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
+        changed before the commit, and a read-only transaction never fails because of that.
+
+        `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
+        have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A
+        transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
+        returns what is left.
+        """
+        return Transaction(self._inner.transaction(strategy=strategy, level=level, timeout=timeout), self._thread)
+
+    def run_transaction(
+        self,
+        work: Callable[..., T],
+        *arguments: Any,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> T:
+        """Call `work` with a transaction and the arguments, commit, and return its result.
+
+            left = db.run_transaction(transfer, "acct:a", "acct:b", 30)
+
+        After a TransactionConflict `work` is called again, at most `retries` times, so it should have no other side
+        effects. Without a `strategy`, locks are used after the second conflict, so that the transaction succeeds
+        eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
+        attempt, see `transaction`.
+        """
+        started = 0
+        for tries in count():
+            tx: Transaction[V] = Transaction(
+                self._inner.begin_transaction(strategy_after(tries, strategy), level, timeout, started), self._thread
+            )
+            try:
+                with tx:
+                    return work(tx, *arguments)
+            except TransactionConflict:
+                if tries >= retries:
+                    raise
+            started = tx.started
+            self._thread.run(sleep(retry_delay_s(tries, self._inner._dispatcher.rng)))
+        raise AssertionError("it returns or raises")
+
+    @overload
+    def transactional(self, work: "Callable[Concatenate[Transaction[V], P], T]", /) -> Callable[P, T]: ...
+
+    @overload
+    def transactional(
+        self,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> "Callable[[Callable[Concatenate[Transaction[V], P], T]], Callable[P, T]]": ...
+
+    def transactional(
+        self,
+        work: Any = None,
+        *,
+        retries: int = RETRIES,
+        strategy: TransactionStrategy | None = None,
+        level: TransactionLevel = "serializable",
+        timeout: float | str | None = None,
+    ) -> Any:
+        """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
+        `run_transaction`.
+
+            @db.transactional(retries=10)
+            def transfer(tx, source, target, amount): ...
+
+            transfer("acct:a", "acct:b", 30)
+        """
+
+        def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+
+            @wraps(function)
+            def run(*arguments: Any, **named: Any) -> Any:
+                return self.run_transaction(
+                    lambda tx: function(tx, *arguments, **named),
+                    retries=retries,
+                    strategy=strategy,
+                    level=level,
+                    timeout=timeout,
+                )
+
+            return run
+
+        return decorate if work is None else decorate(work)
+
+    def counter(self, key: Key, *, ttl: Ttl | None = None) -> Counter:
+        """Return a handle of a counter: `db.counter("visits").add(3)`.
+
+        With a `ttl` (see `put`) the counter expires that long after the first addition, rounded up to a second, and
+        begins again at 0. Later additions do not change the time, unless they come from a handle without `ttl`: its
+        `add` removes the expiry. This needs a keyspace with a leader.
+        """
+        return Counter(self._inner.counter(key, ttl=ttl), self._thread)
+
+    @takes_no_value
+    def set(self, key: Key) -> Set:
+        """Return a handle of a set: `db.set("cart:42").add("milk")`."""
+        return Set(self._inner.set(key), self._thread)
+
+    def register(self, key: Key) -> Register:
+        """Return a handle of a register, which keeps the newest value: `db.register("motd").assign("hello")`."""
+        return Register(self._inner.register(key), self._thread)
+
+    def multi_register(self, key: Key) -> MultiRegister:
+        """Return a handle of a register that keeps all concurrently assigned values."""
+        return MultiRegister(self._inner.multi_register(key), self._thread)
+
+    def flag(self, key: Key) -> Flag:
+        """Return a handle of a flag: `db.flag("dark-mode").enable()`."""
+        return Flag(self._inner.flag(key), self._thread)
+
+    def maximum(self, key: Key) -> Maximum:
+        """Return a handle that keeps the largest number assigned: `db.maximum("highscore").assign(9000)`."""
+        return Maximum(self._inner.maximum(key), self._thread)
+
+    def minimum(self, key: Key) -> Minimum:
+        """Return a handle that keeps the smallest number assigned."""
+        return Minimum(self._inner.minimum(key), self._thread)
+
+    def map(self, key: Key) -> Map:
+        """Return a handle of a map, whose fields are CRDT values of any type, including maps.
+
+        user = db.map("user:1")
+        user["tags"].add("admin")  # a field is used as a set by default
+        user.counter("visits").add()
+        user["address"].register("city").assign("London")
+        """
+        return Map(self._inner.map(key), self._thread)
+
+    def lock(self, name: Key, ttl: Ttl = 30, *, timeout: float | str | None = None) -> Lock:
+        """Return a lock that has one holder at a time, for at most `ttl` unless it is renewed.
+
+            with db.lock("report", ttl="1m", timeout=10) as lock:
+                print(lock.fence)  # higher than that of every earlier holder
+
+        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. The lock is stored
+        under the key `name`, where `get` shows its holder. It needs a keyspace with a leader. See `Lock` for the
+        use of `fence`.
+        """
+        return Lock(self._inner.lock(name, ttl, timeout=timeout), self._thread)
+
+    def watch(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: str | bytes = "",
+        since: str | None = None,
+        snapshot: bool = False,
+        progress: float | str | None = None,
+        outage: float | str | None = None,
+        group: str | None = None,
+    ) -> Watch[V]:
+        """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
+
+            with db.watch(prefix="user:", since=saved) as events:
+                for event in events:  # event.kind: "put", "delete" …, see `EventKind`
+                    print(event.key, event.value)
+                    saved = event.cursor  # text, can be stored
+
+        `snapshot=True` first returns all existing keys and then all later changes, without a gap. It does so again if
+        the cursor is too old. Without it, this raises FeedCompacted. A cursor is valid as long as the logs of the
+        partitions are kept (`raft.log_bytes_max`).
+
+        `progress`: after this many seconds without a change there is a PROGRESS event with a current cursor. `outage`:
+        a partition that is unreachable for this many seconds raises an error (default 60). After shorter outages the
+        watch continues without losing changes.
+
+        `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
+        once, and the cluster stores their positions, so no cursor is needed. See `GroupWatch`.
+        """
+        if group is None:
+            return Watch(
+                AsyncWatch(self._inner, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage),
+                self._thread,
+            )
+        from kvstore.client.aio.group_watch import AsyncGroupWatch
+        from kvstore.client.sync.group_watch import GroupWatch
+
+        return GroupWatch(
+            AsyncGroupWatch(
+                self._inner, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage, group=group
+            ),
+            self._thread,
+        )
 
     @overload
     def space(
@@ -347,62 +933,6 @@ class Space(Keys[V], CrdtMixin[V], TransactionMixin[V], ValueContainer, SpaceMap
     def info(self, *, timeout: float | str | None = None) -> KeyspaceInfo:
         """Return the settings of this keyspace: mode, replicas, limits, default options."""
         return self._thread.run(self._inner.info(timeout=timeout))
-
-    def lock(self, name: Key, ttl: Ttl = 30, *, timeout: float | str | None = None) -> Lock:
-        """Return a lock that has one holder at a time, for at most `ttl` unless it is renewed.
-
-            with db.lock("report", ttl="1m", timeout=10) as lock:
-                print(lock.fence)  # higher than that of every earlier holder
-
-        Entering the block waits for other holders until the `timeout`, then it raises LockHeld. The lock is stored
-        under the key `name`, where `get` shows its holder. It needs a keyspace with a leader. See `Lock` for the
-        use of `fence`.
-        """
-        return Lock(self._inner.lock(name, ttl, timeout=timeout), self._thread)
-
-    def watch(
-        self,
-        key: Key | None = None,
-        *,
-        prefix: str | bytes = "",
-        since: str | None = None,
-        snapshot: bool = False,
-        progress: float | str | None = None,
-        outage: float | str | None = None,
-        group: str | None = None,
-    ) -> Watch[V]:
-        """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
-
-            with db.watch(prefix="user:", since=saved) as events:
-                for event in events:  # event.kind: "put", "delete" …, see `EventKind`
-                    print(event.key, event.value)
-                    saved = event.cursor  # text, can be stored
-
-        `snapshot=True` first returns all existing keys and then all later changes, without a gap. It does so again if
-        the cursor is too old. Without it, this raises FeedCompacted. A cursor is valid as long as the logs of the
-        partitions are kept (`raft.log_bytes_max`).
-
-        `progress`: after this many seconds without a change there is a PROGRESS event with a current cursor. `outage`:
-        a partition that is unreachable for this many seconds raises an error (default 60). After shorter outages the
-        watch continues without losing changes.
-
-        `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
-        once, and the cluster stores their positions, so no cursor is needed. See `GroupWatch`.
-        """
-        if group is None:
-            return Watch(
-                AsyncWatch(self._inner, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage),
-                self._thread,
-            )
-        from kvstore.client.aio.group_watch import AsyncGroupWatch
-        from kvstore.client.sync.group_watch import GroupWatch
-
-        return GroupWatch(
-            AsyncGroupWatch(
-                self._inner, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage, group=group
-            ),
-            self._thread,
-        )
 
     @property
     def conflicts(self) -> Conflicts[V]:

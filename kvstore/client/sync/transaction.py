@@ -1,38 +1,29 @@
 """Generated from kvstore/client/aio/transaction.py by tests/conventions/regenerate.py: do not edit."""
 
-from asyncio import sleep
-from collections.abc import Callable, Iterator
-from functools import wraps
-from itertools import count
+from collections.abc import Iterator
 from types import TracebackType
-from typing import Any, Concatenate, Generic, Literal, ParamSpec, Self, TypeVar, overload
+from typing import Any, Generic, Literal, Self, TypeVar, overload
 
 from kvstore.client.aio.transaction import (
-    RETRIES,
     AsyncTransaction,
     AsyncTransactionCounter,
-    AsyncTransactionMixin,
     AsyncTransactionSpace,
-    retry_delay_s,
-    strategy_after,
 )
 from kvstore.client.codecs import Codec
 from kvstore.client.keys import Key
-from kvstore.client.method_hints import MethodHints
-from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl
+from kvstore.client.method_hints import with_method_hints
+from kvstore.client.options import Ttl
 from kvstore.client.sync.handle import Handle
 from kvstore.client.transactions.read_write_set import Remaining
-from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import OperationId
 
 V = TypeVar("V")
 W = TypeVar("W")
 D = TypeVar("D")
-T = TypeVar("T")
-P = ParamSpec("P")
 
 
-class TransactionSpace(Handle, Generic[V], MethodHints):
+@with_method_hints
+class TransactionSpace(Handle, Generic[V]):
     """The keys of a keyspace, or those with a common prefix, as seen by a transaction.
 
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
@@ -230,114 +221,3 @@ class Transaction(TransactionSpace[V]):
             self.rollback()
         elif not self._inner._attempt.end_state:
             self.commit()
-
-
-class TransactionMixin(Handle, Generic[V]):
-    """Adds transactions to a view."""
-
-    _inner: AsyncTransactionMixin[V]
-
-    def transaction(
-        self,
-        *,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> "Transaction[V]":
-        """Begin a transaction: several reads and writes that succeed or fail together, of any keys in keyspaces with a
-        leader.
-
-            with db.transaction() as tx:
-                tx.put("a", b"1")
-                tx.put("b", b"2")
-
-        `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
-        default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
-        changed before the commit, and a read-only transaction never fails because of that.
-
-        `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
-        have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A
-        transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
-        returns what is left.
-        """
-        return Transaction(self._inner.transaction(strategy=strategy, level=level, timeout=timeout), self._thread)
-
-    def run_transaction(
-        self,
-        work: Callable[..., T],
-        *arguments: Any,
-        retries: int = RETRIES,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> T:
-        """Call `work` with a transaction and the arguments, commit, and return its result.
-
-            left = db.run_transaction(transfer, "acct:a", "acct:b", 30)
-
-        After a TransactionConflict `work` is called again, at most `retries` times, so it should have no other side
-        effects. Without a `strategy`, locks are used after the second conflict, so that the transaction succeeds
-        eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
-        attempt, see `transaction`.
-        """
-        started = 0
-        for tries in count():
-            tx: Transaction[V] = Transaction(
-                self._inner.begin_transaction(strategy_after(tries, strategy), level, timeout, started), self._thread
-            )
-            try:
-                with tx:
-                    return work(tx, *arguments)
-            except TransactionConflict:
-                if tries >= retries:
-                    raise
-            started = tx.started
-            self._thread.run(sleep(retry_delay_s(tries, self._inner._dispatcher.rng)))
-        raise AssertionError("it returns or raises")
-
-    @overload
-    def transactional(self, work: "Callable[Concatenate[Transaction[V], P], T]", /) -> Callable[P, T]: ...
-
-    @overload
-    def transactional(
-        self,
-        *,
-        retries: int = RETRIES,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> "Callable[[Callable[Concatenate[Transaction[V], P], T]], Callable[P, T]]": ...
-
-    def transactional(
-        self,
-        work: Any = None,
-        *,
-        retries: int = RETRIES,
-        strategy: TransactionStrategy | None = None,
-        level: TransactionLevel = "serializable",
-        timeout: float | str | None = None,
-    ) -> Any:
-        """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
-        `run_transaction`.
-
-            @db.transactional(retries=10)
-            def transfer(tx, source, target, amount): ...
-
-            transfer("acct:a", "acct:b", 30)
-        """
-
-        def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
-
-            @wraps(function)
-            def run(*arguments: Any, **named: Any) -> Any:
-                return self.run_transaction(
-                    lambda tx: function(tx, *arguments, **named),
-                    retries=retries,
-                    strategy=strategy,
-                    level=level,
-                    timeout=timeout,
-                )
-
-            return run
-
-        return decorate if work is None else decorate(work)

@@ -13,7 +13,7 @@ from kvstore.client.options import Options
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.scan import Pages, Range, Scan
+from kvstore.client.rpc.scan import PartitionPages, Range, ScanCursor
 from kvstore.core.commands import Command, Condition, Kind, Stored
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Type, Update, Verb
@@ -39,7 +39,7 @@ class Remaining(NamedTuple):
 
 
 @dataclass(slots=True)
-class Part:
+class PartitionAccesses:
     """The reads and writes in one partition."""
 
     checks: dict[bytes, int] = field(default_factory=dict)
@@ -52,15 +52,15 @@ class ReadWriteSet:
     """Collects the reads that must still be valid at the commit, and the writes."""
 
     def __init__(self) -> None:
-        self.parts: dict[GroupId, Part] = {}
+        self.parts: dict[GroupId, PartitionAccesses] = {}
         self.operations = 0
         self.size = 0
         """Approximate size in bytes."""
         self.writes = False
         """Whether there is anything to write."""
 
-    def part(self, group: GroupId) -> Part:
-        return self.parts.get(group) or self.parts.setdefault(group, Part())
+    def part(self, group: GroupId) -> PartitionAccesses:
+        return self.parts.get(group) or self.parts.setdefault(group, PartitionAccesses())
 
     def read(self, group: GroupId, key: bytes, stamp: int) -> None:
         """Record the version of a key that was read. Raises TransactionConflict if it differs from an earlier read,
@@ -159,11 +159,11 @@ def _encode_addition(amount: int) -> bytes:
     return updates.encode(update)
 
 
-def _checks(part: Part) -> list[Check]:
+def _checks(part: PartitionAccesses) -> list[Check]:
     return [Check(key, stamp) for key, stamp in part.checks.items()]
 
 
-def _commands(part: Part) -> list[Command]:
+def _commands(part: PartitionAccesses) -> list[Command]:
     return list(part.writes.values())
 
 
@@ -200,7 +200,7 @@ if TYPE_CHECKING:
     from kvstore.client.transactions.attempt import Attempt
 
 
-class TrackedPages(Pages):
+class TrackedPages(PartitionPages):
     """Pages that are recorded in the read-write set, so that the commit detects added and removed keys."""
 
     def __init__(self, scan: "TransactionScan", group: GroupId) -> None:
@@ -212,7 +212,7 @@ class TrackedPages(Pages):
         self._scan.attempt.read_write_set.read_range(self.group, start, end or self._scan._range.end, rows)
 
 
-class TransactionScan(Scan):
+class TransactionScan(ScanCursor):
     """A scan that includes the writes which the transaction made before it began, but no later ones."""
 
     def __init__(self, attempt: "Attempt", route: Route, what: Range, until: Callable[[], float], as_of: int) -> None:
@@ -233,7 +233,7 @@ class TransactionScan(Scan):
         own = (command for part in writes for command in part.values())
         return [each for each in own if is_within(each.key, what.start, what.end)]
 
-    def _pages(self, group: GroupId) -> Pages:
+    def _pages(self, group: GroupId) -> PartitionPages:
         return TrackedPages(self, group) if self.attempt.is_serializable else super()._pages(group)
 
     def _page(self, start: bytes) -> pb.Page:

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any
 
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.bulk import Bulk
-from kvstore.client.rpc.read_requests import MultiGetRequest, ScanPageRequest
+from kvstore.client.rpc.read_requests import MultiGetCall, ScanPageCall
 from kvstore.client.rpc.request_batch import RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
-from kvstore.client.transactions.read_write_set import Part, conflict_error
+from kvstore.client.transactions.read_write_set import PartitionAccesses, conflict_error
 from kvstore.core.commands import Stored, decode_results, encode
 from kvstore.core.errors import HistoryGone, KvError, MalformedFrame, TransactionConflict
 from kvstore.core.ids import GroupId, OperationId
@@ -37,7 +37,7 @@ class OpenOperation:
         self.first, self.finished = first, False
 
 
-class LockedReads(MultiGetRequest):
+class LockedReads(MultiGetCall):
     """Reads that lock their keys first. The future gets the rows and the stamp of the receipt."""
 
     __slots__ = ("lock", "poll_s")
@@ -104,7 +104,9 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
             ) from None
 
 
-async def _compare(attempt: "Attempt", parts: dict[GroupId, Part], deadline: float, mode: ReadMode) -> None:
+async def _compare(
+    attempt: "Attempt", parts: dict[GroupId, PartitionAccesses], deadline: float, mode: ReadMode
+) -> None:
     """Read all keys and ranges again. Raises TransactionConflict if any has changed."""
     await gather(*(_validate_keys(attempt, route, parts, deadline, mode) for route in set(attempt.routes.values())))
     ranges = [(attempt.routes[group], group, each) for group, part in parts.items() for each in part.ranges]
@@ -112,7 +114,7 @@ async def _compare(attempt: "Attempt", parts: dict[GroupId, Part], deadline: flo
 
 
 async def _validate_keys(
-    attempt: "Attempt", route: Route, parts: dict[GroupId, Part], deadline: float, mode: ReadMode
+    attempt: "Attempt", route: Route, parts: dict[GroupId, PartitionAccesses], deadline: float, mode: ReadMode
 ) -> None:
     """Compare the keys of one keyspace."""
     checks = {key: stamp for group in route.groups if group in parts for key, stamp in parts[group].checks.items()}
@@ -129,7 +131,7 @@ async def _validate_range(
     start, more = what.start, True
     while more:
         page = pb.Page(start=start, end=what.end, keys_only=True, level=mode.level, as_of=mode.as_of)  # type: ignore[arg-type]
-        batch = ScanPageRequest(route, group, deadline, page)
+        batch = ScanPageCall(route, group, deadline, page)
         future = batch.create_future(attempt.dispatcher.loop)
         attempt.dispatcher.enqueue(batch)
         found, more = await future

@@ -11,9 +11,9 @@ from msgspec.msgpack import encode as pack
 import kvstore
 from kvstore.client.options import Options, ReadMode
 from kvstore.client.records import KeyspaceInfo
-from kvstore.client.rpc.read_requests import Reads
+from kvstore.client.rpc.read_requests import SingleReads
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.session_state import Session
+from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest, NotReady, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
@@ -31,11 +31,11 @@ class Carts:
         partitions = [ring_pb2.RingPartition(group=4)]
         keyspace = ring_pb2.RingKeyspace(id=2, name="carts", mode="leaderless", replicas=3, partitions=partitions)
         self.route = Route(keyspace, timeline=7)
-        self.session = Session()
+        self.session = SessionTracker()
 
-    def requested(self, tries: int = 0) -> tuple[Reads, int]:
+    def requested(self, tries: int = 0) -> tuple[SingleReads, int]:
         """Return a read of one key, and the number of replicas that it queries."""
-        batch = Reads(self.route, self.route.groups[0], inf, ReadMode(session=self.session), full=False)
+        batch = SingleReads(self.route, self.route.groups[0], inf, ReadMode(session=self.session), full=False)
         batch.keys, batch.futures, batch.failed_attempts = [b"a"], [Future()], tries  # type: ignore[list-item]
         call = pb.Call()
         batch.fill(call)
@@ -78,7 +78,7 @@ def test_writes_in_a_session_are_never_weaker_than_its_guarantee() -> None:
     partitions = [ring_pb2.RingPartition(group=4)]
     info = KeyspaceInfo.of(ring_pb2.RingKeyspace(name="weak", replicas=3, acks="leader", partitions=partitions))
     assert Options().write_mode(info).acks == pb.ACKS_UNSPECIFIED
-    assert Options(session=Session()).write_mode(info).acks == pb.ACKS_MAJORITY
+    assert Options(session=SessionTracker()).write_mode(info).acks == pb.ACKS_MAJORITY
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -108,7 +108,7 @@ def test_invalid_tokens_are_refused(tmp_path: Path) -> None:
         session.put("a", b"1")
         with pytest.raises(WrongTimeline, match="begin a new session"):
             other.session(session.token).get("a")
-        future = Session(session.token)
+        future = SessionTracker(session.token)
         group = db.where("a").group
         future.state.record_position(group, {0: 1 << 40})
         with pytest.raises(InvalidRequest, match="has seen writes that are not here"):
