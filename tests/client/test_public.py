@@ -57,7 +57,7 @@ def test_one_version() -> None:
 
 
 @pytest.mark.parametrize(
-    "module", ["options", "deadlines", "url", "codecs", "rpc.write_requests"], ids=lambda name: name
+    "module", ["options", "deadlines", "config", "codecs", "rpc.write_requests"], ids=lambda name: name
 )
 def test_examples_in_docstrings_are_true(module: str) -> None:
     failed, tried = doctest.testmod(importlib.import_module(f"kvstore.client.{module}"))
