@@ -6,7 +6,7 @@ from typing import Any
 from chaos.checkers.locks import Resource
 from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
 from chaos.workloads.lock import LOCK
-from kvstore.client.aio import keys
+from kvstore.client.aio import space
 from kvstore.client.keys import WriteCondition
 from kvstore.client.rpc import session_state
 from kvstore.core.log_entries import Entry
@@ -74,7 +74,7 @@ _LOCK_RULES = (
     Rule(
         "locks-are-taken-if-absent",
         "A lock is acquired only if it has no holder.",
-        wrap_with(keys, "write_condition_of", _take_held_lock),
+        wrap_with(space, "write_condition_of", _take_held_lock),
         mode="transactions",
     ),
 )
