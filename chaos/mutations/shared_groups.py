@@ -16,8 +16,8 @@ from kvstore.storage.engine import Batch
 
 def _write_group_row_first(flush_slice: Callable[..., int]) -> Callable[..., int]:
     def broken(self: SharedState, batch: Batch, rows_max: int) -> int:
-        if self._flush_end is not None:
-            self._flush_end.put(batch, self.data)
+        if self._flush is not None:
+            self._flush.after.put(batch, self.data)
         return flush_slice(self, batch, rows_max)
 
     return broken
@@ -25,8 +25,8 @@ def _write_group_row_first(flush_slice: Callable[..., int]) -> Callable[..., int
 
 def _save_latest_stamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
     def broken(self: SharedState, batch: Batch, rows_max: int) -> int:
-        if self._flush_end is not None:
-            self._flush_end = self._flush_end._replace(stamp=self.stamp)
+        if self._flush is not None:
+            self._flush.after = self._flush.after._replace(stamp=self.stamp)
         return flush_slice(self, batch, rows_max)
 
     return broken

@@ -31,13 +31,17 @@ def _apply_separately(self: PartitionState, batch: WriteBatch, window: Window, f
 
 
 def _write_index_first(next_slice: Callable[..., int]) -> Callable[..., int]:
-    def broken(self: Flush, batch: Batch, rows_max: int) -> int:
-        rows = next_slice(self, batch, rows_max)
+    def broken(self: Flush, batch: Batch, *limits: int) -> int:
+        rows = next_slice(self, batch, *limits)
         if not self.is_done:
             self.after.put(batch, self._data)
         return rows
 
     return broken
+
+
+def _discard_rows(flush_slice: Callable[..., int]) -> Callable[..., int]:
+    return lambda self, batch, parts_max: flush_slice(self, Batch(), parts_max)
 
 
 def _forget_redo(init: Callable[..., None]) -> Callable[..., None]:
@@ -109,7 +113,7 @@ RULES = (
     Rule(
         "outcomes-on-disk",
         "The outcomes of operations are written to disk with the state.",
-        replace_with(ClientTable, "_put_rows", do_nothing),
+        wrap_with(ClientTable, "flush_slice", _discard_rows),
     ),
     Rule(
         "values-before-index",

@@ -13,7 +13,8 @@ are adjacent.
     h data stamp                 a version that the write with this stamp replaced
     e data instant key           empty: the current version of the key expires then (milliseconds since 1970)
     x data client sequence       an open transaction (see `node/leader/transactions.py`)
-    o data client sequence       outcomes of one client's writes, a row per log entry
+    o data client sequence       outcomes of one client's writes (see `node/leader/client_table.py`)
+    q data client sequence       the same for runs of successful writes, at format level 2
     d data                       present while the data id is being deleted
     c ledger stamp operation     a value that was dropped then (see `node/conflict_ledger.py`)
     i ledger operation           the stamp of that row
@@ -45,9 +46,9 @@ HARD_STATE, GROUP_METADATA, LOG, META, VALUE, HISTORY, OUTCOME, DELETING = (
 FLOOR, JOURNAL_POSITION, EXPIRY, TRANSACTION = b"f", b"j", b"e", b"x"
 POSITION, STARTS, PEER_DISKS = b"p", b"ps", b"pp"
 LEVEL_HOLD = b"u"
-PARTITION, ARCHIVE = b"s", b"w"
+PARTITION, ARCHIVE, OUTCOME_RUNS = b"s", b"w", b"q"
 CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS = CONFLICT_TABLES = (b"c", b"i", b"t")
-STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION)
+STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION, OUTCOME_RUNS)
 """The tables of a state, in the order in which a snapshot sends them."""
 
 _U32 = Struct(">cI")
@@ -116,8 +117,8 @@ def expiry_key(data: int, instant: int, key: bytes = b"") -> bytes:
     return _U32_U64.pack(EXPIRY, data, instant) + key
 
 
-def outcome_key(data: int, client: int, sequence: int) -> bytes:
-    return _U32_U64_U64.pack(OUTCOME, data, client, sequence)
+def outcome_key(data: int, client: int, sequence: int, table: bytes = OUTCOME) -> bytes:
+    return _U32_U64_U64.pack(table, data, client, sequence)
 
 
 def transaction_key(data: int, client: int, sequence: int) -> bytes:

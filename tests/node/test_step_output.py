@@ -22,6 +22,7 @@ from kvstore.storage.keys import (
     LOG,
     META,
     OUTCOME,
+    OUTCOME_RUNS,
     PARTITION,
     POSITION,
     TRANSACTION,
@@ -142,5 +143,5 @@ def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_bat
     assert ways[Destination.JOURNAL] <= {frozenset({*tables, POSITION}) for tables in hot}
     assert not [tables for tables in ways[Destination.BOTH] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]
     everything = {table for kinds in ways.values() for tables in kinds for table in tables}
-    states = {META, VALUE, HISTORY, OUTCOME, DELETING, EXPIRY, TRANSACTION}
+    states = {META, VALUE, HISTORY, OUTCOME, OUTCOME_RUNS, DELETING, EXPIRY, TRANSACTION}
     assert everything == {HARD_STATE, GROUP_METADATA, LOG, FLOOR, POSITION, PARTITION, ARCHIVE, *states}

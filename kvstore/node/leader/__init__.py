@@ -15,7 +15,7 @@ A group that carries many partitions, and their hand-over to another group:
     shared_group.py     the rows of its partitions               shared_state.py             applies entries to them
     joint_commit.py     a transaction in one entry               partition_changes.py        opens, seals, adopts
     hand_over.py        flushes and reports of a replica         sealed_rows.py              rows that change groups
-    spanning.py         one request for many partitions
+    spanning.py         requests for many partitions     shared_flush.py             flushes them in turn
 
 Start with `partition.py`, `partition_group.py` and `proposals.py`, then read `state_machine.py`.
 """

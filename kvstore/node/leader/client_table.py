@@ -2,14 +2,19 @@
 
 Every command has an operation id (client, sequence). A sequence above all that this partition has seen of the client is
 new; this is the usual case, and costs one comparison. Any other is looked up. Answers are in memory until the state is
-flushed, then in rows of 256 sequences. Most are stored as runs, in memory as on disk: consecutive operations that were
-all written, at consecutive stamps.
+flushed. Most are stored as runs, in memory as on disk: consecutive operations that were all written, at consecutive
+stamps. There are two tables:
 
-    row key    o data client (sequence // 256 * 256)
-    row body   checksum, then 19 bytes a run: offset u8, how many more u8, status u8, stamp u64, decided u64
+    o data client (sequence // 256 * 256)  ->  checksum, then for each run or single answer:
+                                               offset u8, how many more u8, status u8, stamp u64, decided u64
+    q data client (last sequence)          ->  checksum, then for each run: sequence u64, count u32, stamp u64
 
-`stamp` and `decided` are those of the run's last operation. Runs are in the order in which they were decided, so that
-the row ends with its latest stamp. If an operation is in more than one, the last counts.
+`sequence`, `stamp` and `decided` are those of the run's last operation. Runs are in the order in which they were
+decided, so that a row ends with its latest stamp. If an operation is in more than one, the last counts, and `o` counts
+before `q`.
+
+Table `q` has the runs at format level 2. Its rows are written once, and have any sequences. So a flush needs one row
+for a client, even if the partition got only one in a thousand of its operations.
 
 Whether an answer still counts depends on stamps in the log, never on a local clock or on what a replica has deleted: an
 answer older than `OUTCOME_WINDOW_MS` before the entry being applied counts as forgotten on every replica. The Raft
@@ -21,10 +26,10 @@ stays for `CLIENT_WINDOW_STAMPS`, to keep that number. Such an operation is refu
 (`check_age`). If one does get there, every replica applies it again, now and later.
 """
 
-from bisect import bisect
-from collections.abc import Iterator
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
-from itertools import islice
+from itertools import islice, repeat, starmap
 from operator import itemgetter
 from struct import Struct
 
@@ -35,7 +40,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.storage.engine import Batch, Engine
-from kvstore.storage.keys import OUTCOME, outcome_key, table_range
+from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 
 Answer = tuple[int, ...]
 """(status, stamp) or (status, stamp, decided) of one command: `Result` without the object. `decided` is the
@@ -46,6 +51,8 @@ Answers = list[Answer] | StampRun
 """The answers to one batch, in its order."""
 
 ROW_SEQUENCES = 256
+ROW_RUNS_MAX = 96
+"""A longer row of table `q` would take a whole page of the data file."""
 WINDOWS_MAX = 10_000
 ROWS_READ_MAX = 16
 PARTS_PER_ROW = 4
@@ -59,13 +66,16 @@ SWEEP_STAMPS = WINDOW_STAMPS // 64
 """Pause between two rounds over the rows, since hardly anything becomes outdated in between."""
 CLIENT_WINDOW_STAMPS = 7 * 86_400_000 << COUNTER_BITS
 """A client is known for this long after its last operation: a week."""
-_RUN = Struct(">BBBQQ")
+_PART = Struct(">BBBQQ")
+_RUN = Struct(">QIQ")
 _WRITTEN = Status.WRITTEN.value
 
 
+Run = tuple[int, int, int]
+"""The sequence of the last operation of a run, the number of its operations, and the stamp of the last one."""
 Part = tuple[int, int, int, int, int]
-"""A run of answers, or one answer, inside one row: the sequence of the first operation, the number of operations after
-it, their status, and `stamp` and `decided` of the last one.
+"""A run of answers, or one answer: the sequence of the first operation, the number of operations after it, their
+status, and `stamp` and `decided` of the last one.
 """
 _decided = itemgetter(4)
 
@@ -73,60 +83,39 @@ _decided = itemgetter(4)
 class Recent:
     """Answers to one client that are not in rows yet."""
 
-    __slots__ = ("_firsts", "_runs", "single")
+    __slots__ = ("runs", "single")
 
     def __init__(self) -> None:
         self.single: dict[int, Answer] = {}
         """Answers that are in no run, or were decided after it."""
-        self._firsts: list[int] = []
-        self._runs: list[tuple[int, int, int]] = []
-        """First sequence, count, first stamp. Sequences increase, and so do stamps."""
-
-    def __bool__(self) -> bool:
-        return bool(self.single or self._runs)
-
-    def add_run(self, first: int, count: int, stamp: int) -> None:
-        """Record operations that were all written, at consecutive stamps. Sequences must be larger than all before."""
-        runs = self._runs
-        if runs:
-            before, length, its_stamp = runs[-1]
-            if before + length == first and its_stamp + length == stamp:
-                runs[-1] = (before, length + count, its_stamp)
-                return
-        self._firsts.append(first)
-        runs.append((first, count, stamp))
+        self.runs: list[Run] = []
+        """Sequences increase, and so do stamps."""
 
     def get(self, sequence: int) -> Answer | None:
         answer = self.single.get(sequence)
-        if answer is not None or not self._runs:
+        at = bisect_left(self.runs, (sequence,))
+        if answer is not None or at == len(self.runs):
             return answer
-        at = bisect(self._firsts, sequence) - 1
-        if at < 0:
-            return None
-        first, count, stamp = self._runs[at]
-        return (_WRITTEN, stamp + sequence - first) if sequence < first + count else None
+        last, count, stamp = self.runs[at]
+        return (_WRITTEN, stamp - last + sequence) if last - sequence < count else None
 
     @property
     def sequence_max(self) -> int:
-        last = self._runs[-1] if self._runs else (0, 1, 0)
-        return max(last[0] + last[1] - 1, *self.single, 0)
+        return max(self.runs[-1][0] if self.runs else 0, *self.single, 0)
 
-    def parts(self) -> Iterator[Part]:
-        """Yield all answers, split where rows end, in the order in which they were decided."""
-        return (
-            merge(self._parts_of_runs(), self._parts_of_single(), key=_decided)
-            if self.single
-            else self._parts_of_runs()
-        )
+    def parts(self, *, with_runs: bool) -> Iterator[Part]:
+        """Yield the answers for table `o`, split where its rows end, in the order in which they were decided."""
+        if not with_runs:
+            return self._parts_of_single()
+        if not self.single:
+            return self._parts_of_runs()
+        return merge(self._parts_of_runs(), self._parts_of_single(), key=_decided)
 
     def _parts_of_runs(self) -> Iterator[Part]:
-        for first, count, stamp in self._runs:
-            if count == 1:
-                yield first, 0, _WRITTEN, stamp, stamp
-                continue
-            shift, end = stamp - first, first + count
-            while first < end:
-                last = min(end - 1, first | ROW_SEQUENCES - 1)
+        for end, count, stamp in self.runs:
+            shift, first = stamp - end, end - count + 1
+            while first <= end:
+                last = min(end, first | ROW_SEQUENCES - 1)
                 yield first, last - first, _WRITTEN, last + shift, last + shift
                 first = last + 1
 
@@ -137,8 +126,7 @@ class Recent:
     def free_memory(self, deferred_free: DeferredFree) -> None:
         """Hand the memory over to be freed. The object must not be used afterwards."""
         deferred_free.add(self.single)
-        deferred_free.add(self._runs)
-        deferred_free.add(self._firsts)
+        deferred_free.add(self.runs)
 
 
 class Window:
@@ -152,8 +140,12 @@ class Window:
 
     def written(self, first: int, count: int, stamp: int) -> None:
         """Record operations that were written at consecutive stamps, with sequences larger than all before."""
-        self.sequence_max = first + count - 1
-        self.recent.add_run(first, count, stamp)
+        self.sequence_max = last = first + count - 1
+        runs = self.recent.runs
+        if runs and runs[-1][0] + 1 == first and runs[-1][2] + 1 == stamp:
+            runs[-1] = (last, runs[-1][1] + count, stamp + count - 1)
+        else:
+            runs.append((last, count, stamp + count - 1))
 
     def record_answer(self, sequence: int, answer: Answer) -> None:
         """Record the answer to any operation."""
@@ -165,19 +157,26 @@ class Window:
 
 
 class ClientTable:
-    """The answers of one partition, in memory and in rows. `alone`: no other replica can repair a damaged row."""
+    """The answers of one partition, in memory and in rows.
 
-    def __init__(self, engine: Engine, data: int, *, alone: bool = False) -> None:
+    `alone`: no other replica can repair a damaged row. `has_run_table`: the format level allows table `q`.
+    """
+
+    def __init__(self, engine: Engine, data: int, *, alone: bool = False, has_run_table: bool = False) -> None:
         self._engine, self._data, self._is_single_replica = engine, data, alone
+        self._has_run_table = has_run_table
+        self._tables = (OUTCOME, OUTCOME_RUNS) if has_run_table else (OUTCOME,)
         self._windows: dict[int, Window] = {}
         self._dirty: dict[int, Window] = {}
         self._flushing: dict[int, Recent] = {}
         self._queue: list[tuple[int, Iterator[Part]]] = []
+        self._run_queue: list[tuple[int, int]] = []
+        """Clients with runs for table `q`, and how many of these were put."""
         self._slice_rows: dict[bytes, bytes] = {}
         """Rows that were put since a slice was last on disk."""
         self._rows_read: dict[bytes, dict[int, Answer]] = {}
         """Some rows read since the last flush. The operations that are looked up after a start come in order."""
-        self._sweep_from = table_range(OUTCOME, data)[0]
+        self._sweep_from = b""
         self._next_sweep_at = 0
         """The stamp from which another round over the rows is worthwhile."""
 
@@ -190,6 +189,21 @@ class ClientTable:
                 window = self._windows[client] = Window(self._sequence_max(client))
             self._dirty[client] = window
         return window
+
+    def add_written(self, clients: Sequence[int], sequences: Sequence[int], stamps: Sequence[int]) -> None:
+        """Record operations that were written. Each has a larger sequence than all of its client before."""
+        if clients.count(clients[0]) == len(clients):
+            self._add_runs(clients[0], zip(sequences, repeat(1), stamps), sequences[-1])
+            return
+        for client, sequence, stamp in zip(clients, sequences, stamps, strict=True):
+            self._add_runs(client, [(sequence, 1, stamp)], sequence)
+
+    def _add_runs(self, client: int, runs: Iterable[Run], sequence_max: int) -> None:
+        if client not in self._windows:
+            self._windows[client] = Window(0)  # the rows have no larger sequence, so they are not read
+        window = self.window(client)
+        window.sequence_max = sequence_max
+        window.recent.runs += runs
 
     def find(self, client: int, sequence: int, stamp: int) -> Answer | None:
         """Return the answer to an operation, unless it is forgotten at `stamp`. Raises Corruption."""
@@ -211,53 +225,64 @@ class ClientTable:
 
         Raises OperationExpired or Corruption.
         """
-        first, end = outcome_key(self._data, client, 0), outcome_key(self._data, client, SEQUENCE_MAX)
-        for key, record in self._engine.scan(first, end):
-            start = int.from_bytes(key[-8:], "big")
-            forgotten = [offset + more for offset, more, _, _, decided in _runs_of(record) if decided < horizon]
-            if not forgotten:
-                return  # nor are those with larger numbers
-            if sequence <= start + max(forgotten):
-                raise expired(client, sequence)
+        for table in self._tables:
+            for key, record in self._engine.scan(*self._range_of(table, client)):
+                forgotten = [first + more for first, more, _, _, decided in _parts_in(key, record) if decided < horizon]
+                if not forgotten:
+                    break  # nor are those with larger numbers
+                if sequence <= max(forgotten):
+                    raise expired(client, sequence)
+
+    def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:
+        return outcome_key(self._data, client, start, table), outcome_key(
+            self._data, client, SEQUENCE_MAX, table
+        ) + b"\0"
 
     def _row(self, client: int, start: int) -> dict[int, Answer]:
         key = outcome_key(self._data, client, start)
         answers = self._rows_read.get(key)
         if answers is None:
-            answers = self._read_row(key, start)
+            answers = self._read_runs(client, start) if self._has_run_table else {}
+            record = self._engine.get(key)
+            for first, more, status, stamp, decided in () if record is None else _parts_in(key, record):
+                if more:
+                    answers.update((first + i, (status, stamp - more + i)) for i in range(more + 1))
+                else:
+                    answers[first] = (status, stamp, decided) if decided != stamp else (status, stamp)
             if len(self._rows_read) >= ROWS_READ_MAX:
                 self._rows_read = {}
             self._rows_read[key] = answers
         return answers
 
-    def _read_row(self, key: bytes, start: int) -> dict[int, Answer]:
-        record = self._engine.get(key)
-        if record is None:
-            return {}
+    def _read_runs(self, client: int, start: int) -> dict[int, Answer]:
+        """Return what table `q` has for the sequences of one row of table `o`."""
         answers: dict[int, Answer] = {}
-        for offset, more, status, stamp, decided in _runs_of(record):
-            if more:
-                first = start + offset
-                answers.update((first + i, (status, stamp - more + i)) for i in range(more + 1))
-            else:
-                answers[start + offset] = (status, stamp, decided) if decided != stamp else (status, stamp)
+        end = start + ROW_SEQUENCES
+        for key, record in self._engine.scan(*self._range_of(OUTCOME_RUNS, client, start)):
+            for last, count, stamp in _RUN.iter_unpack(unseal(record, "outcomes")):
+                if last - count + 1 >= end:
+                    break
+                if last >= start:
+                    for sequence in range(max(start, last - count + 1), min(end, last + 1)):
+                        answers[sequence] = (_WRITTEN, stamp - last + sequence)
+            if _sequence_of(key) + 1 >= end:
+                break
         return answers
 
     def _sequence_max(self, client: int) -> int:
         """Return the largest sequence in the rows and in the flush that is in progress."""
         flushing = self._flushing.get(client)
-        return max(self._sequence_max_of_rows(client), flushing.sequence_max if flushing is not None else 0)
+        in_rows = [self._sequence_max_of_rows(table, client) for table in self._tables]
+        return max(*in_rows, flushing.sequence_max if flushing is not None else 0)
 
-    def _sequence_max_of_rows(self, client: int) -> int:
-        first, last = outcome_key(self._data, client, 0), outcome_key(self._data, client, SEQUENCE_MAX)
-        for key, record in self._engine.scan(first, last, reverse=True):
-            start = int.from_bytes(key[-8:], "big")
+    def _sequence_max_of_rows(self, table: bytes, client: int) -> int:
+        for key, record in self._engine.scan(*self._range_of(table, client), reverse=True):
             try:
-                return start + max(offset + more for offset, more, *_ in _runs_of(record))
+                return max(first + more for first, more, *_ in _parts_in(key, record))
             except Corruption:
                 if not self._is_single_replica:
                     raise
-                return start + ROW_SEQUENCES - 1  # the largest that it can have had
+                return _sequence_of(key) + (ROW_SEQUENCES - 1 if table == OUTCOME else 0)  # the largest possible
         return 0
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -265,21 +290,27 @@ class ClientTable:
     def freeze(self) -> None:
         """Begin to flush everything answered so far, in slices."""
         for client, window in self._dirty.items():
-            if window.recent:
-                self._flushing[client] = window.recent
-                self._queue.append((client, window.recent.parts()))
-                window.recent = Recent()
+            recent = window.recent
+            if not (recent.runs or recent.single):
+                continue
+            self._flushing[client], window.recent = recent, Recent()
+            if recent.runs and self._has_run_table:
+                self._run_queue.append((client, 0))
+            if recent.single or not self._has_run_table:
+                self._queue.append((client, recent.parts(with_runs=not self._has_run_table)))
         self._dirty = {}
         if len(self._windows) > WINDOWS_MAX:
             self._windows = {}  # only a cache: the rows have the same
 
     @property
     def has_slices(self) -> bool:
-        return bool(self._queue)
+        return bool(self._queue or self._run_queue)
 
     def flush_slice(self, batch: Batch, parts_max: int) -> int:
-        """Put the next answers into a batch. Return the number of parts, each a run inside a row or a single answer."""
+        """Put the next answers into a batch. Return the number of parts, each a run or a single answer."""
         put = 0
+        while self._run_queue and put < parts_max:
+            put += self._put_runs(batch, parts_max - put)
         while self._queue and put < parts_max:
             client, parts = self._queue[-1]
             taken = list(islice(parts, parts_max - put))
@@ -299,11 +330,22 @@ class ClientTable:
             recent.free_memory(deferred_free)
         self._flushing, self._rows_read = {}, {}
 
+    def _put_runs(self, batch: Batch, runs_max: int) -> int:
+        """Put the next row of table `q`. Return the number of its runs."""
+        client, start = self._run_queue.pop()
+        runs = self._flushing[client].runs
+        taken = runs[start : start + min(runs_max, ROW_RUNS_MAX)]
+        if start + len(taken) < len(runs):
+            self._run_queue.append((client, start + len(taken)))
+        key = outcome_key(self._data, client, taken[-1][0], OUTCOME_RUNS)
+        batch.put(key, seal(b"".join(starmap(_RUN.pack, taken))))
+        return len(taken)
+
     def _put_rows(self, batch: Batch, client: int, parts: list[Part]) -> None:
         rows: dict[int, bytes] = {}
         for first, more, status, stamp, decided in parts:
             offset = first % ROW_SEQUENCES
-            rows[first - offset] = rows.get(first - offset, b"") + _RUN.pack(offset, more, status, stamp, decided)
+            rows[first - offset] = rows.get(first - offset, b"") + _PART.pack(offset, more, status, stamp, decided)
         prefix = outcome_key(self._data, client, 0)[:-8]
         keys, bodies = [prefix + start.to_bytes(8, "big") for start in rows], list(rows.values())
         for place, stored in enumerate(self._engine.get_many(keys)):
@@ -327,14 +369,23 @@ class ClientTable:
         """Examine the next few rows, and delete those forgotten at `stamp`. A client's last row is kept longer."""
         if stamp < self._next_sweep_at:
             return
+        for table in self._tables:
+            start, end = table_range(table, self._data)
+            if self._sweep_from < end and not self._sweep_rows(
+                batch, max(start, self._sweep_from), end, stamp, rows_max
+            ):
+                return
+        self._sweep_from, self._next_sweep_at = b"", stamp + SWEEP_STAMPS
+
+    def _sweep_rows(self, batch: Batch, start: bytes, end: bytes, stamp: int, rows_max: int) -> bool:
+        """Return whether the end was reached."""
         horizon = stamp - WINDOW_STAMPS
-        start, end = table_range(OUTCOME, self._data)
         last = b""
         """The previous row, if it is forgotten and was kept."""
-        for count, (key, record) in enumerate(self._engine.scan(self._sweep_from, end)):
+        for count, (key, record) in enumerate(self._engine.scan(start, end)):
             if count == rows_max:
                 self._sweep_from = last if last and count > 1 else key
-                return
+                return False
             newest = int.from_bytes(record[-8:], "big")
             if newest >= horizon or key in self._slice_rows or not _is_undamaged(record):
                 last = b""  # its latest stamp, at its end, still counts; or it was just written, or is damaged
@@ -345,7 +396,7 @@ class ClientTable:
             if newest < stamp - CLIENT_WINDOW_STAMPS:
                 batch.delete(key)
                 last = b""
-        self._sweep_from, self._next_sweep_at = start, stamp + SWEEP_STAMPS
+        return True
 
 
 def expired(client: int, sequence: int) -> OperationExpired:
@@ -365,5 +416,13 @@ def _is_undamaged(record: bytes) -> bool:
     return True
 
 
-def _runs_of(record: bytes) -> Iterator[tuple[int, int, int, int, int]]:
-    return _RUN.iter_unpack(unseal(record, "outcomes"))
+def _sequence_of(key: bytes) -> int:
+    return int.from_bytes(key[-8:], "big")
+
+
+def _parts_in(key: bytes, record: bytes) -> list[Part]:
+    """Return the content of a row of either table. Raises Corruption."""
+    body, start = unseal(record, "outcomes"), _sequence_of(key)
+    if key[:1] == OUTCOME_RUNS:
+        return [(last - count + 1, count - 1, _WRITTEN, stamp, stamp) for last, count, stamp in _RUN.iter_unpack(body)]
+    return [(start + part[0], *part[1:]) for part in _PART.iter_unpack(body)]

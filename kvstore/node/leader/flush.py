@@ -149,11 +149,10 @@ class Flush:
         self.is_done = False
         """Whether the last slice was returned."""
 
-    def next_slice(self, batch: Batch, rows_max: int) -> int:
+    def next_slice(self, batch: Batch, rows_max: int, free_bytes: int) -> int:
         """Put the next rows into a batch. Return their number. The slice before and all answers must be on disk."""
         assert not self.is_done, "a complete flush has no further slice"
         keys_before = self._keys_done
-        free_bytes = self._engine.free_bytes()
         if free_bytes < NARROW_BYTES:
             rows_max = min(rows_max, NARROW_ROWS_MAX)
         if free_bytes < SCARCE_BYTES and self._writes_done < self._superseding:

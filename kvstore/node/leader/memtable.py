@@ -4,24 +4,39 @@
 column has its data there. A put extends the columns. This costs less than creating an object for it, and adds no
 object that the garbage collector would have to track.
 
+*Buffered puts.* If a batch has one put for each of many partitions, their tables cost five times as much as one
+table. So the group only appends such puts to a list for each partition (`PutBuffer`). The table gets them all at once,
+before the partition is used or flushed.
+
 *Times of expiry* (`TtlIndex`) are in a heap for values in memory, and in rows of table `e` for those on disk. These
 rows are exact, since a flush writes them together with the values, and snapshots have them, too. So expired values are
 found without reading all others.
 """
 
 from array import array
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
+from itertools import count, islice, repeat
 from typing import Final
 
-from kvstore.core.ids import Millis
+from kvstore.core.commands import PutBatch
+from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.log_entries import Run
 from kvstore.node.leader.row_format import Version
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import EXPIRY, expiry_key, table_range
 
 ROW_OVERHEAD_BYTES = 120
+BUFFERED_PUTS_MAX = 512
+BUFFERING_CLIENTS_MAX = 1_000
 _NO_PLACE: Final = -1
+
+
+def size_of(keys: Sequence[bytes], values: Sequence[bytes]) -> int:
+    """Return the approximate size of puts in a memory table."""
+    return sum(map(len, keys)) + sum(map(len, values)) + len(keys) * ROW_OVERHEAD_BYTES
 
 
 class MemoryTable:
@@ -74,22 +89,18 @@ class MemoryTable:
             self.deletes += 1
         self.size_bytes += len(key) + len(value or b"") + ROW_OVERHEAD_BYTES
 
-    def put_all(self, keys: list[bytes], values: list[bytes], first_stamp: int) -> None:
-        """Add many puts at consecutive stamps."""
-        newest, numbers, stamps, all_older = self.newest, self.numbers, self.stamps, self.older
-        place, stamp, size_bytes = len(self.keys), first_stamp, 0
-        for key, value in zip(keys, values, strict=True):
+    def put_all(self, keys: Sequence[bytes], values: Sequence[bytes], stamps: Iterable[int]) -> None:
+        """Add many puts."""
+        newest, numbers, all_older = self.newest, self.numbers, self.older
+        for place, key in enumerate(keys, len(self.keys)):
             older = newest.get(key, _NO_PLACE)
             newest[key] = place
             all_older.append(older)
             numbers.append(1 if older < 0 else numbers[older] + 1)
-            stamps.append(stamp)
-            size_bytes += len(key) + len(value) + ROW_OVERHEAD_BYTES
-            place += 1
-            stamp += 1
         self.keys += keys
         self.values += values
-        self.size_bytes += size_bytes
+        self.stamps.extend(stamps)
+        self.size_bytes += size_of(keys, values)
 
     def get(self, key: bytes) -> Version | None:
         """Return the newest write to a key; None if there is none in this table."""
@@ -112,6 +123,64 @@ class MemoryTable:
         """Hand the memory over to be freed. The object must not be used afterwards."""
         for column in (self.newest, self.values, self.keys, self.expiries, self.committed):
             deferred_free.add(column)
+
+
+# ── buffered puts ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+BufferedPut = tuple[bytes, bytes, int, int, int, Index]
+"""Key, value, stamp, sequence, client, and the index of the log entry."""
+
+
+class PutBuffer:
+    """Puts that a group has applied and answered, and that the states of their partitions do not have yet.
+
+    A put is certainly written if its partition was checked for its client, and its sequence is larger than those that
+    the client has in all such partitions. The group has to `uncheck` a partition when it applies anything else to it.
+    """
+
+    __slots__ = ("_checked", "_sequence_max", "puts")
+
+    def __init__(self) -> None:
+        self.puts: defaultdict[GroupId, list[BufferedPut]] = defaultdict(list)
+        self._checked: defaultdict[GroupId, set[int]] = defaultdict(set)
+        """The clients for which each partition was checked."""
+        self._sequence_max: dict[int, int] = {}
+
+    def unchecked(self, client: int, runs: Iterable[Run]) -> list[GroupId]:
+        checked = self._checked
+        return [partition for partition, _ in runs if client not in checked[partition]]
+
+    def set_checked(self, partition: GroupId, client: int, sequence_max: int) -> None:
+        """Record that a partition writes all puts of a client after this sequence."""
+        self._checked[partition].add(client)
+        self._sequence_max[client] = max(sequence_max, self._sequence_max.get(client, 0))
+
+    def uncheck(self, partition: GroupId) -> None:
+        self._checked.pop(partition, None)
+
+    def is_new(self, batch: PutBatch) -> bool:
+        """Whether no checked partition has an operation of the batch."""
+        return batch.first > self._sequence_max.get(batch.client, 0)
+
+    def add(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[Run]) -> None:
+        """Add a new batch, whose partitions are checked."""
+        puts = zip(batch.keys, batch.values, count(stamp), count(batch.first), repeat(batch.client), repeat(index))
+        for partition, length in runs:
+            own = self.puts[partition]
+            own.append(next(puts))
+            if length > 1:
+                own += islice(puts, length - 1)
+            if len(own) >= BUFFERED_PUTS_MAX:
+                self.uncheck(partition)  # the next check uses its state, which then takes the puts
+        self._sequence_max[batch.client] = batch.last
+
+    def take_all(self) -> dict[GroupId, list[BufferedPut]]:
+        """Remove and return all puts."""
+        if len(self._sequence_max) > BUFFERING_CLIENTS_MAX:
+            self._checked.clear()
+            self._sequence_max.clear()
+        puts, self.puts = self.puts, defaultdict(list)
+        return puts
 
 
 # ── times of expiry ───────────────────────────────────────────────────────────────────────────────────────────────────

@@ -49,9 +49,12 @@ class PartitionChanges:
 
     def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
         """Whether this leader, which has applied its log, may propose writes for a partition with this `state_of`."""
-        if partition == self._sealing and self._is_unapplied:
-            return False
-        return state is not None
+        return state is not None and partition != self.being_sealed
+
+    @property
+    def being_sealed(self) -> GroupId | None:
+        """The partition whose seal is proposed, and not applied yet."""
+        return self._sealing if self._sealing is not None and self._is_unapplied else None
 
     def on_role_changed(self) -> None:
         self.is_outdated, self.end = True, Index(0)

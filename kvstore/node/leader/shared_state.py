@@ -2,32 +2,21 @@
 
 An entry has the batches of some partitions. The others only advance: to its index, to its time, and to its closed
 timestamp. They do so when they are used next, so that idle partitions cost nothing; their states are opened at first
-use.
+use. Puts that are scattered over partitions wait in a buffer until then (`memtable.PutBuffer`).
 
-A flush writes the partitions that were changed, one after the other, and finally the group's own row:
-
-    row m(data of the group) := record(term, index, stamp, closed timestamp, last opened partition, last adoption)
-
-It says that all partitions are on disk up to this index. The log may be cut there, and a restart applies the entries
-from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries that its
-rows contain. The stamp in the row is that of its index, not the latest one, because entries that are applied again must
-find the time as it was.
+After a crash, partitions may be ahead of the group (`shared_flush.py`).
 """
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby, islice
 from operator import attrgetter
-from struct import Struct
-from typing import NamedTuple
 
-from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import PutBatch, StampRun, WriteBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import (
-    LOG_START,
     AdoptPartition,
     DropPartitions,
     Entry,
@@ -45,14 +34,15 @@ from kvstore.core.log_entries import (
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.flush import load_meta
-from kvstore.node.leader.memtable import NEVER
+from kvstore.node.leader.memtable import NEVER, PutBuffer, size_of
 from kvstore.node.leader.mvcc_store import History
+from kvstore.node.leader.shared_flush import GroupFlush, GroupMeta, load_group_meta
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare, apply_together
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
-from kvstore.storage.engine import Batch, Engine, Reader
-from kvstore.storage.keys import EXPIRY, HISTORY, TRANSACTION, meta_key, table_range
+from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.keys import EXPIRY, HISTORY, TRANSACTION, table_range
 from kvstore.storage.partition_rows import NO_DATA, PartitionRow, load_seal
 
 RECLAIMED_AT_ONCE = 8
@@ -60,9 +50,6 @@ RECLAIMED_AT_ONCE = 8
 SPARSE_PARTITIONS_MIN = 256
 SPARSE_ROWS_MAX = 32
 """The flush of a partition takes as long as that of this many rows, before it has written any."""
-_META = Struct(">QQQQQQ")
-
-
 _JOINT_OF = attrgetter("joint")
 
 
@@ -73,31 +60,6 @@ def _batches_in(entry: GroupEntry) -> list[bytes]:
 def rows_missing(partition: GroupId) -> Corruption:
     """Return the error for a partition that cannot be adopted. A snapshot repairs that, as it does damage."""
     return Corruption(f"partition {partition} was handed over, and this node lacks its rows", is_missing=True)
-
-
-class GroupMeta(NamedTuple):
-    """The group's own row. It begins like that of a partition, so `flush.load_meta` reads its position and stamp."""
-
-    applied: LogPosition = LOG_START
-    stamp: int = 0
-    """The stamp after all writes up to there."""
-    closed_timestamp: int = 0
-    opened: int = 0
-    """The largest number of a partition that was opened or adopted up to there."""
-    adopted: int = 0
-    """The number of the last hand-over to this group."""
-
-    def put(self, batch: Batch, data: int) -> None:
-        batch.put(meta_key(data), seal(_META.pack(*self.applied, *self[1:])))
-
-
-def load_group_meta(reader: Reader, data: int) -> GroupMeta:
-    """Raises Corruption."""
-    record = reader.get(meta_key(data))
-    if record is None:
-        return GroupMeta()
-    term, index, *rest = _META.unpack(unseal(record, "state meta of the group"))
-    return GroupMeta(LogPosition(term, index), *rest)
 
 
 class SharedState:
@@ -133,19 +95,14 @@ class SharedState:
         self.deferred_free = DeferredFree()
         self.dirty_rows = self.dirty_bytes = 0
         """Number and approximate size of the writes that are in no flush yet."""
-        self.flushing_bytes = 0
-        """Approximate size of the writes of those partitions whose flush is in progress."""
+        self._buffer = PutBuffer()
         self._states: dict[GroupId, PartitionState] = {}
         self._dirty: dict[GroupId, PartitionState] = {}
         self._expiring: dict[GroupId, PartitionState] = {}
         self._next_expiry = Millis(0)
         self._with_transactions: dict[GroupId, PartitionState] = {}
         self._redo_until = Index(0)
-        self._flush_end: GroupMeta | None = None
-        self._unfinished: list[PartitionState] = []
-        self._in_slice: list[PartitionState] = []
-        self.has_slices = False
-        """Whether a flush is in progress whose last slice was not returned yet."""
+        self._flush: GroupFlush | None = None
         self._dropped = {partition: row.dropped_at for partition, row in rows.items() if row.dropped_at}
         self._to_reclaim: deque[GroupId] = deque()
         self._open_unfinished()
@@ -197,12 +154,33 @@ class SharedState:
             if row is None or not self._is_here(row):
                 return None
             state = self._states[partition] = self._open(row)
+        elif self._flush is not None or partition in self._buffer.puts:
+            self._catch_up(partition)
         if state.applied.index < self.applied.index + state.offset:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
         return state
 
+    def _catch_up(self, partition: GroupId) -> None:
+        """Begin the flush of a partition if it is waiting, and then give it its buffered puts."""
+        if self._flush is not None and partition in self._flush.waiting:
+            self._flush.begin_partition(partition)
+        if partition in self._buffer.puts:
+            state = self._dirty[partition] = self._states[partition]
+            state.apply_buffered(self._buffer.puts.pop(partition))
+
+    def _to_change(self, partition: GroupId) -> PartitionState | None:
+        """Return the state of a partition, to apply something to it. Raises Corruption."""
+        self._buffer.uncheck(partition)
+        return self._partition(partition)
+
+    def unflushed_rows(self, partition: GroupId) -> int:
+        """Return the number of a partition's writes that are in no flush yet."""
+        state, flush = self._states.get(partition), self._flush
+        is_waiting = flush is not None and partition in flush.waiting
+        return len(self._buffer.puts.get(partition, ())) + (0 if state is None or is_waiting else state.dirty_rows)
+
     def opened_state(self, partition: GroupId) -> PartitionState | None:
-        """Return the state of a partition if it is in use. It may not have advanced to the applied entry."""
+        """Return the state of a partition if it is in use. It may lack the latest entries."""
         return self._states.get(partition)
 
     def _open(self, row: PartitionRow) -> PartitionState:
@@ -214,6 +192,7 @@ class SharedState:
             alone=self._is_single_replica,
             value_bytes_max=settings.value_bytes_max,
             offset=row.offset,
+            is_shared=True,
         )
         state.deferred_free = self.deferred_free
         state.advance_flushed(*self._flushed[:3])
@@ -230,6 +209,8 @@ class SharedState:
             self._with_transactions[partition] = state
 
     def _close(self, partition: GroupId) -> None:
+        self._buffer.uncheck(partition)
+        self._buffer.puts.pop(partition, None)
         for states in (self._states, self._dirty, self._expiring, self._with_transactions, self._sealed):
             states.pop(partition, None)
 
@@ -314,18 +295,42 @@ class SharedState:
                 batch = batches[0]
                 assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
                 runs = share.runs or [(share.partition, len(batch))]
-                answers.append(self._apply_runs(index, share.first_stamp, batch, runs, touched))
+                if type(batch) is PutBatch and self.can_buffer(batch, runs):
+                    self._buffer.add(index, share.first_stamp, batch, runs)
+                    self.dirty_rows += len(batch)
+                    self.dirty_bytes += size_of(batch.keys, batch.values)
+                    answers.append(StampRun(share.first_stamp, len(batch)))
+                else:
+                    answers.append(self._apply_runs(index, share.first_stamp, batch, runs, touched))
             else:
                 answers += self._apply_batches(index, share.partition, share.first_stamp, batches, touched)
+
+    def can_buffer(self, batch: PutBatch, runs: Sequence[Run]) -> bool:
+        """Whether the puts are scattered over partitions, and the next entry would write them all.
+
+        Raises Corruption.
+        """
+        if len(runs) < 2 or 2 * len(runs) <= len(batch):
+            return False
+        for partition in self._buffer.unchecked(batch.client, runs):
+            state = self.partition(partition)
+            sequence_max = None if state is None else state.puts_are_new_after(self.applied.index + 1, batch.client)
+            if sequence_max is None:
+                return False
+            self._buffer.set_checked(partition, batch.client, sequence_max)
+        return self._buffer.is_new(batch)
 
     def _apply_runs(
         self, index: Index, stamp: int, batch: WriteBatch, runs: Iterable[Run], touched: dict[GroupId, PartitionState]
     ) -> Answers | None:
         """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
-        states, dirty, end = self._states, self._dirty, 0
+        states, dirty, buffer, end = self._states, self._dirty, self._buffer, 0
         others: list[tuple[int, int, Answers | None]] = []
         for partition, count in runs:
             start, end, state = end, end + count, states.get(partition)
+            buffer.uncheck(partition)
+            if self._flush is not None or partition in buffer.puts:
+                self._catch_up(partition)
             if (
                 state is not None
                 and type(batch) is PutBatch
@@ -355,7 +360,7 @@ class SharedState:
         batches: list[LogBatch],
         touched: dict[GroupId, PartitionState],
     ) -> list[Answers | None]:
-        state = self._partition(partition)
+        state = self._to_change(partition)
         if state is None or state.has_applied(index):
             return [None] * len(batches)
         before = state.dirty_size
@@ -392,7 +397,7 @@ class SharedState:
         sizes: list[tuple[int, int]] = []
         for share in shares:
             self._count(share)
-            state, batch = self._partition(share.partition), next(known)
+            state, batch = self._to_change(share.partition), next(known)
             assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
             if state is not None:
                 parts.append(JointShare(state, batch, share.first_stamp, state.has_applied(index)))
@@ -421,7 +426,7 @@ class SharedState:
                 for partition in map(GroupId, range(change.first, change.first + change.count)):
                     self._drop(position.index, partition)
             case SealPartition() | UnsealPartition():
-                state = self._partition(change.partition)
+                state = self._to_change(change.partition)
                 if state is None or (state.has_applied(position.index) and change.partition not in touched):
                     return
                 if state.apply_seal(position.index, entry.first_stamp, change):
@@ -484,7 +489,17 @@ class SharedState:
 
     @property
     def is_flushing(self) -> bool:
-        return self._flush_end is not None
+        return self._flush is not None
+
+    @property
+    def has_slices(self) -> bool:
+        """Whether a flush is in progress whose last slice was not returned yet."""
+        return self._flush is not None and not self._flush.is_done
+
+    @property
+    def flushing_bytes(self) -> int:
+        """Approximate size of the writes of those partitions whose flush is in progress."""
+        return 0 if self._flush is None else self._flush.size_bytes
 
     @property
     def needs_flush(self) -> bool:
@@ -494,57 +509,38 @@ class SharedState:
     @property
     def flush_end(self) -> LogPosition:
         """The log position up to which the flush in progress makes the rows complete."""
-        assert self._flush_end is not None, "no flush is in progress"
-        return self._flush_end.applied
+        assert self._flush is not None, "no flush is in progress"
+        return self._flush.after.applied
 
     @property
     def is_sparse(self) -> bool:
         """Whether so many partitions have so few writes each that their flush would be mostly overhead."""
-        return SPARSE_PARTITIONS_MIN <= len(self._dirty) > self.dirty_rows // SPARSE_ROWS_MAX
+        return SPARSE_PARTITIONS_MIN <= len(self._dirty.keys() | self._buffer.puts) > self.dirty_rows // SPARSE_ROWS_MAX
 
     def begin_flush(self) -> None:
-        """Begin a flush of everything applied so far. Each partition takes its writes now."""
+        """Begin a flush of everything applied so far."""
         assert not self.is_flushing, "one flush at a time"
-        self._flush_end = GroupMeta(self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted)
-        self._unfinished, self._dirty = list(self._dirty.values()), {}
-        self.dirty_rows = self.dirty_bytes = self.flushing_bytes = 0
-        for state in self._unfinished:
-            state.advance(self.applied, self.stamp, self.closed_timestamp)
-            state.advance_flushed(*self._flushed[:3])
-            state.begin_flush()
-            self.flushing_bytes += state.flushing_bytes
-        self.has_slices = True
+        after = GroupMeta(self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted)
+        puts = self._buffer.take_all()
+        states = self._dirty | {partition: self._states[partition] for partition in puts}
+        self._flush = GroupFlush(self.data, self._flushed, after, states, puts, self.dirty_bytes)
+        self._dirty, self.dirty_rows, self.dirty_bytes = {}, 0, 0
 
     def flush_slice(self, batch: Batch, rows_max: int) -> int:
         """Put the next rows of the flush into a batch. Return their number, at least 1.
 
         Earlier rows must be on disk (`end_slice`), or in the same batch.
         """
-        assert self._flush_end is not None, "no flush is in progress"
-        rows = 0
-        while self._unfinished and rows < rows_max:
-            state = self._unfinished[-1]
-            rows += state.flush_slice(batch, rows_max - rows)
-            if not self._in_slice or self._in_slice[-1] is not state:
-                self._in_slice.append(state)
-            if not state.has_slices:
-                self._unfinished.pop()
-        if not self._unfinished:
-            self._flush_end.put(batch, self.data)
-            self.has_slices = False
-        return max(1, rows)
+        assert self._flush is not None, "no flush is in progress"
+        return self._flush.next_slice(batch, rows_max, self._engine.free_bytes())
 
     def end_slice(self) -> bool:
         """Handle that a slice is on disk. Return whether it was the last one."""
-        assert self._flush_end is not None, "no flush is in progress"
-        for state in self._in_slice:
-            size_bytes = state.flushing_bytes
-            if state.end_slice():
-                self.flushing_bytes -= size_bytes
-        self._in_slice = []
-        if self.has_slices:
+        assert self._flush is not None, "no flush is in progress"
+        self._flush.end_slice()
+        if not self._flush.is_done:
             return False
-        self._flushed, self._flush_end = self._flush_end, None
+        self._flushed, self._flush = self._flush.after, None
         return True
 
     # ── outdated rows ────────────────────────────────────────────────────────────────────────────────────────────

@@ -15,12 +15,13 @@ from typing import TYPE_CHECKING
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import WriteBatch
+from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import Run, parts_of
 from kvstore.node.leader.read_results import finds_undecided
+from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import ReadLevel, ReadRequest
 from kvstore.placement.hashing import partitions_of
@@ -60,10 +61,14 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
 
     Raises WrongPartition or OperationExpired.
     """
-    states = _states_of(group, dict(runs))
+    partitions, shared = dict(runs), group.state
+    locking = {each: group.active[each] for each in group.active.keys() & partitions if group.active[each].has_locks}
+    is_open = not locking and group.changes.being_sealed not in partitions
+    if is_open and type(batch) is PutBatch and isinstance(shared, SharedState) and shared.can_buffer(batch, runs):
+        return  # without a look at each state
+    states = _states_of(group, partitions)
     if not all(map(group.changes.accepts_writes, states, states.values())):
         raise refusal("a partition of the keys is being handed over")
-    locking = {each: group.active[each] for each in group.active.keys() & states if group.active[each].has_locks}
     reads_rows = group.is_single_replica and not batch.is_unconditional_write
     if not (locking or reads_rows) and all(state.takes_at_once(batch) for state in states.values()):
         return  # the usual case

@@ -61,7 +61,7 @@ from kvstore.node.leader.client_table import (
 )
 from kvstore.node.leader.crdt_values import value_after
 from kvstore.node.leader.flush import Flush, PartitionMeta
-from kvstore.node.leader.memtable import MemoryTable
+from kvstore.node.leader.memtable import BufferedPut, MemoryTable
 from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
 from kvstore.node.leader.row_format import read_current
 from kvstore.node.leader.transactions import (
@@ -90,7 +90,8 @@ class PartitionState(PartitionRows):
     """One copy of a partition's state, over the rows of `data` in the engine.
 
     `alone`: there is no other replica to repair it. Reads of a damaged row fail all the same, but a write that depends
-    on it takes it for an unknown version: the key can be deleted and overwritten.
+    on it takes it for an unknown version: the key can be deleted and overwritten. `is_shared`: its group carries many
+    partitions, so its rows may need format level 2.
     """
 
     def __init__(
@@ -102,13 +103,14 @@ class PartitionState(PartitionRows):
         alone: bool = False,
         value_bytes_max: int = VALUE_BYTES_DEFAULT,
         offset: int = 0,
+        is_shared: bool = False,
     ) -> None:
         super().__init__(engine, data, history)
         self.offset = offset
         self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
         """Set while the partition is being handed over. It then serves no requests."""
         self._is_single_replica, self._value_bytes_max = alone, value_bytes_max
-        self._client_table = ClientTable(engine, data, alone=alone)
+        self._client_table = ClientTable(engine, data, alone=alone, has_run_table=is_shared)
         self.open = OpenTransactions(engine, data)
         self.is_redoing = False
         """Whether the rows may already have what is being applied."""
@@ -178,12 +180,30 @@ class PartitionState(PartitionRows):
         if end - start == 1:
             table.put(batch.keys[start], stamp, batch.values[start])
         else:
-            table.put_all(batch.keys[start:end], batch.values[start:end], stamp)
+            table.put_all(batch.keys[start:end], batch.values[start:end], range(stamp, stamp + end - start))
         window.written(first, end - start, stamp)
         self.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this method
-        if len(table.keys) - self._sorted_keys.count >= RUN_WRITES:
-            self._sorted_keys.add(table.keys[self._sorted_keys.count :])
+        self._sort_keys(RUN_WRITES)
         return table.size_bytes - size_bytes
+
+    def puts_are_new_after(self, index: int, client: int) -> int | None:
+        """Return the sequence after which the entry at `index` writes all puts of a client; None if there is none."""
+        if self.has_applied(index) or not self.is_consistent or self.open.locks.prepared or self.seal is not None:
+            return None
+        return self._client_table.window(client).sequence_max
+
+    def apply_buffered(self, puts: list[BufferedPut]) -> None:
+        """Take over puts that the group has applied. The caller has to `advance` the state before it is used."""
+        keys, values, stamps, sequences, clients, indexes = zip(*puts, strict=True)
+        self._dirty.put_all(keys, values, stamps)
+        self._client_table.add_written(clients, sequences, stamps)
+        self.last_change = indexes[-1] + self.offset
+        self._sort_keys(RUN_WRITES)
+
+    def _sort_keys(self, keys_min: int) -> None:
+        """Sort the new keys of the memory table for its flush, if there are that many."""
+        if len(self._dirty.keys) - self._sorted_keys.count >= keys_min:
+            self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
 
     def begin_entry(self, index: Index, stamp: int) -> None:
         """Prepare for what the entry at `index` has for this partition, from this stamp on."""
@@ -193,8 +213,7 @@ class PartitionState(PartitionRows):
     def end_entry(self, stamp: int) -> None:
         """Handle that this was applied. `stamp` is the next one."""
         self.stamp, self.log_time = stamp, Millis(stamp >> COUNTER_BITS)
-        if len(self._dirty.keys) - self._sorted_keys.count >= RUN_WRITES:
-            self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
+        self._sort_keys(RUN_WRITES)
 
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
@@ -281,7 +300,7 @@ class PartitionState(PartitionRows):
             return None
         window = self._client_table.window(batch.client)
         if isinstance(batch, PutBatch) and batch.first > window.sequence_max:  # the usual case
-            self._dirty.put_all(batch.keys, batch.values, stamp)
+            self._dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
             window.written(batch.first, len(batch), stamp)
             return StampRun(stamp, len(batch))
         if batch.atomic:
@@ -520,7 +539,7 @@ class PartitionState(PartitionRows):
         after = PartitionMeta(
             self.applied, self.stamp, closed_timestamp=self.closed_timestamp, past_from=self._meta.past_from
         )
-        self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
+        self._sort_keys(1)
         self._flush = Flush(
             self._engine,
             self.data,
@@ -549,10 +568,10 @@ class PartitionState(PartitionRows):
         assert self._flush is not None, "no flush is in progress"
         return self._flush.after.applied
 
-    def flush_slice(self, batch: Batch, rows_max: int) -> int:
+    def flush_slice(self, batch: Batch, rows_max: int, free_bytes: int | None = None) -> int:
         """Put the next rows of the flush into a batch. Return their number, at least 1.
 
-        Earlier rows must be on disk (`end_slice`), or in the same batch.
+        Earlier rows must be on disk (`end_slice`), or in the same batch. `free_bytes`: of the engine, if known.
         """
         assert self._flush is not None, "no flush is in progress"
         self._collect_from = self.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
@@ -566,7 +585,8 @@ class PartitionState(PartitionRows):
                 return max(1, rows)
         else:
             rows = 0
-        rows += self._flush.next_slice(batch, max(1, rows_max - rows)) + 1
+        free_bytes = self._engine.free_bytes() if free_bytes is None else free_bytes
+        rows += self._flush.next_slice(batch, max(1, rows_max - rows), free_bytes) + 1
         if self._flush.after.past_from > self._meta.past_from:
             self._meta = self._meta._replace(past_from=self._flush.after.past_from)
         if self._flush.is_done:

@@ -37,6 +37,7 @@ from kvstore.storage.keys import (
     HISTORY,
     META,
     OUTCOME,
+    OUTCOME_RUNS,
     PARTITION,
     STATE_TABLES,
     TRANSACTION,
@@ -61,7 +62,13 @@ PARTITIONS_PER_PART = 500
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
-_ROW_NAMES = {META: "state meta", VALUE: "value", OUTCOME: "outcomes", TRANSACTION: "open transaction"}
+_ROW_NAMES = {
+    META: "state meta",
+    VALUE: "value",
+    OUTCOME: "outcomes",
+    OUTCOME_RUNS: "outcomes",
+    TRANSACTION: "open transaction",
+}
 
 
 class Part(NamedTuple):

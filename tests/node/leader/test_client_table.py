@@ -2,13 +2,14 @@
 
 import pytest
 
+from kvstore.core.commands import SEQUENCE_MAX
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.leader import client_table
 from kvstore.node.leader.client_table import ROW_SEQUENCES, WINDOW_STAMPS, Answer, ClientTable
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.storage.engine import Batch
-from kvstore.storage.keys import OUTCOME, outcome_key, table_range
+from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 
 DATA, CLIENT = 3, 77
@@ -35,9 +36,13 @@ def engine() -> MemoryEngine:
     return MemoryEngine()
 
 
-@pytest.fixture
-def kept(engine: MemoryEngine) -> ClientTable:
-    return ClientTable(engine, DATA)
+def reopened(engine: MemoryEngine) -> ClientTable:
+    return ClientTable(engine, DATA, has_run_table=True)
+
+
+@pytest.fixture(params=[False, True], ids=["level 1", "level 2"])
+def kept(engine: MemoryEngine, request: pytest.FixtureRequest) -> ClientTable:
+    return ClientTable(engine, DATA, has_run_table=request.param)
 
 
 ANSWERS: dict[int, Answer] = {
@@ -109,7 +114,7 @@ def test_runs_are_the_same_in_memory_in_a_flush_and_in_rows(
         check(kept)
     kept.end_flush(DeferredFree())
     check(kept)
-    check(ClientTable(engine, DATA))
+    check(reopened(engine))
 
 
 def test_an_operation_decided_again_after_it_expired_has_its_new_answer(
@@ -122,7 +127,7 @@ def test_an_operation_decided_again_after_it_expired_has_its_new_answer(
         assert kept.find(CLIENT, 4, late + 1) == (2, 9, late) and kept.find(CLIENT, 5, late + 1) is None
         assert kept.recorded(CLIENT, 5) == (0, NOW + 4)
         flush(kept, engine)
-    assert ClientTable(engine, DATA).find(CLIENT, 4, late + 1) == (2, 9, late)
+    assert reopened(engine).find(CLIENT, 4, late + 1) == (2, 9, late)
 
 
 @pytest.fixture
@@ -132,8 +137,9 @@ def forgetful(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("forgetful")
-def test_a_row_is_as_new_as_its_newest_answer_in_any_order(kept: ClientTable, engine: MemoryEngine) -> None:
+def test_a_row_is_as_new_as_its_newest_answer_in_any_order(engine: MemoryEngine) -> None:
     """A single answer before a run, and one after it; all but the newest have expired at the sweep."""
+    kept = ClientTable(engine, DATA)
     window = kept.window(CLIENT)
     window.record_answer(1, (1, 0, NOW))
     window.written(2, 50, NOW + 10)
@@ -262,6 +268,55 @@ def test_the_cache_of_clients_is_bounded_and_no_client_is_mistaken_for_new(
     engine.commit(batch)
     kept.end_flush(DeferredFree())
     assert all(ClientTable(engine, DATA).window(client).sequence_max == client for client in range(1, 11))
+
+
+def test_level_1_writes_no_rows_that_older_versions_cannot_read(engine: MemoryEngine) -> None:
+    kept = ClientTable(engine, DATA)
+    kept.window(CLIENT).written(1, 10, NOW)
+    flush(kept, engine)
+    assert not list(engine.scan(*table_range(OUTCOME_RUNS, DATA)))
+
+
+@pytest.mark.parametrize("slice_parts", [7, 1_000])
+def test_scattered_operations_share_rows(engine: MemoryEngine, slice_parts: int) -> None:
+    kept, sequences = reopened(engine), [*range(100, 20_000, 100), SEQUENCE_MAX]
+    stamps = range(NOW, NOW + len(sequences))
+    kept.add_written([CLIENT] * len(sequences), sequences, stamps)
+    flush(kept, engine, slice_parts)
+    assert len(list(engine.scan(b"a", b"z"))) == -(-len(sequences) // min(slice_parts, client_table.ROW_RUNS_MAX))
+    fresh = reopened(engine)
+    assert [fresh.recorded(CLIENT, sequence) for sequence in sequences] == [(0, stamp) for stamp in stamps]
+    assert not any(fresh.recorded(CLIENT, sequence - 1) for sequence in sequences)
+    assert fresh.window(CLIENT).sequence_max == SEQUENCE_MAX
+
+
+def test_the_last_expired_row_of_runs_bounds_the_age_of_an_operation(engine: MemoryEngine) -> None:
+    kept = reopened(engine)
+    for row in range(1, 6):
+        kept.window(CLIENT).written(1_000 * row, 2, NOW + 10 * row)
+        give(kept, {1_000 * row - 500: (1, 0, NOW + 10 * row - 5)})
+        flush(kept, engine)
+    for _ in range(20):
+        batch = Batch()
+        kept.sweep(batch, NOW + 32 + WINDOW_STAMPS, 2)
+        engine.commit(batch)
+    rows = engine.scan(*table_range(OUTCOME_RUNS, DATA))
+    assert [int.from_bytes(key[-8:], "big") for key, _ in rows] == [3_001, 4_001, 5_001]
+    kept.check_age(CLIENT, 3_002, NOW + 32)
+    for sequence in (1_000, 3_001):
+        with pytest.raises(OperationExpired):
+            kept.check_age(CLIENT, sequence, NOW + 32)
+
+
+def test_a_damaged_row_of_runs_is_reported(engine: MemoryEngine) -> None:
+    batch = Batch()
+    batch.put(outcome_key(DATA, CLIENT, 9_000, OUTCOME_RUNS), b"damaged")
+    engine.commit(batch)
+    with pytest.raises(Corruption, match="outcomes"):
+        reopened(engine).find(CLIENT, 1, NOW + 1)
+    with pytest.raises(Corruption, match="outcomes"):
+        reopened(engine).window(CLIENT)
+    assert ClientTable(engine, DATA, alone=True, has_run_table=True).window(CLIENT).sequence_max == 9_000
 
 
 def test_a_damaged_row_is_never_taken_for_an_unknown_operation(kept: ClientTable, engine: MemoryEngine) -> None:

@@ -19,7 +19,7 @@ def test_every_version_is_found_whichever_way_it_was_added(
     for rows in batches:
         values = [value for _, value, expires in rows if value is not None and not expires]
         if len(values) == len(rows):
-            table.put_all([key for key, _, _ in rows], values, stamp)
+            table.put_all([key for key, _, _ in rows], values, range(stamp, stamp + len(rows)))
         for key, value, expires in rows:
             if len(values) < len(rows):
                 table.put(key, stamp, value, expires)
@@ -36,7 +36,7 @@ def test_every_version_is_found_whichever_way_it_was_added(
 
 def test_a_released_table_is_freed_a_little_at_a_time() -> None:
     table, waste = MemoryTable(), DeferredFree()
-    table.put_all([b"%d" % i for i in range(1_000)], [b""] * 1_000, 1)
+    table.put_all([b"%d" % i for i in range(1_000)], [b""] * 1_000, range(1, 1_001))
     table.free_memory(waste)
     before = len(waste)
     waste.free(10)

@@ -1,11 +1,23 @@
 """The state of a group with many partitions: each matches its model, wherever flushes are interrupted."""
 
+from collections.abc import Sequence
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore.core import format_levels
-from kvstore.core.commands import Command, Condition, EntryPayload, Kind, Status, batch_of, encode
+from kvstore.core.commands import (
+    Command,
+    Condition,
+    EntryPayload,
+    Kind,
+    PutBatch,
+    Status,
+    batch_of,
+    decode_batch,
+    encode,
+)
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import (
@@ -15,11 +27,15 @@ from kvstore.core.log_entries import (
     OpenPartitions,
     PartitionChange,
     PartitionSettings,
+    Run,
+    SealPartition,
     Share,
     decode_entry,
     encode_entry,
+    parts_of,
 )
-from kvstore.core.transaction_messages import Check, PrepareRequest, decode_logged
+from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
+from kvstore.node.leader import memtable
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Batch
@@ -98,6 +114,7 @@ class Log:
         self.models: dict[int, PartitionModel] = {}
         self.opened = self.sequence = 0
         self.transactions: list[list[Share]] = []
+        self.spanning: list[tuple[PutBatch, tuple[Run, ...]]] = []
         self.stamp = 1000 * SECOND
 
     def append(self) -> None:
@@ -112,6 +129,9 @@ class Log:
             shares.append(Share(partition, self.stamp, batches))
             answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.stamp, batches))))
             self.stamp = model.stamp
+        for _ in range(rng.choice((0, 1, 3))):
+            shares.append(self._spanning_puts())
+            answers.append(self._apply_runs(shares[-1]))
         if len(self.models) > 1 and rng.random() < 0.5:
             transaction = self._transaction()
             shares += transaction
@@ -122,6 +142,29 @@ class Log:
         payload = encode_entry(GroupEntry(first, self.stamp, 0, shares, changes))
         self.entries.append(Entry(Term(1), Index(len(self.entries) + 1), payload))
         self.answers.append(answers)
+
+    def _spanning_puts(self) -> Share:
+        """Puts for several partitions: new ones, those of an earlier batch, or with the numbers of other operations."""
+        rng = self.rng
+        known = [each for each in self.spanning[-5:] if all(partition in self.models for partition, _ in each[1])]
+        if known and rng.random() < 0.2:
+            batch, runs = rng.choice(known)
+        else:
+            runs = tuple((GroupId(each), rng.choice((1, 1, 1, 2))) for each in rng.choices(list(self.models), k=3))
+            keys = rng.choices(KEYS, k=sum(count for _, count in runs))
+            first = max(1, self.sequence + 1 - rng.choice((0, 0, 0, 4)))
+            self.sequence += len(keys)
+            batch = PutBatch(rng.choice((7, 8)), 0, first, keys, [b"%d" % rng.getrandbits(30) for _ in keys])
+            self.spanning.append((batch, runs))
+        return Share(runs[0][0], self.stamp, [encode(batch)], 0, runs)
+
+    def _apply_runs(self, share: Share) -> list[tuple[int, int, int]]:
+        answers = []
+        for partition, part in parts_of(decode_batch(share.batches[0]), share.runs):
+            model = self.models[partition]
+            answers += model.apply(Entry(Term(1), Index(1), encode(EntryPayload(self.stamp, [encode(part)]))))[0]
+            self.stamp = model.stamp
+        return answers
 
     def _transaction(self) -> list[Share]:
         """Shares of two partitions, or those of an earlier transaction again."""
@@ -207,14 +250,22 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
             replica.reclaim()
         state = replica.state
         assert {partition for partition, row in state.rows.items() if not row.dropped_at} == set(log.models)
-        for number, model in log.models.items():
+        for number in [each for each in log.models if rng.random() < 0.3]:  # a use ends the buffering of its puts
+            model = log.models[number]
             partition = state.partition(GroupId(number))
             assert partition is not None and partition.log_time == model.time
             assert [partition.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
         if rng.random() < 0.15:
             replica.open()
             replica.reclaim()  # before the entries after the flushed ones are applied again
+    for entry in log.entries[replica.state.applied.index :]:
+        replica.apply(entry)
     replica.flush()
+    assert (replica.state.dirty_rows, replica.state.dirty_bytes, replica.state.flushing_bytes) == (0, 0, 0)
+    replica.open()
+    for number, model in log.models.items():
+        partition = replica.state.partition(GroupId(number))
+        assert partition is not None and [partition.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
     _check_rows(replica)
 
 
@@ -247,6 +298,75 @@ def test_the_row_of_a_group_has_the_time_of_its_index() -> None:
         replica.go_on_flushing(1)
     replica.open()
     assert (replica.state.applied.index, replica.state.stamp) == (1, first + 1)
+
+
+def _two_partitions() -> Replica:
+    replica = Replica()
+    _apply(replica, changes=[OpenPartitions(1, 2, PartitionSettings(1, 3, 600, 1 << 20))])
+    return replica
+
+
+def _apply(replica: Replica, *shares: Share, changes: Sequence[PartitionChange] = ()) -> list[object]:
+    index = replica.state.applied.index + 1
+    stamped = [replace(share, first_stamp=index * SECOND + 10 * place) for place, share in enumerate(shares)]
+    entry = GroupEntry(index * SECOND, index * SECOND + 100, 0, stamped, list(changes))
+    return replica.apply(Entry(Term(1), Index(index), encode_entry(entry)))
+
+
+def _puts(first: int) -> tuple[PutBatch, tuple[Run, ...]]:
+    return PutBatch(7, 0, first, [b"a", b"b"], [b"%d" % first] * 2), ((GroupId(1), 1), (GroupId(2), 1))
+
+
+def _share_of_puts(first: int) -> Share:
+    batch, runs = _puts(first)
+    return Share(GroupId(1), 0, [encode(batch)], 0, runs)
+
+
+def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(memtable, "BUFFERED_PUTS_MAX", 3)
+    replica = _two_partitions()
+    shared, in_table = replica.state, []
+    for first in range(1, 10, 2):
+        _apply(replica, _share_of_puts(first))
+        in_table.append(shared.opened_state(GroupId(1)).dirty_rows)
+    assert in_table == [0, 0, 0, 3, 3] and shared.unflushed_rows(GroupId(1)) == 5
+    _apply(replica)
+    state = shared.partition(GroupId(1))
+    assert (state.read(b"a"), state.last_change) == ((6 * SECOND, b"9"), 6)
+
+
+def test_puts_are_not_buffered_for_a_partition_that_is_sealed_or_dropped() -> None:
+    for change in (SealPartition(GroupId(2), 1), DropPartitions(2, 1)):
+        replica = _two_partitions()
+        _apply(replica, _share_of_puts(1))
+        assert replica.state.can_buffer(*_puts(3))
+        _apply(replica, changes=[change])
+        assert not replica.state.can_buffer(*_puts(3))
+
+
+@pytest.mark.parametrize("steps", range(2, 14, 2))
+def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash_either(steps: int) -> None:
+    """They have no recorded answer, so only the position of the partition shows that they are not new."""
+    prepare = PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT, b"a", b"x")], anchor=5)
+    others = PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3)
+    entries = [
+        [_share_of_puts(1)],
+        [Share(GroupId(1), 0, [encode(prepare)]), _share_of_puts(3)],
+        [Share(GroupId(1), 0, [encode(Decision(9, 1, 0)), encode(others)])],
+    ]
+    replica = _two_partitions()
+    _apply(replica, *entries[0])
+    replica.flush()
+    assert _apply(replica, *entries[1])[1] is None
+    _apply(replica, *entries[2])
+    for _ in range(steps):
+        replica.go_on_flushing(1)
+    replica.open()
+    for shares in entries[replica.state.applied.index - 1 :]:
+        _apply(replica, *shares)
+    assert replica.state.partition(GroupId(1)).read(b"a") == (2 * SECOND, b"1")
 
 
 def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
