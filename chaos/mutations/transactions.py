@@ -7,9 +7,10 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.client.transactions import attempt
+from kvstore.client.transactions.requests import Commits, TransactionEnd
 from kvstore.core.commands import Result, Status, Stored
 from kvstore.core.transaction_messages import DecisionQuery, LogBatch, PrepareRequest
-from kvstore.node.leader import partition, reads, state_machine, transactions
+from kvstore.node.leader import joint_commit, partition, reads, state_machine, transactions
 from kvstore.node.leader.client_table import Answer
 from kvstore.node.leader.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.partition import LeaderPartition
@@ -86,6 +87,19 @@ async def _skip_confirmation(*arguments: Any) -> None:
 
 def _forget_results(self: PartitionState, client: int, sequence: int, stamp: int) -> None:
     return None
+
+
+def _drop_earlier_attempts(alone: Callable[..., TransactionEnd]) -> Callable[..., TransactionEnd]:
+    def broken(self: Commits, position: int) -> TransactionEnd:
+        part = alone(self, position)
+        part.maybe_applied = False
+        return part
+
+    return broken
+
+
+def _admit_everything(shares: Any, unlocked: Any) -> bool:
+    return all(number in unlocked for number in shares)
 
 
 def _rule(name: str, description: str, broken: Any) -> Rule:
@@ -182,5 +196,15 @@ RULES = (
         "reads-are-confirmed",
         "Values read in several partitions are confirmed to have been current at one instant.",
         replace_with(attempt, "validate_reads", _skip_confirmation),
+    ),
+    _rule(
+        "commits-keep-their-attempts",
+        "A commit that leaves its batch fails as unknown if an attempt of the batch may have been executed.",
+        wrap_with(Commits, "_alone", _drop_earlier_attempts),
+    ),
+    _rule(
+        "batched-commits-are-admitted",
+        "A commit in a batch gets a stamp after its snapshot, like one that is sent alone.",
+        replace_with(joint_commit, "_is_usual", _admit_everything),
     ),
 )

@@ -26,7 +26,7 @@ import msgspec
 
 from chaos.simulation.oracle import GroupOracle, Oracle, Violation
 from chaos.simulation.read_invariants import SnapshotReadInvariants, check_feed
-from chaos.simulation.spanning import by_partition
+from chaos.simulation.spanning import by_partition, by_transaction
 from chaos.simulation.step_events import EventBus, StepEvent, events_in
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.errors import Corruption
@@ -34,6 +34,7 @@ from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import (
     Commit,
+    CommitBatch,
     Decision,
     DecisionForgotten,
     DecisionQuery,
@@ -325,7 +326,12 @@ class Invariants:
         if request.acks == Acks.LEADER:
             return
         receipt, oracle = answer.receipt, self.oracle.group(request.group)
-        batch, results = decode_any(request.commands), decode_results(answer.results)
+        batch = decode_any(request.commands)
+        if isinstance(batch, CommitBatch):
+            for part, its_answer in by_transaction(self.oracle, request, answer):
+                self._check_written(machine, part, its_answer)
+            return
+        results = decode_results(answer.results)
         if isinstance(batch, Release) or (isinstance(batch, Commit) and results[0].status != Status.WRITTEN):
             return  # locks are not logged, and a refused commit is in the log of a participant
         assert not isinstance(batch, Decision | DecisionQuery | DecisionForgotten), "clients do not send these"

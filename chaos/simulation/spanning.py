@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from chaos.simulation.oracle import Oracle
 from kvstore.core.commands import CommandBatch, decode_batch, decode_results
 from kvstore.core.ids import GroupId
+from kvstore.core.transaction_messages import Commit, CommitBatch, decode_any, decode_commit_results
 from kvstore.node.requests import Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspace_table import Place
 
@@ -38,3 +39,16 @@ def by_partition(
         else:
             part = encode(CommandBatch(batch.client, 0, False, [commands[position] for position in some]))
             yield replace(request, group=partition, commands=part, spans=False), Written(found, receipt)
+
+
+def by_transaction(oracle: Oracle, request: WriteRequest, answer: Written) -> Iterator[tuple[WriteRequest, Written]]:
+    """Yield a request and an answer for each transaction of a CommitBatch that has a result."""
+    batch = decode_any(request.commands)
+    assert isinstance(batch, CommitBatch), "the caller has checked that"
+    for shares, result in zip(batch.transactions, decode_commit_results(answer.results), strict=True):
+        if result is not None:
+            anchor, first = next(iter(shares.items()))
+            log, index = oracle.group(GroupId(answer.receipt.group)).locate(answer.receipt.index)
+            receipt = replace(answer.receipt, group=anchor, index=oracle.group(anchor).position_of(log, index))
+            commit = Commit(first.client, 0, first.sequence, [(each, encode(share)) for each, share in shares.items()])
+            yield replace(request, group=anchor, commands=encode(commit)), Written(encode([result]), receipt)

@@ -8,6 +8,8 @@
     Commit            := [6, client, answered_below, sequence, [[group, PrepareRequest bytes] ...]]
                                                        from the client, never in a log
     Release           := [7, client, sequence]         from the client, never in a log: releases its locks
+    CommitBatch       := [8, [{group: PrepareRequest ...} ...]]
+                                                       from the client, never in a log: many commits; format level 2
 
 A transaction is one operation: (client, sequence) identifies it in every partition, so that each partition stores its
 result and a retry gets the first response. It is validated where the log is applied, by the same code on every replica:
@@ -30,6 +32,7 @@ from kvstore.core.commands import (
     CommandBatch,
     Kind,
     PutBatch,
+    Result,
     check_client,
     check_command,
     check_key,
@@ -37,6 +40,7 @@ from kvstore.core.commands import (
 )
 from kvstore.core.errors import InvalidRequest, KeyTooLarge, MalformedFrame, VersionSkew
 from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.ids import GroupId
 from kvstore.core.limits import KEY_BYTES_MAX
 
 OPERATIONS_MAX: Final = 10_000
@@ -128,17 +132,19 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
 
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
-        check_size(self.operations)
-        for command in self.commands:
+        checks, commands = self.checks, self.commands
+        check_size(len(checks) + len(self.ranges) + len(commands))
+        for command in commands:
             check_command(command, value_bytes_max)
             if command.condition:
                 raise InvalidRequest("a transaction's writes have no conditions: it checks what it has read")
-        for check in self.checks:
+        for check in checks:
             check_key(check.key)
-        for bound in (bound for each in self.ranges for bound in (each.start, each.end)):
-            if len(bound) > KEY_BYTES_MAX + 1:  # the successor of the longest key
-                raise KeyTooLarge(key=bound, size=len(bound), limit=KEY_BYTES_MAX)
-        if len({command.key for command in self.commands}) < len(self.commands):
+        for each in self.ranges:
+            for bound in (each.start, each.end):
+                if len(bound) > KEY_BYTES_MAX + 1:  # the successor of the longest key
+                    raise KeyTooLarge(key=bound, size=len(bound), limit=KEY_BYTES_MAX)
+        if len(commands) > 1 and len({command.key for command in commands}) < len(commands):
             raise InvalidRequest("a transaction writes each key once")
 
 
@@ -194,12 +200,47 @@ class Release(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=7):
     sequence: int
 
 
+Shares = dict[GroupId, PrepareRequest]
+"""A transaction: the share of each partition. The first one is the anchor."""
+
+
+class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
+    """Independent transactions in partitions of one keyspace, which one Raft group carries.
+
+    Each means the same as a Commit or PrepareRequest of its own, but never waits. The response has a Result for each,
+    or nil if this call had no effect on it. The client then sends that transaction alone.
+    """
+
+    transactions: list[Shares]
+
+    @property
+    def frees_space(self) -> bool:
+        """Whether it needs no disk space."""
+        return all(share.frees_space for shares in self.transactions for share in shares.values())
+
+    def check(self, value_bytes_max: int) -> None:
+        """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
+        if not 1 <= len(self.transactions) <= OPERATIONS_MAX or not all(self.transactions):
+            raise InvalidRequest(f"a batch has 1 to {OPERATIONS_MAX} transactions, and each has a share")
+        for shares in self.transactions:
+            first, operations = next(iter(shares.values())), 0
+            check_operation(first.client, first.sequence)
+            for share in shares.values():
+                if share.client != first.client or share.sequence != first.sequence:
+                    raise InvalidRequest("the shares of a transaction have the same operation id")
+                if share.anchor or share.participants or share.prepared_at:
+                    raise InvalidRequest("only nodes may set the coordinator of a transaction")
+                share.check(value_bytes_max)
+                operations += len(share.checks) + len(share.ranges) + len(share.commands)
+            check_size(max(operations, len(shares)))
+
+
 PLAIN_BATCHES: Final = (PutBatch, CommandBatch)
 """The batches outside transactions, for `isinstance`."""
 TransactionBatch = PrepareRequest | Decision | DecisionQuery | DecisionForgotten
 LogBatch = CommandBatch | PutBatch | TransactionBatch
 """The batches that a log entry in leader mode may hold."""
-AnyBatch = LogBatch | Commit | Release
+AnyBatch = LogBatch | Commit | CommitBatch | Release
 """The batches that a partition in leader mode accepts."""
 
 
@@ -219,9 +260,11 @@ def keys_written(batch: LogBatch) -> list[bytes]:
 
 _SHORT_ARRAYS: Final = frozenset(bytes([0x90 + size]) for size in range(16))
 """The first byte of a MessagePack array of up to 15 elements; the next byte is the tag."""
-_PLAIN_TAGS: Final = (b"\x00", b"\x01")
+_CLIENT_TAGS: Final = (b"\x00", b"\x01", b"\x08")
+"""The batches in which `check` refuses everything that a client must not send."""
 _BATCHES: msgspec.msgpack.Decoder[AnyBatch] = msgspec.msgpack.Decoder(AnyBatch)
 _LOGGED: msgspec.msgpack.Decoder[LogBatch] = msgspec.msgpack.Decoder(LogBatch)
+_COMMIT_RESULTS = msgspec.msgpack.Decoder(list[Result | None])
 
 
 def decode_any(data: bytes) -> AnyBatch:
@@ -232,11 +275,19 @@ def decode_any(data: bytes) -> AnyBatch:
         raise MalformedFrame(f"not a command batch: {error}") from error
 
 
+def decode_commit_results(data: bytes) -> list[Result | None]:
+    """Decode the response to a CommitBatch. Raises MalformedFrame."""
+    try:
+        return _COMMIT_RESULTS.decode(data)
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise MalformedFrame(f"not a list of results: {error}") from error
+
+
 def check_client_batch(data: bytes) -> None:
     """Check that a client's batch contains nothing that only nodes may send: decisions, or the name of the
     coordinator. Raises MalformedFrame or InvalidRequest.
     """
-    if data[:1] in _SHORT_ARRAYS and data[1:2] in _PLAIN_TAGS:
+    if data[:1] in _SHORT_ARRAYS and data[1:2] in _CLIENT_TAGS:
         return  # the usual case
     batch = decode_any(data)
     if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):

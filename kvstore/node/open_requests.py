@@ -30,6 +30,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     AnyBatch,
+    CommitBatch,
     DecisionForgotten,
     PrepareRequest,
     check_operation,
@@ -52,7 +53,7 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.hashing import first_key_outside
+from kvstore.placement.hashing import first_key_outside, partitions_of
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
@@ -157,7 +158,11 @@ class OpenRequests:
                 f"{keyspace.name} is in {keyspace.mode} mode, where writes have no single order: transactions need a "
                 "keyspace in leader mode; here, a batch with atomic=True writes keys of one partition together"
             )
-        if not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
+        if isinstance(batch, CommitBatch):
+            batch.check(keyspace.value_bytes_max)
+            _check_shares(batch, place)
+            self._check_space(size_bytes, batch.frees_space)
+        elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
             check_operation(batch.client, batch.sequence)
         if isinstance(batch, PrepareRequest):
             batch.check(keyspace.value_bytes_max)
@@ -261,6 +266,16 @@ def check_partition(keys: list[bytes], place: Place) -> None:
     key = first_key_outside(keys, number, count)
     if key is not None:
         raise WrongPartition(f"key {quoted(key)} does not belong to partition {number}", key=key)
+
+
+def _check_shares(batch: CommitBatch, place: Place) -> None:
+    """Check that the keys of each share belong to its partition. Raises WrongPartition."""
+    shares, partitions = [each for shares in batch.transactions for each in shares.items()], place.keyspace.partitions
+    named = [(group, check.key) for group, share in shares for check in share.checks]
+    named += [(group, command.key) for group, share in shares for command in share.commands]
+    for (group, key), number in zip(named, partitions_of([key for _, key in named], len(partitions)), strict=True):
+        if partitions[number].group != group:
+            raise WrongPartition(f"key {quoted(key)} does not belong to the partition of its share", key=key)
 
 
 def _check_may_span(place: Place, *, is_plain: bool) -> None:

@@ -5,6 +5,7 @@ process can read single keys without a request (`read_key`).
 """
 
 from collections import OrderedDict
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -19,12 +20,14 @@ from kvstore.core.errors import (
     QuorumUnreachable,
     WrongMode,
 )
-from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
-from kvstore.core.transaction_messages import PLAIN_BATCHES, Commit, Release
+from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
+from kvstore.core.transaction_messages import PLAIN_BATCHES, Commit, CommitBatch, Release
 from kvstore.node.effects import NODE_LEVEL, Forward
+from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.shared_group import SharedGroup
+from kvstore.node.leader.spanning import refusal
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
@@ -33,6 +36,7 @@ from kvstore.node.open_requests import OpenRequests, check_bound
 from kvstore.node.replica_factory import CausalHost
 from kvstore.node.requests import (
     LEADERS_EPOCH,
+    Acks,
     AdminResult,
     ChangeRequest,
     ConflictsRequest,
@@ -257,6 +261,10 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
         return
     batch = node.open_requests.check_write(request, place)
+    if isinstance(batch, CommitBatch):
+        assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
+        _commit_all(node, out, handle, request, host, batch)
+        return
     if isinstance(batch, (Commit, Release)):
         node.usage.operations[place.keyspace.id] += 1
         _on_transaction(node, out, handle, host, batch)
@@ -306,22 +314,44 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
     TransactionConflict.
     """
     group = host.carrier
-    found = {number: node.groups.partition(GroupId(number)) for number, _ in commit.shares}
+    found = {GroupId(number): node.groups.partition(GroupId(number)) for number, _ in commit.shares}
     partitions = {n: each for n, each in found.items() if isinstance(each, LeaderPartition) and each.carrier is group}
     if not isinstance(group, SharedGroup) or len(partitions) < len(found):
         return False
     if any(partition.waits_for_all_replicas for partition in partitions.values()):
         return False  # the coordinator waits for each log
     node.open_requests.check_clock()
-    shares = []
-    for number, share in Coordinator.of(host.group, commit).shares.items():
-        data = msgspec.msgpack.encode(share)
-        node.open_requests.check_transaction(share, node.groups.place_of(GroupId(number)), len(data))
-        shares.append((partitions[number], share, data))
-    group.joints.add(out, handle, shares)
+    shares = {GroupId(number): share for number, share in Coordinator.of(host.group, commit).shares.items()}
+    for number, share in shares.items():
+        node.open_requests.check_transaction(share, node.groups.place_of(number), len(msgspec.msgpack.encode(share)))
+    group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
     node.groups.touch(group.group)
     node.groups.gathering.commands += 1
     return True
+
+
+def _commit_all(
+    node: "Node", out: StepOutput, handle: int, request: WriteRequest, host: LeaderPartition, batch: CommitBatch
+) -> None:
+    """Let one log entry decide many transactions. Raises ClockTooFarAhead or WrongPartition."""
+    group, keyspace = host.carrier, KeyspaceId(host.settings.keyspace)
+    if not isinstance(group, SharedGroup) or request.acks == Acks.ALL or host.waits_for_all_replicas:
+        raise refusal("a batch of commits needs a shared group, and waits only for a majority")
+    node.open_requests.check_clock()
+    partitions = {}
+    for number in dict.fromkeys(chain.from_iterable(batch.transactions)):
+        each = node.groups.partition(number)
+        if isinstance(each, LeaderPartition) and each.carrier is group and each.settings.keyspace == keyspace:
+            partitions[number] = each
+    joint = JointCommit.of_many(out, handle, host, batch.transactions, partitions)
+    if not joint.writes:
+        joint.reply(out, Index(0))
+        return
+    group.joints.add(joint)
+    node.groups.touch(group.group)
+    node.groups.gathering.commands += len(batch.transactions)
+    node.operations["write"] += sum([write.stamps for write in joint.writes])
+    node.usage.operations[keyspace] += len(batch.transactions)
 
 
 def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:

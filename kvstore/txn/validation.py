@@ -56,9 +56,8 @@ def find_conflict(share: PrepareRequest, prepared_locks: PreparedLocks, rows: Ro
     """Return the first precondition that does not hold, or None."""
     place, has_prepared = 0, bool(prepared_locks.prepared)
     for check in share.checks:
-        if (has_prepared and prepared_locks.writer_of(check.key) is not None) or rows.stamp_of(
-            check.key
-        ) != check.stamp:
+        may_change = has_prepared and prepared_locks.writer_of(check.key) is not None
+        if may_change or rows.stamp_of(check.key) != check.stamp:
             return ValidationFailure(Status.CONFLICT.value, place)
         place += 1
     for each in share.ranges:

@@ -13,8 +13,9 @@ from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.method_hints import with_method_hints
 from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, seconds_of, ttl_ms_of
 from kvstore.client.rpc.read_requests import PageRow
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
-from kvstore.client.transactions.attempt import DURATION_S_MAX, Attempt, Isolation, Strategy
+from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt
 from kvstore.client.transactions.read_write_set import Remaining, TransactionScan
 from kvstore.core.commands import Command, Kind, Stored
 from kvstore.core.crdt.maps import value_at
@@ -46,6 +47,10 @@ class AsyncTransactionSpace(KeyspaceView[V]):
         super().__init__(view._dispatcher, keyspace, prefix, codec, view._options)
         self._attempt = attempt
 
+    def _known_route(self) -> Route | None:
+        """Return the route of the keyspace if the client has used it before; otherwise `_route` finds it."""
+        return None if self._dispatcher.closed else self._dispatcher.cluster_map.used_route(self._keyspace)
+
     @overload
     async def get(self, key: Key, default: None = None, *, timeout: float | str | None = None) -> V | None: ...
 
@@ -58,7 +63,9 @@ class AsyncTransactionSpace(KeyspaceView[V]):
         A pessimistic transaction waits while another one writes the key; after the `timeout` it raises
         DeadlineExceeded.
         """
-        row = await self._read_row(key, timeout, False)
+        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        route = self._known_route() or await self._route(deadline)
+        row = await self._attempt.get(route, stored, deadline)
         return default if row is None else self._decode(row.value)
 
     @overload
@@ -78,24 +85,23 @@ class AsyncTransactionSpace(KeyspaceView[V]):
         A pessimistic transaction takes an exclusive lock. Use this method before a `put`: if two transactions share a
         lock for reading, they cannot both write.
         """
-        row = await self._read_row(key, timeout, True)
-        return default if row is None else self._decode(row.value)
-
-    async def _read_row(self, key: Key, timeout: float | str | None, exclusive: bool) -> Stored | None:
         stored, deadline = self._stored_key(key), self._deadline(timeout)
-        return await self._attempt.get(await self._route(deadline), stored, deadline, exclusive=exclusive)
+        route = self._known_route() or await self._route(deadline)
+        row = await self._attempt.get(route, stored, deadline, exclusive=True)
+        return default if row is None else self._decode(row.value)
 
     async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
-        route = await self._route(deadline)
-        command = Command(0, _PUT, stored, self._encode_checked(value, stored, route), ttl_ms=ttl_ms_of(ttl))
-        await self._attempt.write(route, command, deadline)
+        route = self._known_route() or await self._route(deadline)
+        data, ttl_ms = self._encode_checked(value, stored, route), 0 if ttl is None else ttl_ms_of(ttl)
+        await self._attempt.write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
 
     async def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
         """Delete a key at the commit, if it exists."""
         stored, deadline = self._stored_key(key), self._deadline(timeout)
-        await self._attempt.write(await self._route(deadline), Command(0, Kind.DELETE, stored), deadline)
+        route = self._known_route() or await self._route(deadline)
+        await self._attempt.write(route, Command(0, Kind.DELETE, stored), deadline)
 
     def counter(self, key: Key) -> "AsyncTransactionCounter":
         """Return a counter. Adding to it does not read it, so transactions that only add do not conflict.
@@ -208,8 +214,10 @@ class AsyncTransactionCounter:
         """Return the sum as seen by the transaction; 0 if the counter does not exist. Raises WrongType if the key is
         no counter.
         """
-        row = await self._space._read_row(self._key, timeout, False)
-        return int(value_at(state_of(self._space._stored_key(self._key), row).fields, (), Type.COUNTER) or 0)
+        space = self._space
+        stored, deadline = space._stored_key(self._key), space._deadline(timeout)
+        row = await space._attempt.get(await space._route(deadline), stored, deadline)
+        return int(value_at(state_of(stored, row).fields, (), Type.COUNTER) or 0)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._key!r}>"
@@ -245,7 +253,7 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
     @property
     def writes(self) -> int:
         """Number of keys to be written at the commit."""
-        return sum(len(part.writes) for part in self._attempt.read_write_set.parts.values())
+        return len(self._attempt.read_write_set.writes)
 
     def remaining(self) -> Remaining:
         """Return how many more operations, bytes and seconds the transaction can use.
@@ -290,8 +298,8 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
 RETRIES: Final = 10
 RETRY_DELAY_S_FIRST: Final = 0.005
 RETRY_DELAY_S_MAX: Final = 0.1
-_STRATEGIES: Final = tuple(Strategy)
-_LEVELS: Final = tuple(Isolation)
+_STRATEGIES: Final = tuple(STRATEGIES)
+_LEVELS: Final = tuple(LEVELS)
 LOCKS_AFTER_CONFLICTS: Final = 2
 """Number of conflicts after which a transaction without a chosen strategy uses locks, so that it succeeds
 eventually.
@@ -319,11 +327,11 @@ def begin_attempt(
     if view._options.session is not None:
         raise InvalidRequest("transactions cannot be used in a session and do not need one: begin it outside")
     if strategy is not None and strategy not in _STRATEGIES:
-        raise InvalidRequest(f"strategy {strategy!r} does not exist; choose one of: {', '.join(Strategy)}")
+        raise InvalidRequest(f"strategy {strategy!r} does not exist; choose one of: {', '.join(STRATEGIES)}")
     if level not in _LEVELS:
-        raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(Isolation)}")
+        raise InvalidRequest(f"level {level!r} does not exist; choose one of: {', '.join(LEVELS)}")
     seconds = DURATION_S_MAX if timeout is None else seconds_of(timeout)
     if seconds > DURATION_S_MAX:
         raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
-    chosen = None if strategy is None else Strategy(strategy)
-    return Attempt(view._dispatcher, chosen, Isolation(level), seconds, started)
+    chosen = None if strategy is None else STRATEGIES[strategy]
+    return Attempt(view._dispatcher, chosen, LEVELS[level], seconds, started)

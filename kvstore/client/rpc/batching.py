@@ -177,6 +177,8 @@ class Batchers:
         self._writes: dict[tuple[Route, WriteMode, bool, type[SingleWrites]], WriteBatcher] = {}
         self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher] = {}
         self._snapshot_reads: dict[tuple[Route, int], ReadBatcher] = {}
+        self.open_commits: dict[GroupId, Any] = {}
+        """The open batch of commits of each target (`transactions.requests.Commits`)."""
 
     def writes(
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[SingleWrites] = SingleWrites

@@ -372,7 +372,7 @@ class RequestDispatcher:
     def _split(self, batch: RequestBatch) -> bool:
         """Replace a batch by two halves, of which one or both may succeed. Returns whether it can be split."""
         halves = batch.split()
-        self._enqueue_parts(batch, halves)
+        self.enqueue_parts(batch, halves)
         return bool(halves)
 
     def _send_by_partition(self, batch: RequestBatch, error: KvError) -> None:
@@ -384,10 +384,11 @@ class RequestDispatcher:
             self._fail(batch, OperationExpired(TOO_OLD))
             return
         if batch.prune():
-            self._enqueue_parts(batch, batch.split_by_partition())
+            self.enqueue_parts(batch, batch.split_by_partition())
         self.finish(batch)
 
-    def _enqueue_parts(self, batch: RequestBatch, parts: Sequence[RequestBatch]) -> None:
+    def enqueue_parts(self, batch: RequestBatch, parts: Sequence[RequestBatch]) -> None:
+        """Send batches that have taken over operations of another one."""
         for part in parts:
             part.failed_sessions = batch.failed_sessions
             self.in_flight_limit.acquire_now(part.count, part.size)

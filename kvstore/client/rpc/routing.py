@@ -38,8 +38,8 @@ class Route:
     """Maps the keys of one keyspace to groups. Valid until the keyspace is dropped."""
 
     __slots__ = (
-        "_has_estimate", "_targets", "_together", "groups", "info", "is_leaderless", "is_valid", "shift", "timeline",
-        "value_bytes",
+        "_has_estimate", "_may_span", "_targets", "_together", "groups", "info", "is_leaderless", "is_valid", "shift",
+        "timeline", "value_bytes",
     )  # fmt: skip
 
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
@@ -50,6 +50,7 @@ class Route:
         self._targets = list(self.groups)
         """For each partition, the one that is named by calls which may span partitions. Changed in place."""
         self._together = self.groups
+        self._may_span = False
         self.shift = HASH_BITS + 1 - len(self.groups).bit_length()
         """A key's hash, shifted right by this, is its partition."""
         self.timeline = TimelineId(timeline)
@@ -82,6 +83,17 @@ class Route:
     def let_calls_span(self, is_allowed: bool) -> None:
         """Let new calls span the partitions of a Raft group, or give each partition its own."""
         self._targets[:] = self._together if is_allowed else self.groups
+        self._may_span = is_allowed
+
+    def common_target(self, groups: Iterable[GroupId]) -> GroupId | None:
+        """Return the partition that a call for all of these names; None if no call may span them."""
+        first, found = self.groups[0], None  # the partitions of a keyspace have consecutive numbers
+        for group in groups if self._may_span else ():
+            number = group - first
+            if not 0 <= number < len(self.groups) or found not in (None, self._targets[number]):
+                return None
+            found = self._targets[number]
+        return found
 
     def targets_for(self, may_span: bool) -> Sequence[GroupId]:
         """Return for each partition the one that its calls name. The result follows `let_calls_span`."""
@@ -290,6 +302,10 @@ class ClusterMap:
         if found is None and name not in self._unused:
             raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {some_of(self._ids)}", name=name)
         return found or self._use(ring_pb2.RingKeyspace.FromString(self._unused[name]))
+
+    def used_route(self, name: str) -> Route | None:
+        """Return the route of a keyspace, if it was used before."""
+        return self._routes.get(name)
 
     @property
     def used_routes(self) -> list[Route]:

@@ -1,19 +1,25 @@
 """One attempt of a transaction: reads rows, acquires locks, and commits or rolls back."""
 
-from asyncio import Future, Lock, TimerHandle, shield
-from collections.abc import Callable
+from asyncio import Future, TimerHandle, shield
+from collections.abc import Callable, Sequence
 from enum import StrEnum
 from typing import Any, Final
 
 from kvstore.client.options import Acks, WriteMode
 from kvstore.client.rpc.bulk import acquire_capacity
 from kvstore.client.rpc.dispatcher import RequestDispatcher
-from kvstore.client.rpc.request_batch import OPERATION_BYTES, copy_error
+from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.read_write_set import ReadWriteSet, TransactionScan, apply_own_write, conflict_error
-from kvstore.client.transactions.requests import LockedReads, OpenOperation, TransactionEnd, validate_reads
-from kvstore.core.causality import Versions
+from kvstore.client.transactions.requests import (
+    Commits,
+    LockedReads,
+    OpenOperation,
+    TransactionEnd,
+    commit_request,
+    validate_reads,
+)
 from kvstore.core.commands import Command, Kind, Result, Status, Stored, encode
 from kvstore.core.errors import (
     ClientClosed,
@@ -29,7 +35,7 @@ from kvstore.core.errors import (
     WrongType,
 )
 from kvstore.core.ids import GroupId, OperationId
-from kvstore.core.transaction_messages import DURATION_MS_MAX, Commit, LockRequest, PrepareRequest, Release
+from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Release, Shares
 from kvstore.v1 import kv_pb2 as pb
 
 DURATION_S_MAX: Final = DURATION_MS_MAX / 1000
@@ -57,7 +63,10 @@ class Isolation(StrEnum):
     """
 
 
-_SERIALIZABLE, _PESSIMISTIC = Isolation.SERIALIZABLE, Strategy.PESSIMISTIC
+STRATEGIES: Final = {each.value: each for each in Strategy}
+LEVELS: Final = {each.value: each for each in Isolation}
+_SERIALIZABLE, _PESSIMISTIC = Isolation.SERIALIZABLE, Strategy.PESSIMISTIC  # members of an enum are slow to look up
+_UPDATE, _WRITTEN, _LEADER, _ALL = Kind.UPDATE, Status.WRITTEN, Acks.LEADER, Acks.ALL
 _MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS_UNSPECIFIED)
 
 
@@ -80,9 +89,8 @@ class Attempt:
         self.read_write_set = ReadWriteSet()
         self.end_state = ""
         """How it ended, as part of a message; empty while it is open."""
-        self.routes: dict[GroupId, Route] = {}
-        """The routes of the groups that it uses."""
-        self._snapshot_lock = Lock()
+        self._waiting_reads: list[Future[None]] | None = None
+        """Reads that wait for the first response, while that is due."""
         self._client = dispatcher.operation_ids.client
         """The client id at the beginning. A forked process has another one and must not end its parent's
         transaction.
@@ -92,7 +100,7 @@ class Attempt:
         self._commit: Future[Any] | None = None
         """The pending commit, once it may have been sent."""
         self._operation: OpenOperation | None = None
-        self._locked: set[GroupId] = set()
+        self._locked: dict[GroupId, Route] = {}
         self._timer: TimerHandle | None = None
 
     @property
@@ -112,7 +120,8 @@ class Attempt:
         """Raise an error if the transaction cannot continue: InvalidRequest, TransactionExpired, WrongMode or the
         error that ended it.
         """
-        self.dispatcher.check_not_forked(self._client, "transaction")
+        if self._client != self.dispatcher.operation_ids.client:
+            self.dispatcher.check_not_forked(self._client, "transaction")
         if self._error is not None:
             raise copy_error(self._error)
         if self.end_state:
@@ -125,7 +134,7 @@ class Attempt:
                 "transactions need; batch(atomic=True) writes keys of one partition there together"
             )
         if route is not None and self.strategy is None:
-            self.strategy = Strategy(route.info.transactions)
+            self.strategy = STRATEGIES[route.info.transactions]
 
     @staticmethod
     def _expired_error() -> KvError:
@@ -148,24 +157,19 @@ class Attempt:
         until the end.
         """
         self.check(route)
-        own = self.read_write_set.part(route.group_of(key)).writes.get(key) if self.read_write_set.writes else None
-        if own is not None and own.kind != Kind.UPDATE:
+        own = self.read_write_set.writes.get((route, key))
+        if own is not None and own.kind != _UPDATE:
             return apply_own_write(key, None, own)
-        return apply_own_write(key, await self._read_committed(route, key, deadline, exclusive), own)
-
-    async def _read_committed(self, route: Route, key: bytes, deadline: float, exclusive: bool) -> Stored | None:
-        """Read the committed row of a key, and record or lock its version for the commit."""
-        group = route.group_of(key)
-        self.routes[group] = route
-        locks = self.strategy is _PESSIMISTIC and (exclusive or self.is_serializable)
+        is_checked = exclusive or self.is_serializable
+        locks = is_checked and self.strategy is _PESSIMISTIC
         try:
-            row = await self._read_with_snapshot(route, key, deadline, locks, exclusive)
+            row = await self._read(route, key, deadline, locks, exclusive)
             found = 0 if row is None else row.stamp
-            if exclusive or self.is_serializable:
-                self.read_write_set.read(group, key, found)
+            if is_checked:
+                self.read_write_set.read(route, key, found)
             if locks and not self.is_serializable:
                 if not self.as_of:  # reads without a lock use a snapshot from a time at which this lock was held
-                    await self._read_with_snapshot(route, key, deadline, False, False)
+                    await self._read(route, key, deadline, False, False)
                 if found > self.as_of:
                     raise conflict_error(key)
         except HistoryGone:
@@ -181,80 +185,89 @@ class Attempt:
                 message = f"{key!r} could not be locked before the deadline: another transaction may have it"
                 raise DeadlineExceeded(message, key=key) from None
             raise
-        return row
+        return row if own is None else apply_own_write(key, row, own)
 
-    async def _read_with_snapshot(
-        self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool
-    ) -> Stored | None:
-        """Read a row. The first response determines the snapshot's timestamp, so concurrent reads wait for it."""
-        if not self._has_snapshot(locks):
-            async with self._snapshot_lock:
-                if not self._has_snapshot(locks):
-                    known = self.dispatcher.latest_stamp
-                    row, stamp = await self._read_row(route, key, deadline, locks, exclusive)
-                    self.started = self.started or stamp
-                    if locks or stamp >= known:
-                        self.as_of = self.as_of if locks else stamp
-                        return row
-                    self.as_of = known  # that node's clock is behind: the client has already seen a later stamp
-        return (await self._read_row(route, key, deadline, locks, exclusive))[0]
+    async def _read(self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool) -> Stored | None:
+        """Read a committed row. The first response determines the snapshot, or the age for locks, so concurrent reads
+        wait for it.
+        """
+        dispatcher = self.dispatcher
+        while (is_first := not (self.started if locks else self.as_of)) and self._waiting_reads is not None:
+            self._waiting_reads.append(turn := dispatcher.loop.create_future())
+            await turn
+        if is_first:
+            self._waiting_reads = []
+        known, weight = dispatcher.latest_stamp, len(key) + OPERATION_BYTES + route.value_bytes
+        if self.expires_at < deadline:
+            deadline = self.expires_at
+        try:
+            if not (route.is_valid and dispatcher.in_flight_limit.try_acquire(1, weight)):
+                await acquire_capacity(dispatcher, route, 1, weight, deadline)
+            row: Any
+            if locks:
+                (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
+            else:  # batched with all other reads of the same snapshot
+                batcher = dispatcher.batchers.snapshot_reads(route, self.as_of)
+                row, receipt = await batcher.add_in_full(key, deadline, weight)
+                stamp = receipt.stamp
+        finally:
+            if is_first:
+                waiting, self._waiting_reads = self._waiting_reads, None
+                for turn in waiting or ():  # they continue in a later turn of the loop
+                    if not turn.done():
+                        turn.set_result(None)
+        if is_first:
+            self.started = self.started or stamp
+            if not locks:
+                self.as_of = stamp
+                if stamp < known:  # that node's clock is behind: the client has already seen a later stamp
+                    self.as_of = known
+                    return await self._read(route, key, deadline, False, False)
+        return row  # type: ignore[no-any-return]  # a Stored, since there is a leader
 
-    def _has_snapshot(self, locks: bool) -> bool:
-        return (self.started if locks else self.as_of) != 0
-
-    async def _read_row(
-        self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool
-    ) -> tuple[Stored | None, int]:
-        deadline, weight = min(deadline, self.expires_at), len(key) + OPERATION_BYTES + route.value_bytes
-        if not (route.is_valid and self.dispatcher.in_flight_limit.try_acquire(1, weight)):
-            await acquire_capacity(self.dispatcher, route, 1, weight, deadline)
-        if not locks:  # batched with all other reads of the same snapshot
-            batcher = self.dispatcher.batchers.snapshot_reads(route, self.as_of)
-            found, receipt = await batcher.add_in_full(key, deadline, weight)
-            assert not isinstance(found, Versions), "there is a leader"
-            return found, receipt.stamp
+    def _lock(
+        self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool
+    ) -> "Future[tuple[Sequence[Stored | None], int]]":
+        """Send a read that locks its key."""
         group = route.group_of(key)
         left_ms = max(1, int((self.expires_at - self.dispatcher.clock()) * 1000))
         lock = LockRequest(
-            self.dispatcher.operation_ids.client, self._operation_id().first, self.started, exclusive, left_ms
+            self.dispatcher.operation_ids.client, self._id_for_locks().first, self.started, exclusive, left_ms
         )
-        self._locked.add(group)
+        self._locked[group] = route
         batch = LockedReads(route, group, deadline, lock)
         batch.keys, batch.size = [key], weight
         future = batch.create_future(self.dispatcher.loop)
         self.dispatcher.enqueue(batch)
-        (row,), stamp = await future
-        return row, stamp
+        return future
 
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
         """Scan a range as the transaction sees it now, including its own writes."""
         self.check(route)
-        self.routes.update(dict.fromkeys(route.groups, route))
         snapshot = self.strategy is Strategy.OPTIMISTIC or not self.is_serializable
         if snapshot and not self.as_of:
-            await self._read_with_snapshot(route, what.start or b"\0", until(), False, False)
+            await self._read(route, what.start or b"\0", until(), False, False)
         return TransactionScan(self, route, what, until, self.as_of if snapshot else 0)
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
     async def write(self, route: Route, command: Command, deadline: float) -> None:
-        """Put or delete a key at the commit."""
-        group = await self._prepare_write(route, command.key, deadline)
-        self.read_write_set.write(group, command)
+        """Put or delete a key at the commit. A pessimistic transaction locks it now."""
+        self.check(route)
+        if self.strategy is _PESSIMISTIC:
+            await self._lock_for_write(route, command.key, deadline)
+        self.read_write_set.write(route, command)
 
     async def add(self, route: Route, key: bytes, amount: int, deadline: float) -> None:
-        """Add to a counter at the commit."""
-        group = await self._prepare_write(route, key, deadline)
-        self.read_write_set.add(group, key, amount)
-
-    async def _prepare_write(self, route: Route, key: bytes, deadline: float) -> GroupId:
-        """Prepare the write of a key. A pessimistic transaction locks it now."""
+        """Add to a counter at the commit. A pessimistic transaction locks it now."""
         self.check(route)
-        group = route.group_of(key)
-        self.routes[group] = route
-        if self.strategy is _PESSIMISTIC and key not in self.read_write_set.part(group).writes:
-            await self._read_committed(route, key, deadline, True)
-        return group
+        if self.strategy is _PESSIMISTIC:
+            await self._lock_for_write(route, key, deadline)
+        self.read_write_set.add(route, key, amount)
+
+    async def _lock_for_write(self, route: Route, key: bytes, deadline: float) -> None:
+        if (route, key) not in self.read_write_set.writes:
+            await self.get(route, key, deadline, exclusive=True)
 
     # --- commit and rollback ------------------------------------------------------------------------------------------
 
@@ -263,7 +276,10 @@ class Attempt:
         self.check()
         writes, self.end_state = self.read_write_set.writes, "may be committed"
         try:
-            if writes:
+            single = self.read_write_set.single_write() if self._operation is None else None
+            if single is not None and (self.is_serializable or 0 < single[3] <= self.as_of):
+                await self._write_one(*single, deadline)
+            elif writes:
                 await self._write_all(deadline)
             elif self.is_serializable:
                 await validate_reads(self, deadline)
@@ -277,11 +293,11 @@ class Attempt:
                 self.end_state = "was not committed"
             raise
         finally:
-            if self._commit is None or self._commit.done():
-                self._end_locks()
-            else:  # cancelled after the commit was sent: the locks end with it
+            if self._commit is not None and not self._commit.done():  # cancelled: the locks end with the commit
                 self.dispatcher.cleanup_tasks.add(self._commit)
                 self._commit.add_done_callback(self._committed_late)
+            elif self._operation is not None:
+                self._end_locks()
 
     def _committed_late(self, answer: "Future[Any]") -> None:
         """Handle the response to a commit whose call was cancelled."""
@@ -292,48 +308,52 @@ class Attempt:
         self._end_locks()
 
     def _end_locks(self) -> None:
-        if (
-            not self.read_write_set.writes or self.end_state == "was not committed"
-        ):  # otherwise the commit itself releases them
+        is_released_by_commit = self.read_write_set.writes and self.end_state != "was not committed"
+        if not is_released_by_commit:
             self._release()
         self._finish()
 
     async def _write_all(self, deadline: float) -> None:
-        single = self.read_write_set.single_write() if self._operation is None else None
-        if single is not None and (self.is_serializable or 0 < single[3] <= self.as_of):
-            await self._write_one(*single, deadline)
-            return
-        operation_ids, operation = self.dispatcher.operation_ids, self._operation_id()
-        client, answered_below = operation_ids.client, operation_ids.answered_below()
+        """Send the shares of all partitions, and wait for the result."""
+        dispatcher, ids, size = self.dispatcher, self.dispatcher.operation_ids, self.read_write_set.size
+        sequence = (self._operation or self._allocate_id()).first
         snapshot = 0 if self.is_serializable else self.as_of
-        shares = self.read_write_set.prepare_requests(client, answered_below, operation.first, snapshot)
-        anchor, first = shares[0]
-        message: PrepareRequest | Commit = first
-        if len(shares) > 1:
-            message = Commit(client, answered_below, operation.first, [(group, encode(each)) for group, each in shares])
-        route = self.routes[anchor]
-        named = OperationId(client, operation.first)
-        batch = TransactionEnd(route, anchor, deadline, named, encode(message), _mode_of(route).acks)
-        batch.size = self.read_write_set.size
-        await acquire_capacity(self.dispatcher, route, 1, batch.size, deadline)
-        self._commit = batch.create_future(self.dispatcher.loop)
-        self.dispatcher.enqueue(batch)
-        result: Result = await shield(self._commit)
-        if result.status != Status.WRITTEN:
-            raise error_of_result(result, [each for _, each in shares])
+        shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
+        route, _ = next(iter(self.read_write_set.writes))
+        if not (route.is_valid and dispatcher.in_flight_limit.try_acquire(1, size)):
+            await acquire_capacity(dispatcher, route, 1, size, deadline)
+        self._commit = self._send_commit(route, shares, size, deadline)
+        result = await (shield(self._commit) if self._locked else self._commit)
+        if result.status != _WRITTEN:
+            raise error_of_result(result, list(shares.values()))
 
-    async def _write_one(self, group: GroupId, command: Command, condition: int, stamp: int, deadline: float) -> None:
+    def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
+        """Add the commit to the batch of its Raft group, or send it in a call of its own."""
+        dispatcher = self.dispatcher
+        is_alone = self._locked or size >= CALL_BYTES_MAX or route.info.acks == _ALL
+        target = None if is_alone else route.common_target(shares)
+        if target is not None:
+            batch: Commits | None = dispatcher.batchers.open_commits.get(target)
+            if batch is None:
+                batch = Commits(dispatcher, route, target, deadline, _mode_of(route).acks)
+            return batch.add(shares, size, deadline)
+        request = commit_request(route, shares, deadline, _mode_of(route).acks)
+        request.size = size
+        future = request.create_future(dispatcher.loop)
+        dispatcher.enqueue(request)
+        return future
+
+    async def _write_one(self, route: Route, command: Command, condition: int, stamp: int, deadline: float) -> None:
         """Commit a transaction with a single key as a compare-and-set, which is batched with other writes."""
-        route = self.routes[group]
-        weight = len(command.key) + len(command.value) + OPERATION_BYTES
-        await acquire_capacity(self.dispatcher, route, 1, weight, deadline)
-        batcher = self.dispatcher.batchers.writes(route, _mode_of(route))
+        dispatcher, key, value = self.dispatcher, command.key, command.value
+        weight = len(key) + len(value) + OPERATION_BYTES
+        if not (route.is_valid and dispatcher.in_flight_limit.try_acquire(1, weight)):
+            await acquire_capacity(dispatcher, route, 1, weight, deadline)
+        batcher = dispatcher.batchers.writes(route, _mode_of(route))
         try:
-            await batcher.add(
-                command.kind, command.key, command.value, condition, stamp, deadline, ttl_ms=command.ttl_ms
-            )
+            await batcher.add(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)
         except PreconditionFailed:
-            raise conflict_error(command.key) from None
+            raise conflict_error(key) from None
 
     def roll_back(self) -> None:
         """End the transaction without writing anything. No effect if it has ended."""
@@ -344,12 +364,16 @@ class Attempt:
 
     # --- locks --------------------------------------------------------------------------------------------------------
 
-    def _operation_id(self) -> OpenOperation:
-        """Return the transaction's operation id, allocated on first use."""
+    def _allocate_id(self) -> OpenOperation:
+        operation_ids = self.dispatcher.operation_ids
+        self._operation = OpenOperation(operation_ids.allocate(1))
+        operation_ids.add_pending(self._operation)
+        return self._operation
+
+    def _id_for_locks(self) -> OpenOperation:
+        """Return the transaction's operation id, allocated at its first lock."""
         if self._operation is None:
-            operation_ids = self.dispatcher.operation_ids
-            self._operation = OpenOperation(operation_ids.allocate(1))
-            operation_ids.add_pending(self._operation)
+            self._operation = self._allocate_id()
             # An abandoned transaction ends at its timeout: then its locks are released, and nodes need not keep results
             # for it.
             left_s = self.expires_at - self.dispatcher.clock()
@@ -367,13 +391,13 @@ class Attempt:
 
     def _release(self) -> None:
         """Release all locks without waiting for the responses. Locks that cannot be released expire."""
-        locked, self._locked = self._locked, set()
+        locked, self._locked = self._locked, {}
         named = self.operation
-        if named is None:
+        if named is None or not locked:
             return
         message, deadline = encode(Release(*named)), self.dispatcher.clock() + RELEASE_S_MAX
-        for group in locked:
-            batch = TransactionEnd(self.routes[group], group, deadline, named, message)
+        for group, route in locked.items():
+            batch = TransactionEnd(route, group, deadline, named, message)
             self.dispatcher.in_flight_limit.acquire_now(1, 0)
             answer = batch.create_future(self.dispatcher.loop)
             self.dispatcher.cleanup_tasks.add(answer)
@@ -390,14 +414,14 @@ class Attempt:
         """Stop the timer and mark the operation number as unused."""
         if self._operation is not None:
             self._operation.finished = True
-            self.dispatcher.before_close.pop(self._on_client_close, None)
         if self._timer is not None:
+            self.dispatcher.before_close.pop(self._on_client_close, None)
             self._timer.cancel()
 
 
 def _mode_of(route: Route) -> WriteMode:
     """Return the mode of a commit: a majority at least acknowledges it."""
-    return _MAJORITY_WRITE if route.info.acks == Acks.LEADER else _DEFAULT_WRITE
+    return _MAJORITY_WRITE if route.info.acks == _LEADER else _DEFAULT_WRITE
 
 
 def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:

@@ -1,11 +1,9 @@
-"""Read-write set of a transaction: versions it has read and commands it will write, by partition, and its limits
-(pure).
+"""Read-write set of a transaction: versions it has read and commands it will write, and its limits (pure).
 
 A scan in a transaction includes its own writes, and records the ranges that the commit must validate.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.client.aio.crdt_values import updated_value
@@ -25,7 +23,9 @@ from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, PrepareRequ
 from kvstore.v1 import kv_pb2 as pb
 
 KeyRow = tuple[bytes, Stored]
-_NONE, _STAMP, _ABSENT = int(Condition.NONE), int(Condition.STAMP), int(Condition.ABSENT)
+RoutedKey = tuple[Route, bytes]
+"""A key, and its keyspace."""
+_NONE, _STAMP, _ABSENT, _UPDATE = int(Condition.NONE), int(Condition.STAMP), int(Condition.ABSENT), int(Kind.UPDATE)
 
 
 class Remaining(NamedTuple):
@@ -38,69 +38,59 @@ class Remaining(NamedTuple):
     seconds: float
 
 
-@dataclass(slots=True)
-class PartitionAccesses:
-    """The reads and writes in one partition."""
-
-    checks: dict[bytes, int] = field(default_factory=dict)
-    """The stamp that each key had when it was read; 0: it did not exist."""
-    ranges: list[RangeCheck] = field(default_factory=list)
-    writes: dict[bytes, Command] = field(default_factory=dict)
-
-
 class ReadWriteSet:
     """Collects the reads that must still be valid at the commit, and the writes."""
 
+    __slots__ = ("checks", "operations", "ranges", "size", "writes")
+
     def __init__(self) -> None:
-        self.parts: dict[GroupId, PartitionAccesses] = {}
+        self.checks: dict[RoutedKey, int] = {}
+        """The stamp that each key had when it was read; 0: it did not exist."""
+        self.ranges: list[tuple[Route, GroupId, RangeCheck]] = []
+        self.writes: dict[RoutedKey, Command] = {}
         self.operations = 0
         self.size = 0
         """Approximate size in bytes."""
-        self.writes = False
-        """Whether there is anything to write."""
 
-    def part(self, group: GroupId) -> PartitionAccesses:
-        return self.parts.get(group) or self.parts.setdefault(group, PartitionAccesses())
-
-    def read(self, group: GroupId, key: bytes, stamp: int) -> None:
+    def read(self, route: Route, key: bytes, stamp: int) -> None:
         """Record the version of a key that was read. Raises TransactionConflict if it differs from an earlier read,
         or TransactionTooLarge.
         """
-        checks = self.part(group).checks
-        if key not in checks:
+        earlier = self.checks.get((route, key))
+        if earlier is None:
             self._grow(1, len(key) + OPERATION_BYTES)
-            checks[key] = stamp
-        elif checks[key] != stamp:
+            self.checks[route, key] = stamp
+        elif earlier != stamp:
             raise conflict_error(key)
 
-    def read_range(self, group: GroupId, start: bytes, end: bytes, rows: Sequence[tuple[bytes, int]]) -> None:
-        """Record the content of a range that was read, from `start` to before `end`. Raises TransactionTooLarge."""
-        self._grow(1, len(start) + len(end) + OPERATION_BYTES)
-        self.part(group).ranges.append(RangeCheck(start, end, digest_of(rows)))
+    def read_range(self, route: Route, group: GroupId, what: RangeCheck) -> None:
+        """Record the content of a range that was read in one partition. Raises TransactionTooLarge."""
+        self._grow(1, len(what.start) + len(what.end) + OPERATION_BYTES)
+        self.ranges.append((route, group, what))
 
-    def write(self, group: GroupId, command: Command) -> None:
+    def write(self, route: Route, command: Command) -> None:
         """Add a command; it replaces an earlier one for the same key. Raises TransactionTooLarge."""
-        writes = self.part(group).writes
-        before = writes.get(command.key)
+        key = route, command.key
+        before = self.writes.get(key)
         if before is None:
-            self._grow(1, _weight(command))
+            self._grow(1, len(command.key) + len(command.value) + OPERATION_BYTES)
         else:
-            self._grow(0, _weight(command) - _weight(before))
-        writes[command.key], self.writes = command, True
+            self._grow(0, len(command.value) - len(before.value))
+        self.writes[key] = command
 
-    def add(self, group: GroupId, key: bytes, amount: int) -> None:
+    def add(self, route: Route, key: bytes, amount: int) -> None:
         """Add to a counter. Raises InvalidRequest, or WrongType if the transaction has put another kind of value
         there.
         """
         data = _encode_addition(amount)
-        before = self.part(group).writes.get(key)
+        before = self.writes.get((route, key))
         if before is not None and before.kind == Kind.UPDATE:
             data = _encode_addition(amount + updates.decode(before.value).arguments[0])
         if before is None or before.kind == Kind.UPDATE:
-            self.write(group, Command(0, Kind.UPDATE, key, data))
+            self.write(route, Command(0, Kind.UPDATE, key, data))
         else:
             current = Stored(0, before.value) if before.kind == Kind.PUT else None
-            self.write(group, Command(0, Kind.PUT, key, updated_value(key, current, data)))
+            self.write(route, Command(0, Kind.PUT, key, updated_value(key, current, data)))
 
     def _grow(self, operations: int, size: int) -> None:
         if self.operations + operations > OPERATIONS_MAX:
@@ -119,37 +109,37 @@ class ReadWriteSet:
     def remaining(self, seconds: float) -> Remaining:
         return Remaining(OPERATIONS_MAX - self.operations, REQUEST_BYTES_MAX - self.size, max(0.0, seconds))
 
-    def single_write(self) -> tuple[GroupId, Command, int, int] | None:
-        """Return group, command, condition and stamp if the transaction only puts or deletes one key and has read no
+    def single_write(self) -> tuple[Route, Command, int, int] | None:
+        """Return route, command, condition and stamp if the transaction only puts or deletes one key and has read no
         other.
         """
-        touched = [(group, part) for group, part in self.parts.items() if part.checks or part.ranges or part.writes]
-        if len(touched) != 1:
+        if len(self.writes) != 1:
             return None
-        ((group, part),) = touched
-        if len(part.writes) != 1 or part.ranges or not part.checks.keys() <= part.writes.keys():
+        ((key, command),) = self.writes.items()
+        stamp = self.checks.get(key)
+        if command.kind == _UPDATE or self.operations != (1 if stamp is None else 2):
             return None
-        (command,) = part.writes.values()
-        if command.kind == Kind.UPDATE:
-            return None
-        stamp = part.checks.get(command.key)
         if stamp is None:
-            return group, command, _NONE, 0
-        return group, command, _STAMP if stamp else _ABSENT, stamp
+            return key[0], command, _NONE, 0
+        return key[0], command, _STAMP if stamp else _ABSENT, stamp
 
-    def prepare_requests(
-        self, client: int, answered_below: int, sequence: int, snapshot: int
-    ) -> list[tuple[GroupId, PrepareRequest]]:
-        """Return the part of each partition. One that has writes comes first: it coordinates the commit."""
-        shares = [
-            (
-                group,
-                PrepareRequest(client, answered_below, sequence, snapshot, _checks(part), part.ranges, _commands(part)),
-            )
-            for group, part in self.parts.items()
-            if part.checks or part.ranges or part.writes
-        ]
-        return sorted(shares, key=lambda share: not share[1].commands)
+    def shares(self, client: int, answered_below: int, sequence: int, snapshot: int) -> dict[GroupId, PrepareRequest]:
+        """Return the share of each partition. That of the first write comes first: it coordinates the commit."""
+        shares: dict[GroupId, PrepareRequest] = {}
+
+        def add(group: GroupId) -> PrepareRequest:
+            share = shares[group] = PrepareRequest(client, answered_below, sequence, snapshot, [], [], [])
+            return share
+
+        for (route, key), command in self.writes.items():
+            group = route.group_of(key)
+            (shares[group] if group in shares else add(group)).commands.append(command)
+        for (route, key), stamp in self.checks.items():
+            group = route.group_of(key)
+            (shares[group] if group in shares else add(group)).checks.append(Check(key, stamp))
+        for _, group, what in self.ranges:
+            (shares[group] if group in shares else add(group)).ranges.append(what)
+        return shares
 
 
 def _encode_addition(amount: int) -> bytes:
@@ -157,18 +147,6 @@ def _encode_addition(amount: int) -> bytes:
     update = Update(Type.COUNTER, Verb.ADD, (amount,))
     updates.check(update)
     return updates.encode(update)
-
-
-def _checks(part: PartitionAccesses) -> list[Check]:
-    return [Check(key, stamp) for key, stamp in part.checks.items()]
-
-
-def _commands(part: PartitionAccesses) -> list[Command]:
-    return list(part.writes.values())
-
-
-def _weight(command: Command) -> int:
-    return len(command.key) + len(command.value) + OPERATION_BYTES
 
 
 def conflict_error(key: bytes) -> TransactionConflict:
@@ -209,14 +187,15 @@ class TrackedPages(PartitionPages):
 
     def on_page(self, start: bytes, end: bytes) -> None:
         rows = [(key, row.stamp) for key, row in self.rows if isinstance(row, Stored)]
-        self._scan.attempt.read_write_set.read_range(self.group, start, end or self._scan._range.end, rows)
+        what = RangeCheck(start, end or self._scan._range.end, digest_of(rows))
+        self._scan.attempt.read_write_set.read_range(self._scan.route, self.group, what)
 
 
 class TransactionScan(ScanCursor):
     """A scan that includes the writes which the transaction made before it began, but no later ones."""
 
     def __init__(self, attempt: "Attempt", route: Route, what: Range, until: Callable[[], float], as_of: int) -> None:
-        self.attempt, self._as_of = attempt, as_of
+        self.attempt, self.route, self._as_of = attempt, route, as_of
         self._own_writes = sorted(self._own_writes_in(route, what), key=lambda command: command.key)
         hidden = sum(command.kind == Kind.DELETE for command in self._own_writes)
         extended = Range(what.start, what.end, what.limit and what.limit + hidden, what.keys_only)
@@ -229,8 +208,7 @@ class TransactionScan(ScanCursor):
         """Number of keys still to return; None: no limit."""
 
     def _own_writes_in(self, route: Route, what: Range) -> list[Command]:
-        writes = (self.attempt.read_write_set.part(group).writes for group in route.groups)
-        own = (command for part in writes for command in part.values())
+        own = (command for (its, _), command in self.attempt.read_write_set.writes.items() if its is route)
         return [each for each in own if is_within(each.key, what.start, what.end)]
 
     def _pages(self, group: GroupId) -> PartitionPages:

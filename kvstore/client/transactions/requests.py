@@ -7,19 +7,29 @@ meanwhile. Where the transaction depends on missing keys, everything is read onc
 than all responses.
 """
 
-from asyncio import gather
+from asyncio import Future, gather
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.bulk import Bulk
+from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import MultiGetCall, ScanPageCall
-from kvstore.client.rpc.request_batch import RequestBatch, copy_error
+from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
-from kvstore.client.transactions.read_write_set import PartitionAccesses, conflict_error
-from kvstore.core.commands import Stored, decode_results, encode
+from kvstore.client.transactions.read_write_set import ReadWriteSet, conflict_error
+from kvstore.core.commands import Result, Stored, decode_results, encode
 from kvstore.core.errors import HistoryGone, KvError, MalformedFrame, TransactionConflict
-from kvstore.core.ids import GroupId, OperationId
-from kvstore.core.transaction_messages import LockRequest, RangeCheck, digest_of
+from kvstore.core.ids import ClientId, GroupId, OperationId
+from kvstore.core.transaction_messages import (
+    Commit,
+    CommitBatch,
+    LockRequest,
+    RangeCheck,
+    Shares,
+    decode_commit_results,
+    digest_of,
+)
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
@@ -81,8 +91,100 @@ class TransactionEnd(RequestBatch):
             self.futures[0].set_result(results[0] if results else None)
 
     def error_at(self, position: int, error: KvError) -> KvError:
-        facts: dict[str, Any] = {"operation": str(self.operation), "group": self.group}
-        return copy_error(error, **facts)
+        return _error_of(self.operation, self.group, error)
+
+
+def _error_of(operation: OperationId, anchor: GroupId, error: KvError) -> KvError:
+    """Return the error of a commit, with the facts that `outcome` needs."""
+    facts: dict[str, Any] = {"operation": str(operation), "group": anchor}
+    return copy_error(error, **facts)
+
+
+def commit_request(route: Route, shares: Shares, deadline: float, acks: int) -> TransactionEnd:
+    """Return the call that commits one transaction. `route` is that of the first share."""
+    anchor, first = next(iter(shares.items()))
+    encoded: list[tuple[int, bytes]] = [(group, encode(share)) for group, share in shares.items()]
+    message = encoded[0][1]
+    if len(shares) > 1:
+        message = encode(Commit(first.client, first.answered_below, first.sequence, encoded))
+    return TransactionEnd(route, anchor, deadline, _operation_of(shares), message, acks)
+
+
+def _operation_of(shares: Shares) -> OperationId:
+    share = next(iter(shares.values()))
+    return OperationId(ClientId(share.client), share.sequence)
+
+
+class Commits(RequestBatch):
+    """Commits of transactions without locks, in the partitions of one keyspace that one Raft group carries.
+
+    Each future gets a Result. A commit that the leader leaves undecided is sent again in a call of its own, with the
+    same operation id, and so are all if it refuses the batch.
+    """
+
+    __slots__ = ("_acks", "_dispatcher", "_transactions")
+
+    is_write = spans = proves_leader = True
+
+    def __init__(
+        self, dispatcher: RequestDispatcher, route: Route, target: GroupId, deadline: float, acks: int
+    ) -> None:
+        """Open the batch of a target (`Route.common_target`), and queue it."""
+        super().__init__(route, target, deadline)
+        self._dispatcher, self._acks = dispatcher, acks
+        self._transactions: list[Shares] = []
+        self.open_batches = dispatcher.batchers.open_commits
+        self.open_batches[target] = self
+        dispatcher.enqueue(self)
+
+    def add(self, shares: Shares, size: int, deadline: float) -> "Future[Result]":
+        """Add a commit. The caller has acquired its size from the in-flight limit."""
+        future: Future[Result] = self._dispatcher.loop.create_future()
+        self._transactions.append(shares)
+        self.futures.append(future)
+        self.deadlines.append(deadline)
+        if deadline < self.deadline:
+            self.deadline = deadline
+            self._dispatcher.wake_by(deadline)
+        self.size += size
+        if self.size >= CALL_BYTES_MAX or len(self.futures) >= CALL_OPERATIONS_MAX:
+            self.seal()
+        return future
+
+    def keep(self, positions: list[int]) -> None:
+        super().keep(positions)
+        self._transactions = [self._transactions[position] for position in positions]
+
+    def fill(self, call: pb.Call) -> None:
+        call.write.commands = encode(CommitBatch(self._transactions))
+        call.write.acks = self._acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
+
+    def settle(self, reply: pb.Reply) -> None:
+        results = decode_commit_results(reply.results)
+        if len(results) != len(self.futures):
+            raise MalformedFrame(f"{len(results)} results for {len(self.futures)} transactions")
+        for position, (future, result) in enumerate(zip(self.futures, results, strict=True)):
+            if future.done():
+                continue
+            if result is None:
+                self._dispatcher.enqueue_parts(self, [self._alone(position)])
+            else:
+                future.set_result(result)
+
+    def split_by_partition(self) -> Sequence[RequestBatch]:
+        return [self._alone(position) for position in range(len(self.futures))]
+
+    def _alone(self, position: int) -> TransactionEnd:
+        """Return a call for one of the commits, which continues its attempts."""
+        part = commit_request(self.route, self._transactions[position], self.deadlines[position], self._acks)
+        part.futures, part.deadlines = [self.futures[position]], [self.deadlines[position]]
+        part.size, part.first_sent = len(part.message), self.first_sent
+        part.maybe_applied, part.failed_attempts = self.maybe_applied, self.failed_attempts
+        return part
+
+    def error_at(self, position: int, error: KvError) -> KvError:
+        shares = self._transactions[position]
+        return _error_of(_operation_of(shares), next(iter(shares)), error)
 
 
 # ── validation of read-only transactions ──────────────────────────────────────────────────────────────────────────────
@@ -90,34 +192,35 @@ class TransactionEnd(RequestBatch):
 
 async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     """Raise TransactionConflict if anything that was read has changed."""
-    parts = {group: part for group, part in attempt.read_write_set.parts.items() if part.checks or part.ranges}
-    if len(parts) <= 1 and (attempt.as_of or attempt.read_write_set.operations <= 1):
+    read = attempt.read_write_set
+    if read.operations <= 1 or (attempt.as_of and len(_partitions_of(read)) == 1):
         return  # one partition returned everything from one snapshot
-    await _compare(attempt, parts, deadline, ReadMode(pb.READ_LEVEL_LINEARIZABLE))
-    if any(part.ranges or 0 in part.checks.values() for part in parts.values()):
+    await _compare(attempt, deadline, ReadMode(pb.READ_LEVEL_LINEARIZABLE))
+    if read.ranges or 0 in read.checks.values():
         try:
             mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=attempt.dispatcher.latest_stamp)
-            await _compare(attempt, parts, deadline, mode)
+            await _compare(attempt, deadline, mode)
         except HistoryGone:
             raise TransactionConflict(
                 "keys that the transaction has read changed during the commit; nothing was written"
             ) from None
 
 
-async def _compare(
-    attempt: "Attempt", parts: dict[GroupId, PartitionAccesses], deadline: float, mode: ReadMode
-) -> None:
+def _partitions_of(read: ReadWriteSet) -> set[GroupId]:
+    return {route.group_of(key) for route, key in read.checks} | {group for _, group, _ in read.ranges}
+
+
+async def _compare(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:
     """Read all keys and ranges again. Raises TransactionConflict if any has changed."""
-    await gather(*(_validate_keys(attempt, route, parts, deadline, mode) for route in set(attempt.routes.values())))
-    ranges = [(attempt.routes[group], group, each) for group, part in parts.items() for each in part.ranges]
-    await gather(*(_validate_range(attempt, *each, deadline, mode) for each in ranges))
+    read = attempt.read_write_set
+    routes = dict.fromkeys(route for route, _ in read.checks)
+    await gather(*(_validate_keys(attempt, route, deadline, mode) for route in routes))
+    await gather(*(_validate_range(attempt, *each, deadline, mode) for each in read.ranges))
 
 
-async def _validate_keys(
-    attempt: "Attempt", route: Route, parts: dict[GroupId, PartitionAccesses], deadline: float, mode: ReadMode
-) -> None:
+async def _validate_keys(attempt: "Attempt", route: Route, deadline: float, mode: ReadMode) -> None:
     """Compare the keys of one keyspace."""
-    checks = {key: stamp for group in route.groups if group in parts for key, stamp in parts[group].checks.items()}
+    checks = {key: stamp for (its, key), stamp in attempt.read_write_set.checks.items() if its is route}
     rows = await Bulk(attempt.dispatcher, route, deadline).read(list(checks), mode)
     for (key, stamp), row in zip(checks.items(), rows, strict=True):
         if stamp != (row.stamp if isinstance(row, Stored) else 0):

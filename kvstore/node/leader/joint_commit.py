@@ -1,64 +1,159 @@
-"""A transaction over several partitions that one group carries: a single log entry validates and writes all of it."""
+"""Transactions in the partitions that one group carries: a single log entry validates and writes all of each.
 
-from collections.abc import Callable, Iterator
+A request has one transaction (`Commit`), which waits if others have locked its keys, or many (`CommitBatch`). These
+never wait, because each would delay the results of all. One that has to wait, or that cannot be admitted, gets no
+result, and its client sends it again alone. The log has the same shares in both cases.
+"""
 
-from msgspec.msgpack import encode
+from collections.abc import Callable, Iterator, Mapping
+from itertools import chain
+from typing import Self
 
-from kvstore.core.commands import Result, Status
+from kvstore.core.commands import Result, Status, encode
 from kvstore.core.errors import KvError, TransactionConflict
-from kvstore.core.ids import Index
-from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.transaction_messages import Shares
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
+from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import KEY_IS_LOCKED
 from kvstore.node.requests import Acks, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.txn.locks import TransactionId
 
-_WRITTEN, _ABORTED = Status.WRITTEN.value, Status.ABORTED.value
+Partitions = Mapping[GroupId, LeaderPartition]
+_WRITTEN, _ABORTED, _MAJORITY = Status.WRITTEN.value, Status.ABORTED.value, Acks.MAJORITY
 
 
 class JointCommit:
-    """The commit, until its request is answered. The first partition is the one that the client sent it to."""
+    """The transactions of one request, until it is answered. `host` is the partition that the client sent it to."""
 
-    def __init__(self, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest, bytes]]) -> None:
-        self.handle = handle
+    def __init__(
+        self, handle: int, host: LeaderPartition, partitions: Partitions, admitted: list[Shares], *, may_wait: bool
+    ) -> None:
+        """`admitted` has the transactions in the order of the request; those without shares get no result."""
+        self.handle, self._host, self._by_number = handle, host, partitions
+        self._transactions, self._may_wait = admitted, may_wait
+        self.partitions = [partitions[number] for number in dict.fromkeys(chain.from_iterable(admitted))]
         self.writes = [
-            QueuedWrite(partition, 0 if place else handle, data, share, len(share), Acks.MAJORITY, self)
-            for place, (partition, share, data) in enumerate(shares)
+            QueuedWrite(partitions[number], 0 if place else handle, encode(share), share, len(share), _MAJORITY, self)
+            for shares in admitted
+            for place, (number, share) in enumerate(shares.items())
         ]
-        """One for each partition. The first has the handle."""
+        """One for each share. The first of each transaction has the handle."""
+        self.size_bytes = sum([len(write.data) for write in self.writes])
         self._answers: list[Answer | None] = []
 
-    @property
-    def size_bytes(self) -> int:
-        return sum(len(write.data) for write in self.writes)
+    @classmethod
+    def of_one(cls, out: StepOutput, handle: int, shares: Shares, partitions: Partitions) -> Self:
+        """Admit a checked transaction. If it is refused, it loses its locks. Raises the errors of `_admit`."""
+        try:
+            _admit(out, shares, partitions)
+        except KvError:
+            for number, share in shares.items():
+                partitions[number].release(out, TransactionId(share.client, share.sequence))
+            raise
+        return cls(handle, partitions[next(iter(shares))], partitions, [shares], may_wait=True)
+
+    @classmethod
+    def of_many(
+        cls, out: StepOutput, handle: int, host: LeaderPartition, transactions: list[Shares], partitions: Partitions
+    ) -> Self:
+        """Admit those of the checked transactions that have only these partitions and need not wait."""
+        unlocked: dict[GroupId, PartitionState] = {}
+        for number, each in partitions.items():
+            each.admission.is_transactional = True
+            state, may_have_locks = each.state, each.admission.locks.may_expire
+            if state is not None and not (may_have_locks or state.open.locks or each.carrier.is_single_replica):
+                unlocked[number] = state
+        admitted = [
+            shares if _is_usual(shares, unlocked) or _try_to_admit(out, shares, partitions) else {}
+            for shares in transactions
+        ]
+        return cls(handle, host, partitions, admitted, may_wait=False)
 
     def must_wait(self) -> bool:
         """Whether it has to wait until another transaction releases a key."""
-        return any(write.partition.must_wait(write.batch) for write in self.writes)
+        return self._may_wait and _must_wait(self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
-        """Handle the answer of the next partition. Return False after the last one if the commit must be repeated."""
+        """Handle the answer to the next share. Return False after the last one if the commit must be repeated."""
         self._answers.append(results[0] if isinstance(results, list) else None)
         if len(self._answers) < len(self.writes):
             return True
-        answers, self._answers = self._answers, []
-        shares = [write.batch for write in self.writes]
-        for place, (write, answer) in enumerate(zip(self.writes, answers, strict=True)):
-            if answer is None:
-                return False
-            assert isinstance(write.batch, PrepareRequest), "a commit has shares"
-            write.partition.on_validated(out, write.batch, [answer], is_counted=not place)
-        refused = [place for place, answer in enumerate(answers) if answer is not None and answer[0] != _WRITTEN]
-        # the partition that refused it names the key; the others only have that it was aborted
-        chosen = min(refused, key=lambda place: (answers[place] or (0,))[0] == _ABORTED, default=0)
-        answer, share = answers[chosen], shares[chosen]
-        assert answer is not None and isinstance(share, PrepareRequest), "all partitions have answered"
-        context = share.key_at(answer[1]) if answer[0] not in (_WRITTEN, _ABORTED) else b""
-        result = Result(answer[0], answer[1], 0 if answer[0] == _WRITTEN else answer[-1], context)
-        out.reply(self.handle, Written(encode([result]), self.writes[0].partition.receipt(index)))
+        if self._may_wait and None in self._answers:
+            self._answers = []
+            return False
+        self.reply(out, index)
         return True
+
+    def reply(self, out: StepOutput, index: Index) -> None:
+        """Answer the request with the results of the entry at this index; 0: no transaction was admitted."""
+        results, end = [], 0
+        for shares in self._transactions:
+            start, end = end, end + len(shares)
+            results.append(self._finish(out, shares, self._answers[start:end]))
+        receipt = (self.partitions[0] if self.partitions else self._host).receipt(index)
+        out.reply(self.handle, Written(encode(results), receipt))
+
+    def _finish(self, out: StepOutput, shares: Shares, answers: list[Answer | None]) -> Result | None:
+        """Release the locks of a transaction that was decided, and return its result."""
+        result, is_first = None, True
+        for (number, share), answer in zip(shares.items(), answers, strict=True):
+            if answer is None:
+                return None
+            self._by_number[number].admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
+            status = answer[0]
+            if status == _WRITTEN:
+                result = result or Result(status, answer[1])
+            elif result is None or result.status == _WRITTEN or result.status == _ABORTED != status:
+                # the partition that refused it names the key; the others only have that it was aborted
+                result = Result(status, answer[1], answer[-1], b"" if status == _ABORTED else share.key_at(answer[1]))
+            is_first = False
+        return result
+
+
+def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
+    """Check a transaction before it waits for its entry.
+
+    As with two-phase commit, it is refused if a running transaction has locked a key that it writes: that one may need
+    a lock of this one in another partition.
+
+    Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
+    """
+    for number, share in shares.items():
+        if partitions[number].admission.is_locked_by_others(share):
+            raise TransactionConflict(KEY_IS_LOCKED)
+        partitions[number].admit_transaction(out, share)
+
+
+def _is_usual(shares: Shares, unlocked: Mapping[GroupId, PartitionState]) -> bool:
+    """Whether a transaction is serializable and no retry, in partitions without locks: `_admit` has nothing to do."""
+    for number, share in shares.items():
+        if share.snapshot or number not in unlocked or not unlocked[number].is_new(share):
+            return False
+    return True
+
+
+def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bool:
+    """Admit a transaction of a batch, unless it would wait or get an error. Return whether it was admitted."""
+    if not shares.keys() <= partitions.keys() or _must_wait(shares, partitions):
+        return False
+    try:
+        for number, share in shares.items():
+            state = partitions[number].state
+            if state is None:
+                return False
+            if partitions[number].carrier.is_single_replica:
+                state.check_rows(share)
+        _admit(out, shares, partitions)
+    except KvError:
+        return False
+    return True
+
+
+def _must_wait(shares: Shares, partitions: Partitions) -> bool:
+    return any(partitions[number].must_wait(share) for number, share in shares.items())
 
 
 class JointCommitQueue:
@@ -70,24 +165,8 @@ class JointCommitQueue:
         self.blocked: list[JointCommit] = []
         """Those that wait until other transactions release their keys."""
 
-    def add(self, out: StepOutput, handle: int, shares: list[tuple[LeaderPartition, PrepareRequest, bytes]]) -> None:
-        """Queue a transaction for the next log entry. Its shares are checked and encoded.
-
-        As with two-phase commit, it is refused if a running transaction has locked a key that it writes: that one may
-        need a lock of this one in another partition. A refused transaction loses its locks.
-
-        Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
-        """
-        try:
-            for partition, share, _ in shares:
-                if partition.admission.is_locked_by_others(share):
-                    raise TransactionConflict(KEY_IS_LOCKED)
-                partition.admit_transaction(out, share)
-        except KvError:
-            for partition, share, _ in shares:
-                partition.release(out, TransactionId(share.client, share.sequence))
-            raise
-        joint = JointCommit(handle, shares)
+    def add(self, joint: JointCommit) -> None:
+        """Queue a commit for the next log entry, or until others release its keys."""
         (self.blocked if joint.must_wait() else self.ready).append(joint)
 
     def take_entries(self, out: StepOutput, bytes_max: int) -> Iterator[list[QueuedWrite]]:
@@ -96,8 +175,7 @@ class JointCommitQueue:
         writes: list[QueuedWrite] = []
         size = 0
         for joint in collected:
-            partitions = (write.partition for write in joint.writes)
-            if not all(each.carrier.changes.accepts_writes(each.group, each.state) for each in partitions):
+            if not all(each.carrier.changes.accepts_writes(each.group, each.state) for each in joint.partitions):
                 refuse(out, joint.writes[:1])
                 continue
             if writes and size + joint.size_bytes > bytes_max:
@@ -112,7 +190,7 @@ class JointCommitQueue:
         """Resume commits whose keys may have been released."""
         held, self.blocked = self.blocked, []
         for joint in held:
-            (self.blocked if joint.must_wait() else self.ready).append(joint)
+            self.add(joint)
 
     def drop_closed(self, is_open: Callable[[int], bool]) -> None:
         """Drop blocked commits whose clients have given up."""
@@ -124,7 +202,7 @@ class JointCommitQueue:
 
     def fail_commits_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the commits that concern a dropped partition."""
-        failed = [each for each in self.ready + self.blocked if any(w.partition is partition for w in each.writes)]
+        failed = [each for each in self.ready + self.blocked if partition in each.partitions]
         partition.fail(out, [joint.handle for joint in failed], error)
         self.ready = [joint for joint in self.ready if joint not in failed]
         self.blocked = [joint for joint in self.blocked if joint not in failed]

@@ -159,6 +159,9 @@ class PartitionRows:
 
     def read_at(self, key: bytes, as_of: int) -> Row | None:
         """Return what a read at that stamp would have returned. Raises HistoryGone or Corruption."""
+        row = self.read(key)
+        if row is not None and row[0] <= as_of and len(row) == 2:
+            return row  # the usual case: unchanged since then, and it does not expire
         newer = 0
         for happened, (stamp, value, expires) in self._versions_with_times(key):
             if happened <= as_of:

@@ -271,11 +271,9 @@ class LeaderPartition(LeaderPartitionReads):
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
         return self.carrier.proposals.is_writing(self, keys, until)
 
-    def on_validated(
-        self, out: StepOutput, share: PrepareRequest, answers: Answers, *, is_counted: bool = True
-    ) -> None:
-        """Handle that the log has validated a share of a transaction. One partition counts the transaction."""
-        self.admission.on_validated(share, answers, out.now.monotonic, is_counted=is_counted)
+    def on_validated(self, out: StepOutput, share: PrepareRequest, answers: Answers) -> None:
+        """Handle that the log has validated a share of a transaction."""
+        self.admission.on_validated(share, answers, out.now.monotonic)
 
     # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -5,8 +5,9 @@ import pytest
 
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, Condition, Kind, Status, batch_of, decode_results, encode
+from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
-from kvstore.core.transaction_messages import Decision, LockRequest, PrepareRequest
+from kvstore.core.transaction_messages import CommitBatch, Decision, LockRequest, PrepareRequest, decode_commit_results
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader.memtable import ROW_OVERHEAD_BYTES
@@ -302,3 +303,57 @@ def test_a_retry_with_acks_leader_waits_for_the_spanning_write_before_it(cluster
     cluster.settle()
     first, retry = (decode_results(cluster.answers[handle].results) for handle in (9_000, 9_001))
     assert retry == [first[place]]
+
+
+def commit_batch(cluster, *transactions, acks=0):
+    return cluster.answer(
+        cluster.leader, WriteRequest(cluster.group_of(KEYS[0]), encode(CommitBatch(transactions)), acks)
+    )
+
+
+def shares_for(cluster, sequence, *keys, snapshot=0, **fields):
+    return {
+        cluster.group_of(key): PrepareRequest(
+            77, 0, sequence, snapshot, [], [], [Command(0, Kind.PUT, key, b"tx")], **fields
+        )
+        for key in keys
+    }
+
+
+def test_a_batch_of_commits_leaves_those_undecided_that_cannot_be_logged_at_once(cluster):
+    prepare(cluster, KEYS[0])
+    cluster.run(50)
+    free = next(key for key in KEYS[1:] if key != cluster.other_key)
+    answer = commit_batch(
+        cluster,
+        shares_for(cluster, 1, cluster.other_key, KEYS[0]),
+        shares_for(cluster, 2, free),
+        shares_for(cluster, 3, cluster.other_key, snapshot=STAMP_MAX),
+        {12_345: PrepareRequest(77, 0, 4, 0, [], [], [])},
+    )
+    assert [each and each.status for each in decode_commit_results(answer.results)] == [
+        None,
+        Status.WRITTEN,
+        None,
+        None,
+    ]
+    assert decode_commit_results(commit_batch(cluster, shares_for(cluster, 5, KEYS[0])).results) == [None]
+    assert [key for key, value in zip(KEYS, each_value(cluster, cluster.leader), strict=True) if value] == [free]
+
+
+def test_an_invalid_batch_of_commits_is_refused_whole(cluster):
+    good, (one, other) = shares_for(cluster, 1, KEYS[0]), (KEYS[0], cluster.other_key)
+    for code, bad in [
+        ("InvalidRequest", {}),
+        ("InvalidRequest", shares_for(cluster, -1, one)),
+        ("InvalidRequest", shares_for(cluster, 2, one) | shares_for(cluster, 3, other)),
+        ("InvalidRequest", shares_for(cluster, 2, one, anchor=9)),
+        ("InvalidRequest", shares_for(cluster, 2, one, participants=[9])),
+        ("InvalidRequest", shares_for(cluster, 2, one, prepared_at=9)),
+        ("EmptyKey", shares_for(cluster, 2, b"")),
+        ("WrongPartition", {cluster.group_of(other): good[cluster.group_of(one)]}),
+    ]:
+        assert commit_batch(cluster, good, bad).code == code, bad
+    assert commit_batch(cluster).code == "InvalidRequest"
+    assert_refused(commit_batch(cluster, good, acks=Acks.ALL))
+    assert not any(values(read_all(cluster)))

@@ -1,0 +1,166 @@
+"""Commits that share one call, with the real client on simulated nodes."""
+
+import asyncio
+
+import pytest
+
+from kvstore.client.rpc.connection import NodeConnection
+from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.routing import Route
+from kvstore.client.transactions.requests import Commits
+from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, TransactionConflict, WrongType
+from kvstore.node.open_requests import OpenRequests
+from kvstore.node.requests import Failure
+from kvstore.testing import SimCluster
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.client_messages import encode_failure
+
+PAIRS = [(b"from:%d" % i, b"to:%d" % i) for i in range(20)]
+
+
+@pytest.fixture
+def commits(monkeypatch):
+    """The calls with commits that were sent: the size of a batch, or "alone"."""
+    sent, add = [], NodeConnection._add
+
+    def record(self, request, batch, now):
+        if (added := add(self, request, batch, now)) and type(batch).__module__ == Commits.__module__:
+            sent.append(len(batch.futures) if isinstance(batch, Commits) else "alone")
+        return added
+
+    monkeypatch.setattr(NodeConnection, "_add", record)
+    return sent
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(seed=1) as cluster:
+        cluster.db = cluster.async_client()
+        yield cluster
+        limit = cluster.db._dispatcher.in_flight_limit
+        assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
+
+
+async def begin_all(db, **options):
+    """Return a transaction for each pair. It has read and written the first key, and counts in the second."""
+    transactions = [db.transaction(**options) for _ in PAIRS]
+    for tx, (source, target) in zip(transactions, PAIRS, strict=True):
+        await tx.put(source, await tx.get(source, b"") + b"x")
+        await tx.counter(target).add()
+    return transactions
+
+
+async def commit_all(transactions):
+    return await asyncio.gather(*(tx.commit() for tx in transactions), return_exceptions=True)
+
+
+async def times_written(db):
+    counts = [await db.counter(target).value() for _, target in PAIRS]
+    assert counts == [(await db.get(source, b"")).count(b"x") for source, _ in PAIRS]
+    return counts
+
+
+@pytest.mark.parametrize("level", ["serializable", "snapshot"])
+def test_each_commit_of_a_batch_has_its_own_result(cluster, commits, level):
+    async def work(db):
+        transactions = await begin_all(db, level=level)
+        await db.put(PAIRS[3][0], b"changed")
+        await db.put(PAIRS[5][1], b"no counter")
+        ends = await commit_all(transactions)
+        failed = {place: (type(end), end.key) for place, end in enumerate(ends) if end}
+        assert failed == {3: (TransactionConflict, PAIRS[3][0]), 5: (WrongType, PAIRS[5][1])}
+        await db.delete(PAIRS[5][1])
+        expected = [place not in failed for place in range(len(PAIRS))]
+        assert await times_written(db) == expected
+        assert [(await db.outcome(tx.operation)).version is not None for tx in transactions] == expected
+
+    cluster.run(work(cluster.db))
+    assert commits == [len(PAIRS)]
+
+
+def test_the_later_of_two_conflicting_commits_in_a_batch_fails(cluster, commits):
+    async def work(db):
+        ends = await commit_all(await begin_all(db) + await begin_all(db))
+        assert list(map(type, ends)) == [type(None)] * len(PAIRS) + [TransactionConflict] * len(PAIRS)
+        assert await times_written(db) == [1] * len(PAIRS)
+
+    cluster.run(work(cluster.db))
+    assert commits == [2 * len(PAIRS)]
+
+
+def test_a_locked_key_affects_only_its_commit(cluster, commits):
+    async def work(db):
+        transactions = await begin_all(db)
+        async with db.transaction(strategy="pessimistic") as holder:
+            await holder.get_for_update(PAIRS[0][0])
+            commits.clear()
+            refused, *others = await commit_all(transactions)
+            assert commits == [len(PAIRS), "alone"]
+        assert isinstance(refused, TransactionConflict) and not any(others)
+        assert await times_written(db) == [0] + [1] * len(others)
+
+    cluster.run(work(cluster.db))
+
+
+def test_commits_with_a_partition_that_has_moved_are_sent_alone(cluster, commits, monkeypatch):
+    async def work(db):
+        transactions, moved = await begin_all(db), await db.where(PAIRS[0][1])
+        monkeypatch.setattr(Route, "find_shared_groups", lambda *_: None)  # as if the new ring were late
+        await db.hand_over(moved.group, moved.replicas[1].id)
+        await asyncio.sleep(1)
+        assert not any(await commit_all(transactions))
+        assert await times_written(db) == [1] * len(PAIRS)
+
+    cluster.run(work(cluster.db))
+    assert commits[0] == len(PAIRS) and set(commits[1:]) == {"alone"}
+
+
+@pytest.mark.parametrize("is_disk_full", [False, True])
+def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, monkeypatch, is_disk_full):
+    on_response, failure = RequestDispatcher.on_response, encode_failure(Failure.of(OutcomeUnknown("lost")))
+
+    def lose_responses(self, batch, reply):
+        if isinstance(batch, Commits):
+            reply = pb.Reply(failure=failure)
+            if is_disk_full:
+                monkeypatch.setattr(OpenRequests, "check_write", refuse)
+        on_response(self, batch, reply)
+
+    def refuse(self, request, place):
+        raise StorageFull()
+
+    async def work(db):
+        for end in await commit_all(await begin_all(db)):
+            if is_disk_full:
+                assert isinstance(end, KvError) and not end.definite, "the first attempt has written it"
+                assert (await db.outcome(end)).version is not None
+            else:
+                assert end is None
+        assert await times_written(db) == [1] * len(PAIRS)
+
+    monkeypatch.setattr(RequestDispatcher, "on_response", lose_responses)
+    cluster.run(work(cluster.db))
+
+
+def test_a_commit_that_is_cancelled_before_it_is_sent_leaves_its_batch(cluster, commits):
+    async def work(db):
+        tasks = [asyncio.create_task(tx.commit()) for tx in await begin_all(db)]
+        await asyncio.sleep(0)
+        tasks[2].cancel()
+        await asyncio.wait(tasks)
+        assert await times_written(db) == [place != 2 for place in range(len(PAIRS))]
+
+    cluster.run(work(cluster.db))
+    assert commits == [len(PAIRS) - 1]
+
+
+def test_commits_that_wait_for_all_replicas_or_use_two_keyspaces_are_sent_alone(cluster, commits):
+    async def work(db):
+        await db.create_keyspace("safe", acks="all")
+        assert not any(await commit_all(await begin_all(db.keyspace("safe"))))
+        async with db.transaction() as tx:
+            await tx.put("a", b"1")
+            await tx.keyspace("safe").put("a", b"2")
+
+    cluster.run(work(cluster.db))
+    assert commits == ["alone"] * (len(PAIRS) + 1)
