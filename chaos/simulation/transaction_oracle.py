@@ -39,6 +39,8 @@ def apply_together(shares: list[tuple["GroupOracle", int, PrepareRequest, int]])
         return
     if any(partition.transactions.is_blocked(share) for partition, _, share, _ in shares):
         return
+    for partition, _, _, stamp in shares:
+        partition.time = wall_of(Stamp(stamp))  # values may have expired since the previous entry
     faults = [partition.transactions.find_conflict(share) for partition, _, share, _ in shares]
     for (partition, index, share, stamp), fault in zip(shares, faults, strict=True):
         if all(each is None for each in faults):
@@ -112,7 +114,6 @@ class TransactionOracle:
 
     def write_share(self, index: int, share: PrepareRequest, stamp: int, committed: int) -> None:
         """Write an accepted share."""
-        self.group.time = wall_of(Stamp(stamp))
         for place, command in enumerate(share.commands):
             if self._writes(command.kind, command.key):
                 self.group.put(index, command, stamp + place, committed)
