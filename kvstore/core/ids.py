@@ -43,6 +43,9 @@ CLIENT_ID_MAX = (1 << 64) - 2
 _HEX = "(0|[1-9a-f][0-9a-f]*)"
 _OPERATION_ID = re.compile(f"{_HEX}-{_HEX}")
 
+NEVER = Millis(1 << 62)
+"""A time after all others."""
+
 
 class Instant(NamedTuple):
     """The clock readings at the start of a step: the monotonic one for durations and leases, the wall clock for

@@ -183,41 +183,23 @@ class ClusterFormation(msgspec.Struct, frozen=True):
     members: dict[str, int]
 
 
-class Effects:
+class Effects(msgspec.Struct, eq=False):
     """Everything that one step requests, carried out by `environment.py` in a fixed order."""
 
-    __slots__ = (
-        "batch",
-        "failure",
-        "founding",
-        "level",
-        "replies",
-        "ring_changed",
-        "rollback_proof",
-        "rows",
-        "rows_ticket",
-        "send",
-        "ticket",
-        "wake_at",
-    )
-
-    def __init__(self) -> None:
-        self.founding: ClusterFormation | None = None
-        self.level = FIRST_LEVEL
-        """The manifest must have this format level, or a later one, before any other effect is carried out."""
-        self.send: dict[NodeId, list[Addressed]] = {}
-        self.batch: Batch | None = None
-        self.ticket = 0
-        self.rows: Batch | None = None
-        self.rows_ticket = 0
-        self.replies: list[tuple[int, Answer]] = []
-        self.wake_at: Millis | None = None
-        self.ring_changed = False
-        self.failure: str | None = None
-        """Why the node cannot continue: its own data is damaged, and peers cannot repair it. The process ends with
-        this text.
-        """
-        self.rollback_proof: str | None = None
-        """Proof by a peer that this node's disk is older than it was. No other effect of this step may be carried
-        out.
-        """
+    founding: ClusterFormation | None = None
+    level: int = FIRST_LEVEL
+    """The manifest must have this format level, or a later one, before any other effect is carried out."""
+    send: dict[NodeId, list[Addressed]] = {}
+    batch: Batch | None = None
+    ticket: int = 0
+    rows: Batch | None = None
+    rows_ticket: int = 0
+    replies: list[tuple[int, Answer]] = []
+    wake_at: Millis | None = None
+    ring_changed: bool = False
+    failure: str | None = None
+    """Why the node cannot continue: its own data is damaged, and peers cannot repair it. The process ends with this
+    text.
+    """
+    rollback_proof: str | None = None
+    """Proof by a peer that this node's disk is older than it was. No other effect of this step may be carried out."""

@@ -8,7 +8,7 @@ from kvstore.core.errors import (
     KvError,
 )
 from kvstore.core.hybrid_clock import HybridClock
-from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.transaction_messages import check_client_batch
@@ -66,15 +66,12 @@ from kvstore.placement.ring import Ring
 from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import Batch, Engine
 
-NEVER = Millis(1 << 62)
 POSITION_REPORT_DELAY_MS = 10
 """Milliseconds from a disk write until peers get the new disk position (`storage/rollback.py`).
 
 While frames leave anyway, it goes with them after half that time, and the other peers get it with the next heartbeat:
 frames of its own took a tenth of a busy node's time.
 """
-BUSY_BATCHES_MIN = 1
-"""While this many batches are being written to disk, client writes are collected for the next one."""
 
 
 class Node:
@@ -106,6 +103,8 @@ class Node:
         )
         self._lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
+        self._is_coordinating = False
+        """Whether they had work in the latest step."""
         self.hand_over_coordinator = HandOverCoordinator(self.liveness)
         self._hand_over_member = HandOverMember(self, self._report)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
@@ -120,10 +119,12 @@ class Node:
         self.feeds = Feeds(self.me, self.liveness)
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites()
-        self._position_report_at: Millis | None = None
+        self._position_report_at = NEVER
         """When peers get the new disk position, unless a heartbeat is sent first."""
         self._alarms: list[tuple[Millis, GroupId]] = []
         self._alarm_of: dict[GroupId, Millis] = {}
+        self._timers_at = Millis(0)
+        """When the first alarm, the next heartbeat or the position report is due."""
         self._initial_batch = Batch()
         self.history = self.liveness.history = DiskHistory(engine, identity.incarnation, identity.boot)
         self._peer_disks = PeerDisks(engine, self.liveness.peers)
@@ -136,52 +137,64 @@ class Node:
     # ── the step ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def step(self, now: Instant, events: list[Event]) -> Effects:
-        """Handle all events since the last step, in order. The effects have one batch, and one frame for each peer."""
+        """Handle all events since the last step, in order. The effects have one batch, and one frame for each peer.
+
+        Most steps have one small event, so a component is called only if it has something to do.
+        """
         out = StepOutput(now)
         if self._initial_batch.operations:
             out.batch, self._initial_batch = self._initial_batch, Batch()
         try:
             for event in events:
-                self._on_event(out, event)
-            heartbeats = self._on_time(out)
+                if type(event) is FrameArrived:
+                    self._on_frame(out, event)
+                elif type(event) is ClientRequest:
+                    self._on_client_request(out, event)
+                elif type(event) is Persisted:
+                    self._on_persisted(out, event.ticket)
+                else:
+                    self._on_rare_event(out, event)
+            heartbeats = now.monotonic >= self._timers_at and self._on_time(out)
             if self.identity.founded:
-                if heartbeats:
-                    self.level_raise.on_heartbeat(out)
-                    if self.hand_over_coordinator.on_heartbeat(out, self.groups.metadata_group):
-                        self.groups.touch(METADATA_GROUP)
-                    self.transaction_coordinators.on_heartbeat(
-                        out, self.groups.on_heartbeat(out, self.open_requests.is_open)
-                    )
-                if self.groups.hand_over is not None:
-                    self._hand_over_member.step(out, self.groups.hand_over, repeat=heartbeats)
-                if not self.transaction_coordinators.is_idle:
-                    self._complete_internal_requests(out)
-                self.groups.finish(out, disk_is_busy=len(self._pending_writes) >= BUSY_BATCHES_MIN)
-                self._lifecycle.finish(out)
-                self.feeds.finish(out, self.groups)
-                self.scrubber.step(out, self.groups)
-                self.flush_scheduler.step(out, self.groups)
-                if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
-                    self._lifecycle.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
-                    self.open_requests.needs_space = False
-                    self.clock_rejections.report_lost(out, self.groups)
-                    self.ledger.sweep(out)
-                    self.feeds.on_heartbeat(out, self.groups.partition)
-                if out.lost:
-                    self.ledger.record(out)
+                self._finish(out, heartbeats)
         except Corruption as error:
             out.effects.failure = f"the node's own records are damaged: {error}"
-        self._set_alarms()
         return self._build_effects(out)
 
-    def _on_event(self, out: StepOutput, event: Event) -> None:
+    def _finish(self, out: StepOutput, heartbeats: bool) -> None:
+        """Propose what the events have collected, and do the background work that is due."""
+        groups = self.groups
+        if heartbeats:
+            self.level_raise.on_heartbeat(out)
+            if self.hand_over_coordinator.on_heartbeat(out, groups.metadata_group):
+                groups.touch(METADATA_GROUP)
+            self.transaction_coordinators.on_heartbeat(out, groups.on_heartbeat(out, self.open_requests.is_open))
+        if groups.hand_over is not None:
+            self._hand_over_member.step(out, groups.hand_over, repeat=heartbeats)
+        self._is_coordinating = not self.transaction_coordinators.is_idle
+        if self._is_coordinating:
+            self._complete_internal_requests(out)
+        groups.gathering.finish(out, groups.touched, disk_is_busy=bool(self._pending_writes.batches))
+        if METADATA_GROUP in groups.touched:
+            self._lifecycle.finish(out)
+        if self.feeds.polls:
+            self.feeds.finish(out, groups)
+        if out.now.monotonic >= self.scrubber.wake_at:
+            self.scrubber.step(out, groups)
+        self.flush_scheduler.step(out, groups)
+        if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
+            self._lifecycle.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
+            self.open_requests.needs_space = False
+            self.clock_rejections.report_lost(out, groups)
+            self.ledger.sweep(out)
+            self.feeds.on_heartbeat(out, groups.partition)
+        if out.lost:
+            self.ledger.record(out)
+
+    def _on_rare_event(self, out: StepOutput, event: Event) -> None:
         match event:
-            case FrameArrived():
-                self._on_frame(out, event)
-            case ClientRequest():
-                self._on_client_request(out, event)
-            case Persisted():
-                self._on_persisted(out, event.ticket)
+            case TimePassed():
+                pass
             case RowsWritten(ticket=number):
                 self._on_rows_written(out, number)
             case LinkLost(peer=peer, incarnation=incarnation):
@@ -205,15 +218,13 @@ class Node:
                 usage = self.usage.take(event)
                 if self.config.raft.auto_spread and self.groups.metadata.level >= GROUPS_LEVEL:
                     self._report(out, UsageReport(self.me, usage))
-            case TimePassed():
-                pass
 
     def _build_effects(self, out: StepOutput) -> Effects:
         effects = out.effects
         if out.damaged:
             found = dict.fromkeys(f"group {group}: {damage}" for group, damage in out.damaged)
             self.damage += [damage for damage in found if damage not in self.damage]
-        if self.epoch_waiters:
+        if self.epoch_waiters.waiting:
             self.epoch_waiters.answer_ready(out, self.groups.metadata.epoch)
         if effects.replies or out.refusals:
             self._answer(out)
@@ -221,31 +232,37 @@ class Node:
             self.open_requests.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
             self._peer_disks.save(out.batch, out.now.monotonic, at_once=self.open_requests.stopping)
             self.history.advance(out.batch)
-        self._pending_writes.open(out)
-        if effects.send and self._position_report_at is not None:
-            self._add_position_reports(out, self._position_report_at)
-        effects.wake_at = self._wake_at(out.now.monotonic)
+            self._pending_writes.open(out)
+        elif out.messages_after_fsync or out.pending_rows is not None:
+            self._pending_writes.open(out)
+        now = out.now.monotonic
+        if effects.send and self._position_report_at - now <= POSITION_REPORT_DELAY_MS // 2:
+            self._add_position_reports(out)
+        self._set_alarms()
+        wake_at = min(
+            self._timers_at, self.flush_scheduler.wake_at, self.groups.gathering.wake_at, self.scrubber.wake_at
+        )
+        if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
+            wake_at = min(wake_at, retry_at)
+        effects.wake_at = wake_at if wake_at > now else now
         return effects
 
-    def _add_position_reports(self, out: StepOutput, due: Millis) -> None:
-        now = out.now.monotonic
-        if due - now <= POSITION_REPORT_DELAY_MS // 2:
-            self._position_report_at = Millis(now + POSITION_REPORT_DELAY_MS)
-            for peer in self.liveness.peers:
-                if peer in out.effects.send:
-                    out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now, extra=True))
+    def _add_position_reports(self, out: StepOutput) -> None:
+        self._position_report_at = Millis(out.now.monotonic + POSITION_REPORT_DELAY_MS)
+        for peer in self.liveness.peers:
+            if peer in out.effects.send:
+                out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now, extra=True))
 
     def _on_persisted(self, out: StepOutput, number: int) -> None:
         self.history.on_persisted(number)
-        if self._position_report_at is None and self.liveness.peers:
+        if self._position_report_at == NEVER and self.liveness.peers:
             self._position_report_at = Millis(out.now.monotonic + POSITION_REPORT_DELAY_MS)
-        done = self._pending_writes.on_persisted(number, out.effects.send)
-        out.effects.replies += done.replies
-        for group in done.snapshot_groups:
+        log_ends, snapshot_groups = self._pending_writes.on_persisted(number, out.effects)
+        for group in snapshot_groups:
             host = self.groups.touch(group)
             if isinstance(host, RaftGroup):
                 host.on_snapshot_stored(out)
-        for group, end in done.log_ends.items():
+        for group, end in log_ends.items():
             receiver = self.groups.touch(group) or self.groups.touch_hint_store(group)
             if receiver is not None:
                 receiver.on_persisted(out, end)
@@ -374,8 +391,8 @@ class Node:
         for peer in silent:
             self.groups.on_peer_down(out, peer)
             self.forwards.fail_requests_to(out, peer)
-        if self._position_report_at is not None and self._position_report_at <= now:
-            self._position_report_at = None
+        if self._position_report_at <= now:
+            self._position_report_at = NEVER
             if not due:
                 for peer in self.liveness.peers:
                     out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now, extra=True))
@@ -420,26 +437,16 @@ class Node:
         self.flush_scheduler.on_capacity(waiting_bytes, free_bytes)
 
     def _set_alarms(self) -> None:
-        for host in self.groups.pop_touched():
-            when, group = host.wake_at, host.group
-            if when is not None and when < self._alarm_of.get(group, NEVER):
-                self._alarm_of[group] = when
-                heappush(self._alarms, (when, group))
-
-    def _wake_at(self, now: Millis) -> Millis:
-        wake_at = self.liveness.next_heartbeat_at
-        if self._alarms and self._alarms[0][0] < wake_at:
-            wake_at = self._alarms[0][0]
-        for when in (
-            self.flush_scheduler.wake_at(now),
-            self.groups.gathering.propose_at(now),
-            self.scrubber.wake_at,
-            self.transaction_coordinators.wake_at(now),
-            self._position_report_at,
-        ):
-            if when is not None and when < wake_at:
-                wake_at = when
-        return wake_at if wake_at > now else now
+        """Record when the replicas with events in this step have to run next."""
+        groups, alarms = self.groups, self._alarms
+        groups.stepped, groups.touched = groups.touched.values(), {}
+        for host in groups.stepped:
+            when = host.wake_at
+            if when is not None and when < self._alarm_of.get(host.group, NEVER):
+                self._alarm_of[host.group] = when
+                heappush(alarms, (when, host.group))
+        first = alarms[0][0] if alarms else NEVER
+        self._timers_at = min(first, self.liveness.next_heartbeat_at, self._position_report_at)
 
     # ── clients ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -496,7 +503,7 @@ class Node:
     @property
     def batches_open(self) -> int:
         """Number of batches that are being written to disk."""
-        return len(self._pending_writes)
+        return len(self._pending_writes.batches)
 
     @property
     def leads_nothing(self) -> bool:

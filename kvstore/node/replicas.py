@@ -9,12 +9,12 @@ and share the frames, commits and wake-ups of three nodes. A single writer never
 """
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from random import Random
 
 from kvstore.core.errors import KvError, NotReady, UnknownKeyspace
 from kvstore.core.hybrid_clock import HybridClock
-from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import PeerMessage
@@ -31,7 +31,6 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replica_factory import (
     AnyPartition,
     CausalHost,
-    DataHost,
     Host,
     RaftHost,
     ReplicaFactory,
@@ -49,6 +48,8 @@ from kvstore.storage.group_metadata import (
     next_data_id,
 )
 
+AnyHost = Host | HintStoreHost
+
 GATHER_COMMANDS = 128
 GATHER_MS = 3
 """Longest delay: above the commits of a few disks one after the other, and far below the latency between cities."""
@@ -58,36 +59,37 @@ class WriteGathering:
     """The replicas with collected writes, and those whose entries are undecided."""
 
     def __init__(self) -> None:
-        self._gathering: dict[GroupId, DataHost] = {}
-        self._proposed: deque[DataHost] = deque()
+        self._gathering: dict[GroupId, AnyHost] = {}
+        self._proposed: deque[AnyHost] = deque()
         self._proposed_at = Millis(0)
         self.commands = 0
         """Commands that wait to become log entries."""
+        self.wake_at = NEVER
+        """When collected writes are proposed; NEVER if there are none, or if only the disk delays them."""
 
-    def begin_step(self, now: Millis, touched: dict[GroupId, Host | HintStoreHost], *, disk_is_busy: bool) -> bool:
-        """Return whether collected writes are proposed in this step. If so, their replicas are added to `touched`."""
-        while self._proposed and not self._proposed[0].has_proposed:
-            self._proposed.popleft()
-        if disk_is_busy or (self._proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS):
-            return False
-        self.commands = 0
-        if self._gathering:
-            touched.update(self._gathering)
-            self._gathering.clear()
-        return True
-
-    def finish(self, out: StepOutput, host: DataHost, *, may_propose: bool) -> None:
-        """Let a replica propose and answer."""
-        if host.finish(out, may_propose=may_propose):
-            self._proposed.append(host)
-            self._proposed_at = out.now.monotonic
-        if host.has_collected_writes:
-            self._gathering[host.group] = host
-
-    def propose_at(self, now: Millis) -> Millis | None:
-        """Return when collected writes are proposed; None if there are none, or if only the disk delays them."""
-        end = Millis(self._proposed_at + GATHER_MS)
-        return end if self._gathering and end > now else None
+    def finish(self, out: StepOutput, touched: dict[GroupId, AnyHost], *, disk_is_busy: bool) -> None:
+        """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
+        replicas are added to `touched`.
+        """
+        now, proposed, gathering = out.now.monotonic, self._proposed, self._gathering
+        while proposed and not proposed[0].has_proposed:
+            proposed.popleft()
+        may_propose = not disk_is_busy and not (
+            proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS
+        )
+        if may_propose:
+            self.commands = 0
+            if gathering:
+                touched.update(gathering)
+                gathering.clear()
+        for host in [*touched.values()]:
+            if host.finish(out, may_propose=may_propose):
+                proposed.append(host)
+                self._proposed_at = now
+            if host.has_collected_writes:
+                gathering[host.group] = host
+        is_delayed = gathering and self._proposed_at + GATHER_MS > now
+        self.wake_at = Millis(self._proposed_at + GATHER_MS) if is_delayed else NEVER
 
     def remove(self, host: Host) -> None:
         """Remove a replica that was closed."""
@@ -121,11 +123,11 @@ class Replicas:
         self._raft_groups: dict[GroupId, RaftHost] = {}
         self._leader_partitions: dict[GroupId, LeaderPartition] = {}
         """The partitions in leader mode, by the numbers that clients use. Those of shared groups come at first use."""
-        self._touched: dict[GroupId, Host | HintStoreHost] = {}
-        self.stepped: list[Host | HintStoreHost] = []
-        """Replicas with events in the latest step. Observers need to check only these."""
+        self.touched: dict[GroupId, AnyHost] = {}
+        """Replicas with events in this step."""
+        self.stepped: Collection[AnyHost] = ()
+        """Those of the latest step. Observers need to check only these."""
         self.gathering = WriteGathering()
-        self._dirtied: list[Host] = []
         self.ring: Ring | None = None
         self.hand_over: HandOver | None = None
         """The hand-over in the metadata, if this node has a replica of its partition."""
@@ -137,7 +139,7 @@ class Replicas:
     def add(self, host: Host, voters: tuple[NodeId, ...], where: Place | None = None) -> None:
         """Add a replica. `where` is its partition, if it has a single one."""
         host.voters = voters
-        self._hosts[host.group] = self._touched[host.group] = host
+        self._hosts[host.group] = self.touched[host.group] = host
         if not isinstance(host, CausalHost):
             self._raft_groups[host.group] = host
         if where is not None and isinstance(host, PartitionGroup):
@@ -149,7 +151,7 @@ class Replicas:
         assert isinstance(partition, AnyPartition), "group 0 and shared groups are never dropped"
         partition.fail_open_requests(out, error)
         self.gathering.remove(host)
-        self._touched.pop(host.group, None)
+        self.touched.pop(host.group, None)
         self._raft_groups.pop(host.group, None)
         del self._hosts[host.group]
 
@@ -162,7 +164,7 @@ class Replicas:
     def untouch(self, groups: Iterable[GroupId]) -> None:
         """Handle that the hint stores of these groups were removed."""
         for group in groups:
-            self._touched.pop(group, None)
+            self.touched.pop(group, None)
 
     # ── access ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -231,7 +233,7 @@ class Replicas:
             if not isinstance(host, PartitionGroup) or not host.raft.is_leader:
                 continue
             if host.on_heartbeat(out, is_open):
-                self._touched[host.group] = host
+                self.touched[host.group] = host
             for number in host.with_open_transactions():
                 partition = self.partition(number)
                 if isinstance(partition, LeaderPartition) and partition.carrier is host:
@@ -281,10 +283,10 @@ class Replicas:
         return place
 
     def touch(self, group: GroupId) -> Host | None:
-        """Return the replica of a group for changes: `finish` will complete the step for it."""
+        """Return the replica of a group for changes: the node will complete the step for it."""
         host = self._hosts.get(group)
         if host is not None:
-            self._touched[group] = host
+            self.touched[group] = host
         return host
 
     def touch_partition(self, partition: GroupId) -> Host | None:
@@ -299,16 +301,17 @@ class Replicas:
         """Return the hint store for a group's replicas, in the same way."""
         hint_store = self.hint_stores.get(group)
         if hint_store is not None:
-            self._touched[group] = hint_store
+            self.touched[group] = hint_store
         return hint_store
 
     def receive(self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage) -> None:
         """Pass a message to the replica of its group, or to a hint store for one of the group's replicas."""
-        host = self.touch(group)
+        host = self._hosts.get(group)
         if host is not None:
+            self.touched[group] = host
             host.receive(out, sender, message)  # type: ignore[arg-type]  # node-level ones are named so
             return
-        if group not in self._hosts and self.hint_stores.get(group) is None:
+        if self.hint_stores.get(group) is None:
             where = self.ring.place_of(group) if self.ring is not None else None
             self.hint_stores.on_first_message(out, group, sender, message, where)
         hint_store = self.touch_hint_store(group)
@@ -325,32 +328,7 @@ class Replicas:
             if isinstance(host, MultileaderPartition):
                 host.receive(out, peer, message)
 
-    def pop_dirtied(self) -> list[Host]:
-        """Return the replicas with events in this step that have applied changes which are not on disk."""
-        dirtied, self._dirtied = self._dirtied, []
-        return dirtied
-
-    @property
-    def touched(self) -> list[GroupId]:
-        """Groups with events in this step."""
-        return list(self._touched)
-
-    def pop_touched(self) -> list[Host | HintStoreHost]:
-        self.stepped, self._touched = list(self._touched.values()), {}
-        return self.stepped
-
     # ── all replicas ──────────────────────────────────────────────────────────────────────────────────────────────────
-
-    def finish(self, out: StepOutput, *, disk_is_busy: bool) -> None:
-        """Let every group with events in this step propose and answer."""
-        may_propose = self.gathering.begin_step(out.now.monotonic, self._touched, disk_is_busy=disk_is_busy)
-        for host in list(self._touched.values()):
-            if isinstance(host, DataHost):
-                self.gathering.finish(out, host, may_propose=may_propose)
-            elif isinstance(host, MetadataGroup):
-                host.finish(out)
-            if not isinstance(host, HintStoreHost) and host.dirty_since is not None:
-                self._dirtied.append(host)
 
     def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool = False) -> None:
         """Notify every group with a replica on this peer that it is up."""
@@ -362,19 +340,19 @@ class Replicas:
         for host in self._touch_those_of(peer):
             host.on_peer_down(out, peer)
 
-    def _touch_those_of(self, peer: NodeId) -> list[Host | HintStoreHost]:
-        found: dict[GroupId, Host | HintStoreHost] = {
+    def _touch_those_of(self, peer: NodeId) -> list[AnyHost]:
+        found: dict[GroupId, AnyHost] = {
             group: host
             for group, host in self._hosts.items()
             if peer in (host.related_nodes if isinstance(host, CausalHost) else host.voters)
         }
         found.update((host.group, host) for host in self.hint_stores if peer in host.hint_store.replicas)
-        self._touched.update(found)
+        self.touched.update(found)
         return list(found.values())
 
     def transfer_leaderships(self, out: StepOutput) -> None:
         """Transfer every leadership to another node."""
         for host in list(self.raft_groups()):
             if host.raft.is_leader and len(host.voters) > 1:
-                self._touched[host.group] = host
+                self.touched[host.group] = host
                 host.step_replica(out, TransferLeadership())

@@ -376,7 +376,7 @@ def _group_status(node: "Node", host: RaftGroup) -> GroupStatus:
 
 def _partition_statuses(host: SharedGroup, places: list[Place], status: GroupStatus) -> Iterator[GroupStatus]:
     """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
-    shared = host.shared_state
+    shared = host.state
     for keyspace, number, partition in places:
         state = shared.opened_state(partition.group) if shared is not None else None
         yield msgspec.structs.replace(

@@ -6,7 +6,9 @@ batches of all earlier steps.
 """
 
 from collections import deque
-from typing import NamedTuple
+from functools import partial
+
+import msgspec
 
 from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.ids import GroupId, Instant, NodeId
@@ -16,56 +18,36 @@ from kvstore.node.requests import Answer
 from kvstore.storage.engine import Batch
 
 
-class StepOutput:
+class StepOutput(msgspec.Struct, eq=False):
     """Collects effects and decides nothing. `Node.step` creates it, and returns its `Effects` in the end."""
 
-    __slots__ = (
-        "_rows",
-        "batch",
-        "damaged",
-        "effects",
-        "flushing",
-        "log_ends",
-        "lost",
-        "messages_after_fsync",
-        "now",
-        "refusals",
-        "replies_after_fsync",
-        "snapshot_groups",
-    )
-
-    def __init__(self, now: Instant) -> None:
-        self.now = now
-        self.effects = Effects()
-        # Admission control keeps clients from filling the disk; writes that peers wait for must always pass.
-        self.batch = Batch(urgent=True)
-        self.messages_after_fsync: dict[NodeId, list[Addressed]] = {}
-        self.log_ends: dict[GroupId, LogPosition] = {}
-        """The log position that each group gets as persisted when this step's batch is on disk."""
-        self.snapshot_groups: list[GroupId] = []
-        """Groups that change snapshots with this batch and are notified when it is on disk."""
-        self._rows: Batch | None = None
-        self.flushing: list[GroupId] = []
-        """Groups that have a flush slice among the rows and are notified when these are on disk."""
-        self.damaged: list[tuple[GroupId, str]] = []
-        """Groups that found a damaged row, and its description."""
-        self.lost: list[tuple[GroupId, DroppedValue]] = []
-        """Values that conflicts dropped, for the ledger."""
-        self.refusals: list[tuple[int, Answer]] = []
-        """Answers to requests that were not admitted."""
-        self.replies_after_fsync: list[tuple[int, Answer]] = []
+    now: Instant
+    batch: Batch = msgspec.field(default_factory=partial(Batch, urgent=True))
+    """Admission control keeps clients from filling the disk; writes that peers wait for must always pass."""
+    effects: Effects = msgspec.field(default_factory=Effects)
+    messages_after_fsync: dict[NodeId, list[Addressed]] = {}
+    log_ends: dict[GroupId, LogPosition] = {}
+    """The log position that each group gets as persisted when this step's batch is on disk."""
+    snapshot_groups: list[GroupId] = []
+    """Groups that change snapshots with this batch and are notified when it is on disk."""
+    pending_rows: Batch | None = None
+    """`rows`; None if they were not used."""
+    flushing: list[GroupId] = []
+    """Groups that have a flush slice among the rows and are notified when these are on disk."""
+    damaged: list[tuple[GroupId, str]] = []
+    """Groups that found a damaged row, and its description."""
+    lost: list[tuple[GroupId, DroppedValue]] = []
+    """Values that conflicts dropped, for the ledger."""
+    refusals: list[tuple[int, Answer]] = []
+    """Answers to requests that were not admitted."""
+    replies_after_fsync: list[tuple[int, Answer]] = []
 
     @property
     def rows(self) -> Batch:
         """Rows that are in the log already: applied values, and deletions of outdated rows."""
-        if self._rows is None:
-            self._rows = Batch(urgent=True)
-        return self._rows
-
-    @property
-    def pending_rows(self) -> Batch | None:
-        """The rows to write; None if there are none and no group waits for a notification."""
-        return self._rows if self._rows or self.flushing else None
+        if self.pending_rows is None:
+            self.pending_rows = Batch(urgent=True)
+        return self.pending_rows
 
     def write(self, rows: Batch, flushing: list[GroupId]) -> None:
         """Write these rows, then notify these groups."""
@@ -97,7 +79,7 @@ class StepOutput:
 Outboxes = dict[NodeId, list[Addressed]]
 
 
-class PendingBatch(NamedTuple):
+class PendingBatch(msgspec.Struct, frozen=True):
     """A batch that is being written to disk."""
 
     number: int
@@ -107,47 +89,34 @@ class PendingBatch(NamedTuple):
     replies: list[tuple[int, Answer]]
 
 
-class PendingRows(NamedTuple):
+class PendingRows(msgspec.Struct, frozen=True):
     """Rows that are being written to disk, and the groups that flush with them."""
 
     number: int
     flushing: list[GroupId]
 
 
-class CompletedWrites(NamedTuple):
-    """What is on disk now: the log of each group up to a position, and the snapshots of these groups. `replies` waited
-    for it.
-    """
-
-    log_ends: dict[GroupId, LogPosition]
-    snapshot_groups: list[GroupId]
-    replies: list[tuple[int, Answer]]
-
-
 class PendingWrites:
     """Pending writes in the order of their tickets. Batches and rows are numbered separately."""
 
     def __init__(self) -> None:
-        self._batches: deque[PendingBatch] = deque()
+        self.batches: deque[PendingBatch] = deque()
+        """Those that are being written."""
         self._batch_number = 0
         self._rows: deque[PendingRows] = deque()
         self._rows_number = 0
 
-    def __len__(self) -> int:
-        """Number of batches that are being written."""
-        return len(self._batches)
-
     def open(self, out: StepOutput) -> None:
         """Move the disk writes of a step into its effects, and keep the messages that depend on them."""
         effects, rows = out.effects, out.pending_rows
-        if rows is not None:
+        if rows is not None and (rows.operations or out.flushing):
             self._rows_number += 1
             effects.rows, effects.rows_ticket = rows, self._rows_number
             self._rows.append(PendingRows(self._rows_number, out.flushing))
         if out.batch.operations or out.snapshot_groups:
             self._batch_number += 1
             effects.batch, effects.ticket = out.batch, self._batch_number
-            self._batches.append(
+            self.batches.append(
                 PendingBatch(
                     self._batch_number,
                     out.log_ends,
@@ -157,18 +126,23 @@ class PendingWrites:
                 )
             )
         elif out.messages_after_fsync:
-            _add(self._batches[-1].messages if self._batches else effects.send, out.messages_after_fsync)
+            _add(self.batches[-1].messages if self.batches else effects.send, out.messages_after_fsync)
 
-    def on_persisted(self, number: int, send: Outboxes) -> CompletedWrites:
-        """Complete the batches up to this number, and add the messages that waited for them to `send`."""
-        done = CompletedWrites({}, [], [])
-        while self._batches and self._batches[0].number <= number:
-            ticket = self._batches.popleft()
-            _add(send, ticket.messages)
-            done.log_ends.update(ticket.log_ends)
-            done.snapshot_groups.extend(ticket.snapshot_groups)
-            done.replies.extend(ticket.replies)
-        return done
+    def on_persisted(self, number: int, effects: Effects) -> tuple[dict[GroupId, LogPosition], list[GroupId]]:
+        """Complete the batches up to this number, and add the messages and replies that waited for them to `effects`.
+
+        Return up to where the log of each group is on disk now, and the groups whose snapshots are.
+        """
+        log_ends: dict[GroupId, LogPosition] = {}
+        snapshot_groups: list[GroupId] = []
+        while self.batches and self.batches[0].number <= number:
+            done = self.batches.popleft()
+            if done.messages:
+                _add(effects.send, done.messages)
+            effects.replies += done.replies
+            log_ends |= done.log_ends
+            snapshot_groups += done.snapshot_groups
+        return log_ends, snapshot_groups
 
     def on_rows_written(self, number: int) -> list[GroupId]:
         """Complete the rows up to this number. Return the groups that flushed with them."""

@@ -12,7 +12,7 @@ from typing import Final, Protocol
 from kvstore.core.causality import Versions, decode, fully_expired_at
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import Millis
+from kvstore.core.ids import NEVER, Millis
 from kvstore.replication.page_reader import PageReader, readable_page
 
 
@@ -35,7 +35,6 @@ SCAN_RECORDS: Final = 200
 SCAN_INTERVAL_MS: Final = 50
 """Time between two steps of the scan."""
 SCAN_BYTES: Final = 1 << 20
-NEVER: Final = Millis(1 << 62)
 
 
 class Tombstones:

@@ -151,7 +151,7 @@ class Feeds:
         self._watched: dict[GroupId, WatchedPartition] = {}
         self._watched_by_log: dict[GroupId, set[GroupId]] = {}
         """Watched partitions by the group whose log has their changes."""
-        self._waiting: dict[int, WaitingPoll] = {}
+        self.polls: dict[int, WaitingPoll] = {}
         self._due: dict[int, set[int]] = {}
         """Requests by the second in which their wait ends. They are answered up to a second later."""
         self.changes_sent = 0
@@ -159,7 +159,7 @@ class Feeds:
 
     def __len__(self) -> int:
         """Number of waiting requests."""
-        return len(self._waiting)
+        return len(self.polls)
 
     def on_request(
         self, out: StepOutput, handle: int, request: FeedRequest, partition: AnyPartition, place: Place
@@ -186,13 +186,13 @@ class Feeds:
             out.reply(handle, found)
             return
         until = Millis(now + min(request.wait_ms, WAIT_MS_MAX))
-        self._waiting[handle] = WaitingPoll(request.group, key_filter, until)
+        self.polls[handle] = WaitingPoll(request.group, key_filter, until)
         self._due.setdefault(until // 1_000, set()).add(handle)
         watched.add(handle, key_filter)
 
     def finish(self, out: StepOutput, groups: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""
-        for log in groups.touched if self._waiting else ():
+        for log in list(groups.touched):
             for group in list(self._watched_by_log.get(log, ())):
                 watched = self._watched.get(group)
                 if watched is not None and watched.waiting:
@@ -226,10 +226,10 @@ class Feeds:
 
     def _end_wait(self, out: StepOutput, handle: int) -> None:
         """Answer a request whose wait is over, with changes if there are any by now."""
-        if handle in self._waiting:
-            watched = self._watched[self._waiting[handle].group]
+        if handle in self.polls:
+            watched = self._watched[self.polls[handle].group]
             self._send_changes(out, watched)
-        if handle in self._waiting:
+        if handle in self.polls:
             out.reply(handle, self._empty_answer(watched))
             self._remove_waiting(handle)
 
@@ -284,7 +284,7 @@ class Feeds:
     # ── waiting requests ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def _remove_waiting(self, handle: int) -> None:
-        parked = self._waiting.pop(handle)
+        parked = self.polls.pop(handle)
         self._watched[parked.group].remove(handle, parked.key_filter)
         due = self._due[parked.until // 1_000]
         due.discard(handle)

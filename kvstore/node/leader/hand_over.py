@@ -74,7 +74,7 @@ class HandOverMember:
         return seal if is_archived else None
 
     def _has_adopted(self, hand_over: HandOver, target: SharedGroup) -> bool:
-        state = target.shared_state
+        state = target.state
         if state is None or state.adopted < hand_over.number:
             return False
         if state.flushed_adopted < hand_over.number:

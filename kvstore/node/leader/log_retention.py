@@ -119,7 +119,7 @@ class SharedLogCompaction(LogCompaction):
 
     def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
         """Cut the log, as far as one step can archive the writes of quiet keyspaces. A full disk gets no archives."""
-        state, start = self._group.shared_state, self._raft.log_start.index
+        state, start = self._group.state, self._raft.log_start.index
         cut, self.cut_wanted = min(max(cut, self.cut_wanted), self._raft.commit, self._raft.persisted), Index(0)
         if state is None or cut <= start:
             return

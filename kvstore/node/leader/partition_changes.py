@@ -158,7 +158,7 @@ class SharedPartitionChanges(PartitionChanges):
 
     def _missing(self, out: StepOutput) -> list[PartitionChange]:
         """Return the changes that give the log the partitions of the metadata."""
-        state, hand_over = self._group.shared_state, self.metadata.hand_over
+        state, hand_over = self._group.state, self.metadata.hand_over
         assert state is not None, "the leader has applied its log"
         if self._unsettled is None:
             self._unsettled = self._carried(self.metadata.keyspaces) ^ self._rows.keys()

@@ -155,14 +155,27 @@ class PartitionGroup(RaftGroup):
         """At the end of a step: propose its writes (or keep collecting them), and answer or confirm its reads.
 
         Return whether writes were proposed.
-
-        A new leader proposes nothing before it has applied an entry of its own term: only then has it seen every stamp
-        in its log, and a stamp must never be used twice. It may also have to wait for its clock.
         """
         if not self.raft.is_leader:  # it has no requests either
             if self._alarm is not None:
                 self._set_alarm(None)
             return False
+        has_writes = may_propose and self.has_collected_writes
+        if not (
+            has_writes or self.changes.is_outdated or self.closed_timestamps.needs_entry or self._alarm is not None
+        ):
+            if self.reading:
+                self.reads.start(out)
+            if not self.closed_timestamps.needs_entry and (self._state is None or not self._state.is_expiring):
+                return False
+        return self._propose(out, may_propose=may_propose)
+
+    def _propose(self, out: StepOutput, *, may_propose: bool) -> bool:
+        """Propose changes, writes, and entries that only advance the time. Return whether writes were proposed.
+
+        A new leader proposes nothing before it has applied an entry of its own term: only then has it seen every stamp
+        in its log, and a stamp must never be used twice. It may also have to wait for its clock.
+        """
         wait_ms, is_catching_up = 0, self._is_catching_up
         if self._state is not None and not is_catching_up:
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)

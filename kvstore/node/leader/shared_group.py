@@ -31,6 +31,7 @@ class SharedGroup(PartitionGroup):
     """One replica of such a group."""
 
     carries_partitions = True
+    _state: SharedState | None
     changes: SharedPartitionChanges
     compaction: SharedLogCompaction
 
@@ -63,8 +64,8 @@ class SharedGroup(PartitionGroup):
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
-    def shared_state(self) -> SharedState | None:
-        return self._state if isinstance(self._state, SharedState) else None
+    def state(self) -> SharedState | None:
+        return self._state
 
     @property
     def waits_for_first_partition(self) -> bool:
@@ -72,17 +73,17 @@ class SharedGroup(PartitionGroup):
         return bool(self.size) and not self.rows and self.changes.metadata.hand_over is None
 
     def state_of(self, partition: GroupId) -> PartitionState | None:
-        state = self._state.partition(partition) if isinstance(self._state, SharedState) else None
+        state = None if self._state is None else self._state.partition(partition)
         return None if state is None or state.seal is not None else state
 
     def _may_have_transactions(self) -> list[GroupId]:
-        return [] if self.shared_state is None else self.shared_state.with_open_transactions()
+        return [] if self._state is None else self._state.with_open_transactions()
 
     def seals(self) -> dict[GroupId, Seal]:
-        return {} if self.shared_state is None else self.shared_state.seals()
+        return {} if self._state is None else self._state.seals()
 
     def flushed_seal(self, partition: GroupId) -> Seal | None:
-        return None if self.shared_state is None else self.shared_state.flushed_seal(partition)
+        return None if self._state is None else self._state.flushed_seal(partition)
 
     def has_row(self, partition: GroupId) -> bool:
         return partition in self.rows
@@ -99,7 +100,7 @@ class SharedGroup(PartitionGroup):
         return None if row is None or self._state is None else row.data or None
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
-        state = self.shared_state
+        state = self._state
         if state is not None and state.damage is not None:
             error, state.damage = state.damage, None
             self.on_damage(out, error)
@@ -117,7 +118,7 @@ class SharedGroup(PartitionGroup):
     # ── rows of partitions ───────────────────────────────────────────────────────────────────────────────────────
 
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
-        state = self.shared_state  # damage in a later entry drops it, but the earlier ones count
+        state = self._state  # damage in a later entry drops it, but the earlier ones count
         super()._on_committed(out, entries)
         if state is None or not state.changed_rows:
             return
@@ -135,7 +136,7 @@ class SharedGroup(PartitionGroup):
 
     def on_slice_done(self, out: StepOutput) -> None:
         super().on_slice_done(out)
-        for partition, row in (self.shared_state.pop_removable() if self.shared_state is not None else {}).items():
+        for partition, row in (self._state.pop_removable() if self._state is not None else {}).items():
             self._snapshots.delete_partition(out.batch, partition, row, self.archive)
             self.archive.drop_cached(partition)
 

@@ -31,7 +31,10 @@ The metadata of such a group has no data id, because its log is all that is on d
 
 
 class HintStoreHost(EventDrivenReplica):
-    """Connects one hint store with the node."""
+    """Connects one hint store with the node. It has no state to flush, and no clients."""
+
+    dirty_since = None
+    has_collected_writes = has_proposed = False
 
     def __init__(self, group: GroupId, group_metadata: GroupMetadata, store: HintStore, engine: Engine | None) -> None:
         """Replay the log, or begin empty without an engine: it may still show the log of an earlier store, whose
@@ -59,6 +62,9 @@ class HintStoreHost(EventDrivenReplica):
         for peer, message in effects.send_after_fsync:
             out.send_after_fsync(self.group, peer, message)
         self.wake_at = effects.wake_at
+
+    def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
+        return False
 
     def remove(self, batch: Batch) -> None:
         """Delete everything that belongs to it."""

@@ -138,6 +138,9 @@ class MetadataState:
                 return error
         return None
 
+    dirty_rows = 1
+    """Its flushes are never due because of their size."""
+
     @property
     def is_flushing(self) -> bool:
         return self._flushing_end is not None
@@ -363,19 +366,21 @@ class MetadataGroup(RaftGroup):
                 out.reply(handle, AdminResult(b"%d" % self._latest.epoch if isinstance(change, BeginHandOver) else b""))
         self._notify_if_changed(out)
 
-    def finish(self, out: StepOutput) -> None:
+    has_collected_writes = has_proposed = False
+    """Changes are proposed at once, and the writes of partitions do not wait for them."""
+
+    def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         """At the end of a step: an up-to-date leader forms the cluster and creates the default keyspace."""
-        state = self._state
-        if not self.raft.is_leader or state is None or state.applied != self.raft.last:
-            return
-        if state.applied.term != self.raft.term:
-            return
+        raft, state = self.raft, self._state
+        if not raft.is_leader or state is None or state.applied != raft.last or state.applied.term != raft.term:
+            return False
         if self._latest.epoch == 0:
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
             self._propose(out, 0, FormCluster(self._cluster, timeline, self._founders))
         elif self._latest.next_keyspace == 1 and self._has_settled_level:
             settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
             self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
+        return False
 
     def on_damage(self, out: StepOutput, error: Corruption) -> None:
         """Handle a damaged row. The whole state is in memory: it is written again."""
@@ -409,23 +414,19 @@ class EpochWaiters:
 
     def __init__(self, open_requests: OpenRequests) -> None:
         self._open_requests = open_requests
-        self._epochs: dict[int, int] = {}
-
-    def __bool__(self) -> bool:
-        """Whether requests are waiting."""
-        return bool(self._epochs)
+        self.waiting: dict[int, int] = {}
 
     def add(self, handle: int, epoch: int) -> None:
         """Add a request. It is answered at the end of the step if the node has that epoch already."""
-        self._epochs[handle] = epoch
+        self.waiting[handle] = epoch
 
     def answer_ready(self, out: StepOutput, known: int) -> None:
         """Answer the requests whose epoch has come, and drop those that were closed."""
-        for handle, epoch in list(self._epochs.items()):
+        for handle, epoch in list(self.waiting.items()):
             if epoch <= known:
                 out.reply(handle, AdminResult())
             if epoch <= known or not self._open_requests.is_open(handle):
-                del self._epochs[handle]
+                del self.waiting[handle]
 
 
 # ── recovery floor ────────────────────────────────────────────────────────────────────────────────────────────────────

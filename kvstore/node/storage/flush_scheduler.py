@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kvstore.core.ids import GroupId, Millis
+from kvstore.core.ids import NEVER, GroupId, Millis
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.replica_factory import DataHost, Host
@@ -104,15 +104,10 @@ class FlushScheduler:
         """Whether groups are flushed before they are due, because their rows are large for the disk or the memory."""
         self._excess_share = 0.0
         """The part of the waiting rows that takes more memory than should wait."""
-
-    def wake_at(self, now: Millis) -> Millis | None:
-        """Return when there is something to do next."""
-        if self._slice_groups:
-            return now
-        first = next(iter(self._waiting.values())) if self._waiting else None
-        if self._due and not self._being_written and self._pauses.pause_until > now:
-            return self._pauses.pause_until if first is None else min(first, self._pauses.pause_until)
-        return first
+        self.wake_at = NEVER
+        """When there is something to do next."""
+        self._is_active = False
+        """Whether a flush is due or running, or rows have to be freed. If not, steps before `wake_at` do nothing."""
 
     def may_wait_bytes(self, waiting_bytes: int, flushing_bytes: int) -> int:
         """Return how much more may be applied before writes are refused; negative if the limit is exceeded.
@@ -126,20 +121,36 @@ class FlushScheduler:
         excess_bytes = waiting_bytes - max(BACKLOG_BYTES_MIN, self._config.unflushed_bytes_max // 4)
         self._excess_share = excess_bytes / waiting_bytes if excess_bytes > 0 else 0.0
         self._is_short_of_space = excess_bytes > 0 or 4 * waiting_bytes > free_bytes
+        self._is_active |= self._is_short_of_space
 
     def flush_now(self, host: Host, *, is_urgent: bool = False) -> None:
         """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause."""
-        self._is_hurried = is_urgent
+        self._is_hurried, self._is_active = is_urgent, True
         if host.state is not None and host.state.needs_flush:
             self._waiting.pop(host.group, None)
             self._due[host.group] = None
 
     def step(self, out: StepOutput, groups: Replicas) -> None:
+        """Schedule the groups that have applied something in this step, and continue the flushes that are due."""
+        for group, host in groups.touched.items():
+            if host.dirty_since is not None:
+                self._unflushed.add(group)
+                is_large = _rows(host) >= self._config.flush_rows_max
+                if is_large or group not in self._waiting:
+                    self._schedule(host, is_large=is_large)
+        now = out.now.monotonic
+        if not self._is_active and now < self.wake_at:
+            return
+        self._advance(out, groups)
+        is_flushing = self._due or self._slice_groups or self._being_written or self._pauses.is_busy
+        self._is_active = bool(is_flushing or self._groups_to_free or self._is_short_of_space)
+        self.wake_at = now if self._slice_groups else next(iter(self._waiting.values()), NEVER)
+        if self._due and not self._being_written and now < self._pauses.pause_until < self.wake_at:
+            self.wake_at = self._pauses.pause_until
+
+    def _advance(self, out: StepOutput, groups: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
         is_hurried, self._is_hurried = self._is_hurried, False
-        for dirtied in groups.pop_dirtied():
-            self._unflushed.add(dirtied.group)
-            self._schedule(dirtied)
         if self._groups_to_free:
             self._free(groups)
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):
@@ -153,7 +164,7 @@ class FlushScheduler:
             return
         if not self._slice_groups:
             if not self._due and not self._pauses.is_busy:
-                return  # the usual case
+                return
             self._pauses.end_slice(out.now.monotonic)
             if not self._due:
                 self._pauses.on_idle()
@@ -233,6 +244,7 @@ class FlushScheduler:
         """Handle that a slice of this group is on disk."""
         self._being_written.discard(group)
         self._groups_to_free[group] = None
+        self._is_active = True
 
     def _free(self, groups: Replicas) -> None:
         """Free a few rows that have been flushed."""
@@ -244,13 +256,11 @@ class FlushScheduler:
         else:
             state.deferred_free.free(max(FREED_PER_STEP, len(state.deferred_free) // FREED_SHARE))
 
-    def _schedule(self, host: Host) -> None:
+    def _schedule(self, host: Host, *, is_large: bool) -> None:
         """Schedule the flush of a group that has applied something."""
-        is_large = _rows(host) >= self._config.flush_rows_max
-        if host.group in self._waiting and not is_large:
-            return  # the usual case
         if host.dirty_since is None or host.state is None or not host.state.needs_flush:
             return
+        self._is_active = True
         if is_large:
             self._waiting.pop(host.group, None)
             self._due[host.group] = None
@@ -275,4 +285,4 @@ class FlushScheduler:
 
 
 def _rows(host: Host) -> int:
-    return host.state.dirty_rows if isinstance(host, DataHost) and host.state is not None else 1
+    return 0 if (state := host.state) is None else state.dirty_rows

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Instant, Millis
+from kvstore.core.ids import NEVER, GroupId, Instant, Millis
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.replicas import Replicas
@@ -70,7 +70,8 @@ class Scrubber:
         self._interval_ms = config.scrub_interval_s * 1000
         self._bytes_per_ms = config.scrub_bytes_per_s / 1000
         self._engine = engine
-        self._due = Millis(now + self._interval_ms) if self._interval_ms else None
+        self.wake_at = Millis(now + self._interval_ms) if self._interval_ms else NEVER
+        """When to call `step`."""
         self._free_at = 0.0
         self._pass: _Pass | None = None
         self._waiting: list[int] = []
@@ -79,30 +80,22 @@ class Scrubber:
     def request_pass(self, handle: int) -> None:
         """Answer this request when a pass is complete."""
         self._waiting.append(handle)
+        if self._pass is None:
+            self.wake_at = Millis(0)
 
     @property
     def status(self) -> ScrubStatus:
         return ScrubStatus(self._pass is not None, self._passes, self._ended_at, self._rows, self._damaged)
 
-    @property
-    def wake_at(self) -> Millis | None:
-        """When to step next."""
-        if self._pass is not None:
-            return Millis(int(self._free_at) + 1)
-        return Millis(0) if self._waiting else self._due
-
     def step(self, out: StepOutput, groups: Replicas) -> None:
-        """Begin a pass that is due, or read the next slice if the speed allows it."""
+        """At `wake_at`: begin a pass, or read the next slice."""
         now = out.now.monotonic
         if self._pass is None:
-            if not self._waiting and (self._due is None or now < self._due):
-                return
             partitions = (each.group for keyspace in groups.metadata.keyspaces for each in keyspace.partitions)
             self._pass = _Pass(partitions, now)
-        elif now < self._free_at:
-            return
         size = self._slice(out, groups, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
+        self.wake_at = Millis(int(self._free_at) + 1)
         if self._pass.is_complete:
             self._end(out, self._pass)
 
@@ -162,7 +155,7 @@ class Scrubber:
         self._pass = None
         self._passes += 1
         self._ended_at = now.wall
-        self._due = Millis(now.monotonic + self._interval_ms) if self._interval_ms else None
+        self.wake_at = Millis(now.monotonic + self._interval_ms) if self._interval_ms else NEVER
         result = Scrubbed(run.rows, run.bytes, run.damaged, run.mending, now.monotonic - run.began)
         waiting, self._waiting = self._waiting, []
         for handle in waiting:

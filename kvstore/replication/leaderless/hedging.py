@@ -27,7 +27,6 @@ LATENCY_EXPIRY_MS: Final = Millis(10_000)
 """Latencies that were not updated for this time are ignored: the replica may have become fast again."""
 RESERVE: Final = 100.0
 """The reserve: hedges that may be sent at once after a time without any."""
-NEVER: Final = Millis(1 << 62)
 
 
 class Hedged(msgspec.Struct):

@@ -14,10 +14,9 @@ from typing import TYPE_CHECKING
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged, most_siblings
 from kvstore.core.errors import Corruption, KvError, QuorumNotMet, RequestTooLarge
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import Index, Instant, Millis, NodeId
+from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.replication.leaderless.effects import Effects, ReadDone, ReadRequested, Refused
-from kvstore.replication.leaderless.hedging import NEVER
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Record
 from kvstore.replication.leaderless.record_store import new_writes_in
 from kvstore.replication.leaderless.staleness import Staleness

@@ -8,7 +8,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, decode, en
 from kvstore.core.dropped_values import keep_newest
 from kvstore.core.errors import Corruption, QuorumUnreachable
 from kvstore.core.hybrid_clock import HybridClock, Stamp
-from kvstore.core.ids import Index, Instant, Millis, NodeId
+from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
@@ -26,7 +26,7 @@ from kvstore.replication.leaderless.effects import (
     WritesRequested,
 )
 from kvstore.replication.leaderless.handoff.coordinator import Hints
-from kvstore.replication.leaderless.hedging import NEVER, Hedging
+from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.messages import (
     Collection,
     Fetch,

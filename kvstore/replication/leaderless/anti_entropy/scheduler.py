@@ -45,6 +45,8 @@ from kvstore.replication.leaderless.messages import (
 )
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
 
+ROUNDS_PER_INTERVAL: Final = 30
+"""A node begins its regular exchanges at this many instants of each interval."""
 RESPONSE_TYPES: Final[dict[type[Question], type[Answer]]] = {
     CompareTrees: TreesCompared,
     FetchHashes: HashesFetched,
@@ -76,8 +78,12 @@ class Counts(msgspec.Struct):
         self.exchanges += not outcome.failed
         self.equal += not outcome.failed and outcome.differing == 0
         self.given_up += bool(outcome.failed)
-        for name in ("differing", "pulled", "pushed", "false_repairs", "phantom", "bytes"):
-            setattr(self, name, getattr(self, name) + getattr(outcome, name))
+        self.differing += outcome.differing
+        self.pulled += outcome.pulled
+        self.pushed += outcome.pushed
+        self.false_repairs += outcome.false_repairs
+        self.phantom += outcome.phantom
+        self.bytes += outcome.bytes
 
 
 class Exchanged(msgspec.Struct):
@@ -143,7 +149,7 @@ class ExchangeScheduler:
         self._settings, self._throttle, self._rng = settings, throttle, rng
         self._number = rng.getrandbits(60)
         self._down: set[NodeId] = set()
-        self._due = {peer: Millis(now.monotonic + rng.randrange(settings.interval_ms)) for peer in peers}
+        self._due = {peer: self._aligned(now.monotonic + rng.randrange(settings.interval_ms)) for peer in peers}
         self._exchange_counts = dict.fromkeys(peers, 0)
         self._requested: list[RequestedExchange] = []
         self._active: _ActiveExchange | None = None
@@ -379,8 +385,12 @@ class ExchangeScheduler:
         if outcome.complete and not outcome.peer_recovering:
             self.synced[outcome.peer] = outcome.began
         if not outcome.check:
-            wait = settings.retry_ms if failed else settings.interval_ms
-            self._due[outcome.peer] = Millis(now.monotonic + self._jitter(wait))
+            due = now.monotonic + self._jitter(settings.retry_ms if failed else settings.interval_ms)
+            self._due[outcome.peer] = Millis(due) if failed else self._aligned(due)
+
+    def _aligned(self, due: int) -> Millis:
+        """Round the time of a regular exchange down, so that those of many replicas share steps and frames."""
+        return Millis(due - due % max(1, self._settings.interval_ms // ROUNDS_PER_INTERVAL))
 
     def _fail_unreachable_requests(self, now: Instant, out: Exchanged) -> None:
         for requested in [each for each in self._requested if each.peer in self._down]:
