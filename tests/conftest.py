@@ -1,6 +1,7 @@
-"""Shared by all tests: the scheduling of real clusters, the settings of hypothesis, and the closing summary."""
+"""Shared by all tests: the scheduling of real clusters, the settings of hypothesis, broken rules, the summary."""
 
 import os
+from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +18,19 @@ ROOT = Path(__file__).parents[1]
 # No deadline: a slow machine must not fail a property. Printed blobs make a failing example replayable.
 hypothesis.settings.register_profile("kvstore", deadline=None, print_blob=True)
 hypothesis.settings.load_profile("kvstore")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--broken", metavar="RULE", help="Run the tests with this rule of chaos/mutations broken.")
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    if name := session.config.getoption("--broken"):
+        from chaos.mutations.rules import RULES
+
+        stack = ExitStack()
+        stack.enter_context(RULES[name].broken())
+        session.config.add_cleanup(stack.close)
 
 
 @cache

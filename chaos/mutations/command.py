@@ -4,7 +4,9 @@ With `--write` or `--refresh` each result is written to the table in `results.md
 broken rule was detected, 1 if not. The last line begins with `valid` or `invalid`.
 """
 
+import os
 import re
+import subprocess
 import sys
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -12,13 +14,14 @@ from functools import partial
 import click
 
 from chaos.mutations.rules import RULES
-from chaos.mutations.table import Detection, read_table, write_table
+from chaos.mutations.table import TABLE, Detection, read_table, write_table
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.process_pool import limit_memory, map_in_processes
 from chaos.simulation.run import config_of, run_seed
 
 _INCONCLUSIVE = re.compile(r"[\w ]+: (TypeError|AttributeError|MemoryError): ")
 """The patch no longer fits the code, or the run has reached the memory limit. That shows nothing about the rule."""
+_FAILED_TEST = re.compile(r"^FAILED ([^\s\[]+).*? - (.*)", re.MULTILINE)
 MEMORY_BYTES_MAX = 4 << 30
 """A broken rule can make a run grow without end."""
 UNSPECIFIC_CHECKS = ("no node crashes", "progress", "convergence")
@@ -44,9 +47,28 @@ def detect(name: str, seeds: Iterable[int], seconds: int, check: str = "") -> De
     return other or Detection(name, None, "")
 
 
+def detect_by_tests(name: str, tests: Sequence[str]) -> Detection:
+    """Run these tests with the rule broken, until one fails."""
+    command = [sys.executable, "-m", "pytest", "-x", "-rf", "--tb=no", "-m", "not cluster", "--broken", name, *tests]
+    with limit_memory(MEMORY_BYTES_MAX):
+        output = subprocess.run(
+            command,
+            cwd=TABLE.parents[2],
+            env={**os.environ, "COLUMNS": "1000"},
+            capture_output=True,
+            text=True,
+            check=False,
+        ).stdout
+    failed = _FAILED_TEST.search(output)
+    if failed is None or _INCONCLUSIVE.match(f"test: {failed[2]}"):
+        return Detection(name, None, "", output[-1_000:])
+    return Detection(name, None, failed[1], failed[2])
+
+
 def redetect(recorded: Detection, seeds: Sequence[int], seconds: int) -> Detection:
     """Find a seed that fails the recorded check again. The recorded seed runs first, then the most similar ones."""
-    assert recorded.seed is not None, "the table has only detected rules"
+    if recorded.seed is None:
+        return detect_by_tests(recorded.name, [recorded.check])
     ordered = by_similarity(seeds, recorded.seed, RULES[recorded.name].mode)
     return detect(recorded.name, ordered, seconds, _required_check(recorded))
 
@@ -94,6 +116,7 @@ def _features(seed: int, mode: str) -> set[object]:
 @click.option("--missing", is_flag=True, help="Only rules that are not in the table.")
 @click.option("--refresh", is_flag=True, help="Confirm the table: find a seed that fails each rule's recorded check.")
 @click.option("--from", "start", metavar="RULE", help="Skip the rules before this one, to continue an earlier run.")
+@click.option("--tests", multiple=True, metavar="PATH", help="Run these tests of the checkout in place of seeds.")
 @click.argument("names", nargs=-1, metavar="[RULE]...")
 def mutants(
     seeds: int,
@@ -105,6 +128,7 @@ def mutants(
     missing: bool,
     refresh: bool,
     start: str | None,
+    tests: tuple[str, ...],
     names: tuple[str, ...],
 ) -> None:
     """Break safety rules one at a time (all, or those named), and run seeds until each is detected."""
@@ -119,15 +143,17 @@ def mutants(
         chosen = [name for name in chosen if name in table]
         work = partial(redetect, seeds=candidates, seconds=seconds)
         detections = map_in_processes(work, [table[name] for name in chosen], processes)
+    elif tests:
+        detections = map_in_processes(partial(detect_by_tests, tests=tests), chosen, processes)
     else:
         detections = map_in_processes(partial(detect, seeds=candidates, seconds=seconds), chosen, processes)
     missed = []
     for detection in detections:
         expected = (_required_check(table[detection.name]) if refresh else "") or detection.check
-        click.echo(_format_detection(detection, seeds, expected))
+        click.echo(_format_detection(detection, expected))
         if verbose and detection.message:
             click.echo(f"    {detection.message}")
-        is_detected = detection.seed is not None and detection.check == expected
+        is_detected = bool(detection.check) and detection.check == expected
         if not is_detected:
             missed.append(detection.name)
         if write or (refresh and is_detected):
@@ -139,8 +165,8 @@ def mutants(
     sys.exit(1 if missed else 0)
 
 
-def _format_detection(detection: Detection, seeds: int, expected: str) -> str:
+def _format_detection(detection: Detection, expected: str) -> str:
     if detection.seed is None:
-        return f"{detection.name:28} not detected in {seeds} seeds"
+        return f"{detection.name:28} {f'detected by {detection.check}' if detection.check else 'not detected'}"
     line = f"{detection.name:28} detected by seed {detection.seed}, by: {detection.check}"
     return line if detection.check == expected else f"{line}; no seed fails: {expected}"

@@ -5,10 +5,10 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.mutations import command
-from chaos.mutations.command import MEMORY_BYTES_MAX, by_similarity, detect, redetect
+from chaos.mutations.command import MEMORY_BYTES_MAX, by_similarity, detect, detect_by_tests, redetect
 from chaos.mutations.patching import Rule, replace_with
 from chaos.mutations.rules import RULES
-from chaos.mutations.table import Detection, read_table
+from chaos.mutations.table import TABLE, Detection, read_table
 from chaos.simulation.process_pool import limit_memory
 from chaos.simulation.run import Report, run_seed
 from kvstore.replication.raft import election
@@ -73,7 +73,7 @@ def test_every_patch_can_be_applied_and_removed() -> None:
 def test_the_table_has_existing_rules_and_seeds_below_100() -> None:
     known = read_table()
     assert set(QUICK) <= set(known) <= set(RULES)
-    assert all(caught.seed < 100 and caught.check for caught in known.values())
+    assert all(each.check.startswith("tests/") if each.seed is None else each.seed < 100 for each in known.values())
 
 
 def test_the_command_names_rules_it_does_not_know() -> None:
@@ -96,10 +96,22 @@ def test_a_patch_that_no_longer_fits_is_no_detection(monkeypatch: pytest.MonkeyP
     monkeypatch.setitem(RULES, "outdated", outdated)
     with outdated.broken():
         assert "TypeError" in run_seed(0, 1).message
-    assert detect("outdated", [0], seconds=1).seed is None
+    assert detect("outdated", [0], seconds=1).check == ""
 
 
 def test_the_memory_of_a_run_is_limited() -> None:
     with limit_memory(MEMORY_BYTES_MAX), pytest.raises(MemoryError):
         bytes(MEMORY_BYTES_MAX)
     assert len(bytes(MEMORY_BYTES_MAX)) == MEMORY_BYTES_MAX  # untouched pages take no memory
+
+
+def test_the_tests_of_the_table_exist() -> None:
+    for detection in read_table().values():
+        if detection.seed is None:
+            path, _, name = detection.check.partition("::")
+            assert f"def {name}(" in (TABLE.parents[2] / path).read_text("utf-8"), detection
+
+
+def test_a_test_detects_a_broken_rule() -> None:
+    test = "tests/node/leader/test_spanning.py::test_a_partition_that_is_being_sealed_refuses_writes"
+    assert detect_by_tests("spanning-writes-are-checked", [test]).check == test
