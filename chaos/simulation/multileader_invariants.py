@@ -291,13 +291,17 @@ class MultileaderInvariants(Invariants):
 
 
 def _is_as_expected(found: bytes | None, expected: bytes | None) -> bool:
-    """Return whether a record is as expected, apart from tombstones and values that expire."""
+    """Return whether a record is as expected, apart from tombstones and values that expire.
+
+    If the other leader of a state transfer has collected such a value, this one keeps a tombstone in its place.
+    """
     if found == expected:
         return True
     there = decode(found).siblings if found else ()
     due = decode(expected).siblings if expected else ()
     missing = [each for each in due if each not in there]
-    return {*there} <= {*due} and all(each.value is None or each.expires for each in missing)
+    tombstones = {msgspec.structs.replace(each, value=None, expires=0) for each in due if each.expires}
+    return {*there} <= {*due, *tombstones} and all(each.value is None or each.expires for each in missing)
 
 
 def _by_key(changes: Iterable[Change]) -> dict[bytes, list[Change]]:

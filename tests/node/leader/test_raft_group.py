@@ -6,7 +6,8 @@ import pytest
 from kvstore.core.checksummed import unseal
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, Found, ReadLevel, ReadRequest
+from kvstore.node.effects import Persisted
+from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, Found, ReadLevel, ReadRequest, TransferRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import HISTORY, META, OUTCOME, VALUE, meta_key, table_range
@@ -95,3 +96,35 @@ def test_a_damaged_row_of_the_metadata_is_written_again_from_memory(cluster: Ste
     assert record is not None and unseal(record)
     assert any("group 0: " in line for line in cluster.nodes[leader].damage)
     assert {len(node.ring.keyspaces) for node in cluster.nodes.values() if node.ring is not None} == {31}
+
+
+def test_entries_that_are_committed_while_a_snapshot_is_written_are_applied(cluster: SteppedCluster) -> None:
+    """A new leader's first entry follows the snapshot directly, so the follower takes it before its disk is done."""
+    group, leader = GroupId(cluster.group_of(b"quiet")), cluster.leader_of(b"quiet")
+    follower, successor = (name for name in cluster.names if name != leader)
+    cluster.crash(follower)
+    for number in range(60):
+        cluster.answer(leader, cluster.put(b"quiet", b"%d" % number))
+    cluster.run(3_000)
+    cluster.start(follower)
+    replica, step, held = cluster.nodes[follower].groups.get(group).raft, cluster.step, []
+
+    def step_with_stalled_disk(name, events):
+        if name == follower and replica.installing and events and isinstance(events[0], Persisted):
+            held.extend(events)
+        else:
+            step(name, events)
+
+    cluster.step = step_with_stalled_disk
+    while not held:
+        cluster.run(10)
+    mark = replica.installing
+    cluster.answer(leader, TransferRequest(group, successor))
+    cluster.run(100)
+    cluster.answer(successor, cluster.put(b"quiet", b"meanwhile"))
+    cluster.run(300)
+    assert replica.last.index > mark.index
+    cluster.step = step
+    step(follower, held)
+    cluster.run(1_000)
+    assert served(cluster, follower, b"quiet") == [b"meanwhile"]
