@@ -21,7 +21,7 @@ from chaos.campaigns.workers import Workers
 from chaos.simulation.command import SECONDS_DEFAULT
 from chaos.simulation.run import DRAW_FUNCTIONS
 from chaos.workloads.registry import WORKLOADS
-from chaos.workloads.workload import MODES
+from chaos.workloads.workload import LEADER, MODES
 
 FIRST_SEED = 1_000_000
 LIVE_SECONDS = 30
@@ -68,7 +68,8 @@ def jobs(plan: Plan) -> Iterator[Job]:
 def _live_jobs(plan: Plan, rng: Random) -> Iterator[Live]:
     for mode in cycle(MODES):
         workload = rng.choice([kind.name for kind in WORKLOADS if mode in kind.modes])
-        yield Live(mode, workload, rng.choice(NEMESES), rng.randrange(1 << 16), LIVE_SECONDS, plan.folder)
+        nemesis = rng.choice(NEMESES) + (",hand-over" if mode == LEADER else "")
+        yield Live(mode, workload, nemesis, rng.randrange(1 << 16), LIVE_SECONDS, plan.folder)
 
 
 class Campaign:

@@ -5,7 +5,7 @@ import click
 from chaos import schedules
 from chaos.nemesis.catalog import FAULT_SETS, FAULTS
 from chaos.runner.background_load import Load
-from chaos.runner.run_config import Plan
+from chaos.runner.run_config import MODIFIERS, Plan
 from chaos.workloads.registry import WORKLOADS
 from kvstore.core.errors import ConfigError
 
@@ -16,7 +16,7 @@ def show_menu(context: click.Context, parameter: click.Parameter, value: str) ->
         lines = {name: fault.about for name, fault in FAULTS.items()} | {
             name: about for name, (about, _) in FAULT_SETS.items()
         }
-        for name, about in (lines | {"pairs": "two faults at a time, of all or of the other names given"}).items():
+        for name, about in (lines | MODIFIERS).items():
             click.echo(f"{name:18} {about}")
         context.exit()
     return value

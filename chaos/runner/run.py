@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
@@ -19,7 +19,7 @@ from chaos.runner.resolve_unknown import resolve
 from chaos.schedules import Planned
 from chaos.workloads.workload import READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
-from kvstore.core.errors import NotReady
+from kvstore.core.errors import KvError, NotReady
 from kvstore.sim.faults import Heal
 
 QUIET_PHASE_S: Final = 3.0
@@ -27,6 +27,9 @@ QUIET_PHASE_S: Final = 3.0
 
 PAUSE_TIMEOUT_S: Final = 2.0
 """Seconds to wait for equal replicas before a disk is wiped."""
+
+HAND_OVER_PAUSE_S: Final = 0.3
+"""Mean time between two hand-overs."""
 
 CHECK_SERVING: Final = "every node serves again"
 CHECK_SAME_READS: Final = "all leaders answer the same in the end"
@@ -60,6 +63,7 @@ class Run:
     injector: FaultInjector = field(init=False)
     observer: AsyncClient = field(init=False)
     """A client that only reads the cluster's status."""
+    hand_overs: int = 0
     _readiness: Verdict = field(default_factory=lambda: Verdict(Answer.VALID))
     _is_over: bool = False
     _clients_active: asyncio.Event = field(default_factory=asyncio.Event)
@@ -104,7 +108,8 @@ class Run:
             CheckResult(check="all replicas have everything in the end", verdict=verdict),
             *([CheckResult(check=CHECK_SAME_READS, verdict=check_leaders_agree(history))] if others else ()),
         )
-        notes = (*self.injector.refused, *world.crash_logs())
+        moved = [f"{self.hand_overs} hand-overs"] if self.hand_overs else []
+        notes = (*moved, *self.injector.refused, *world.crash_logs())
         return RunResult(history, tuple(self.injector.injected), world.now(), seen, notes, loaded.history.operations())
 
     def aborted(self, why: str) -> RunResult:
@@ -153,6 +158,19 @@ class Run:
             await self._clients_active.wait()
             await self.workload.turn(caller)
             await asyncio.sleep(self.workload.pause_s)
+
+    async def hand_over_partitions(self, seconds: float) -> None:
+        """Hand random partitions over to the groups of other nodes, during this time."""
+        world, rng = self.cluster, Random(f"{self.seed} hand-overs")
+        end = world.now() + seconds
+        while (left := end - world.now()) > 0:
+            await self._clients_active.wait()
+            with suppress(KvError):
+                partition = rng.choice(await self.observer.keyspace(self.workload.keyspace).partitions())
+                others = [node for node in partition.replicas if node != partition.leader]
+                await self.observer.hand_over(partition.group, rng.choice(others or world.nodes), timeout=min(left, 3))
+                self.hand_overs += 1
+            await asyncio.sleep(rng.expovariate(1 / HAND_OVER_PAUSE_S))
 
     @asynccontextmanager
     async def pause_clients(self) -> AsyncIterator[bool]:

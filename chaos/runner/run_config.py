@@ -1,5 +1,6 @@
 """The parameters of a run on a real or simulated cluster, and the recording with its verdict."""
 
+import asyncio
 import time
 from dataclasses import dataclass
 from random import Random
@@ -16,7 +17,7 @@ from chaos.runner.cluster_state import leaders
 from chaos.runner.run import Run, RunResult
 from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
-from chaos.workloads.workload import Workload, WorkloadOptions
+from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
@@ -25,6 +26,11 @@ SETTINGS: Final = {"leaderless": {"exchange_interval_ms": 2_000, "collect_after_
 """Settings of clusters that are started for a run. They make periodic work with a default interval of half a minute
 happen during the run.
 """
+MODIFIERS: Final = {
+    "pairs": "two faults at a time, of all or of the other names given",
+    "hand-over": "partitions move between Raft groups all the time, beside the other faults; mode leader only",
+}
+"""Names of `--nemesis` that are not drawn."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,18 +64,24 @@ class Plan:
             rule_for_nodes(self.broken)
         if self.broken and self.previous:
             raise ValueError("nodes of another revision cannot break a rule: use either --previous or --broken")
-        if not self.choices and self.faults != "none":
+        if self.hands_over and self.mode != LEADER:
+            raise ValueError(f"mode {self.mode} has no Raft groups between which partitions could be handed over")
+        if not self.choices and not self.hands_over and self.faults != "none":
             raise ValueError(f"{self.faults!r} names no fault; `list` shows all, `none` injects none")
 
     @property
     def choices(self) -> tuple[Choice, ...]:
         """The faults from which the nemesis draws. Raises ValueError."""
-        names = [name for name in self.faults.split(",") if name not in ("", "none", "pairs")]
+        names = [name for name in self.faults.split(",") if name not in ("", "none", *MODIFIERS)]
         return parse_choices(names or (["all"] if self.injects_pairs else []))
 
     @property
     def injects_pairs(self) -> bool:
         return "pairs" in self.faults.split(",")
+
+    @property
+    def hands_over(self) -> bool:
+        return "hand-over" in self.faults.split(",")
 
     @property
     def repeats_requests(self) -> bool:
@@ -107,7 +119,10 @@ class Plan:
             Turns(at_once=2 if self.injects_pairs else 1),
             pause_clients=run.pause_clients,
         )
-        await nemesis.run(self.seconds)
+        async with asyncio.TaskGroup() as tasks:
+            if self.hands_over:
+                tasks.create_task(run.hand_over_partitions(self.seconds))
+            await nemesis.run(self.seconds)
 
     def to_recording(self, run: Run, result: RunResult, began_at: float) -> Recording:
         """Check the history, and return the recording of the run."""

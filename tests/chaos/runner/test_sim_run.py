@@ -26,6 +26,14 @@ def test_a_seed_determines_the_whole_run() -> None:
     assert run_simulated(plan)[1] == played
 
 
+def test_partitions_are_handed_over_beside_other_faults() -> None:
+    recording, _ = run_simulated(Plan("sim", "leader", "register", "kill,hand-over", seconds=3.0, seed=1, nodes=3))
+    assert recording.answer is Answer.VALID, recording.check_results
+    assert recording.faults and recording.notes[0].endswith(" hand-overs")
+    with pytest.raises(ValueError, match="no Raft groups"):
+        Plan("sim", "leaderless", "register", "hand-over", seconds=3.0, seed=1, nodes=3).check()
+
+
 def test_the_command_runs_a_schedule(tmp_path: Path) -> None:
     schedule_file, done = tmp_path / "day.toml", tmp_path / "done.toml"
     schedule_file.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.9\ndo = "Pause"\nnode = "n1"\n')
