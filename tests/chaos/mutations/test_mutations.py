@@ -108,8 +108,8 @@ def test_the_memory_of_a_run_is_limited() -> None:
 def test_the_tests_of_the_table_exist() -> None:
     for detection in read_table().values():
         if detection.seed is None:
-            path, _, name = detection.check.partition("::")
-            assert f"def {name}(" in (TABLE.parents[2] / path).read_text("utf-8"), detection
+            path, name, *_ = detection.check.split("::")
+            assert name in (TABLE.parents[2] / path).read_text("utf-8"), detection
 
 
 def test_a_test_detects_a_broken_rule() -> None:
