@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import Target
-from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
 from kvstore.core.ids import ClientId, NodeId
@@ -34,11 +34,11 @@ class AsyncSimClient(AsyncClient):
         self._loop, self._rng, self._name = loop, cluster.streams.stream(name), name
         super().__init__(target, link=partial(transport, cluster, loop, self._rng, name, home), **options)
 
-    def _create_dispatcher(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> RequestDispatcher:
+    def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
         client, rng = ClientId(self._rng.getrandbits(63)), Random(self._rng.getrandbits(64))
-        dispatcher = RequestDispatcher(endpoints, link, client=client, rng=rng, clock=self._loop.time)
-        dispatcher.describe_process = lambda: self._name
-        return dispatcher
+        runtime = ClientRuntime(endpoints, link, client=client, rng=rng, clock=self._loop.time)
+        runtime.describe_process = lambda: self._name
+        return runtime
 
 
 class SimClient(Client):

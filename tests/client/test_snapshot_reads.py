@@ -43,10 +43,10 @@ def test_reads_of_many_instants_leave_nothing_behind() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         await db.get("a")
-        kept = len(db._dispatcher.batchers._reads)
+        kept = len(db._runtime.batchers._reads)
         for seconds in range(1, 50):
             await db.get("a", as_of=1_700_000_000 + seconds)
-        assert len(db._dispatcher.batchers._reads) == kept
+        assert len(db._runtime.batchers._reads) == kept
 
     play(scenario)
 

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import Target
-from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.core.ids import ClientId
 from tests.client.fake_cluster import FakeCluster
@@ -22,9 +22,9 @@ class VirtualClient(AsyncClient):
 
     limits: ClassVar[dict[str, int]] = {}
 
-    def _create_dispatcher(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> RequestDispatcher:
+    def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
         clock = asyncio.get_running_loop().time
-        return RequestDispatcher(endpoints, link, client=CLIENT, rng=Random(1), clock=clock, **self.limits)
+        return ClientRuntime(endpoints, link, client=CLIENT, rng=Random(1), clock=clock, **self.limits)
 
 
 @asynccontextmanager

@@ -275,7 +275,7 @@ def forwarded(arguments: ast.arguments) -> Iterator[str]:
 
 def direct_conditions(arguments: ast.arguments) -> Iterator[str]:
     """The conditions for a call that needs no request: the node runs in this process, and no option is given."""
-    yield "self._inner._dispatcher.direct_node is not None"
+    yield "self._inner._runtime.direct_node is not None"
     for each, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True):
         yield f"{each.arg} is {ast.unparse(default)}"
 

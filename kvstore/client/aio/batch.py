@@ -49,7 +49,7 @@ class AsyncBatch(KeyspaceView[V]):
     """
 
     def __init__(self, view: KeyspaceView[V], atomic: bool, options: Options, timeout: float | str | None) -> None:
-        super().__init__(view._dispatcher, view._keyspace, view._prefix, view._codec, options)
+        super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, options)
         self._atomic, self._send_timeout = atomic, timeout
         self._buffered: dict[bytes, _BufferedWrite] = {}
         self._size = 0
@@ -118,7 +118,7 @@ class AsyncBatch(KeyspaceView[V]):
         if self._sent:
             raise InvalidRequest("this batch was already sent: create a new one")
         self._sent = True
-        if self._dispatcher.closed:
+        if self._runtime.closed:
             raise ClientClosed()
         if not self._buffered:
             return
@@ -127,7 +127,7 @@ class AsyncBatch(KeyspaceView[V]):
         way = self._options.write_mode(route.info)
         seen = await self._read_before_deletes(route, deadline) if route.is_leaderless else {}
         items, writes, every = [], [], list(self._buffered.values())
-        async for some in in_slices(self._dispatcher, every, deadline):
+        async for some in in_slices(self._runtime, every, deadline):
             for item in some:
                 check_size(route, item.write.key, item.write.value)
                 known = seen.get(item.write.key)
@@ -146,9 +146,7 @@ class AsyncBatch(KeyspaceView[V]):
                 items.append(item)
                 writes.append(BulkWrite(write.kind, write.key, write.value, *terms))
         if writes:
-            ended = await Bulk(self._dispatcher, route, deadline).write(
-                WriteColumns.of(writes), way, atomic=self._atomic
-            )
+            ended = await Bulk(self._runtime, route, deadline).write(WriteColumns.of(writes), way, atomic=self._atomic)
             self._store_outcomes(items, ended)
 
     async def _read_before_deletes(self, route: Route, deadline: float) -> dict[bytes, Versions]:
@@ -157,7 +155,7 @@ class AsyncBatch(KeyspaceView[V]):
         keys = [item.write.key for item in items if item.write.kind == Kind.DELETE and not item.is_conditional]
         if not keys:
             return {}
-        rows = await Bulk(self._dispatcher, route, deadline).read(
+        rows = await Bulk(self._runtime, route, deadline).read(
             keys, self._options.read_mode(route.info, route.timeline)
         )
         return {key: row for key, row in zip(keys, rows, strict=True) if isinstance(row, Versions)}

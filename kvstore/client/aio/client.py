@@ -23,7 +23,7 @@ from kvstore.client.options import (
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
 from kvstore.client.rpc.admin_requests import call_admin, fetch_ring, find_route
-from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import DirectNode, Transport
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.placement.nodes import NodeInfo
@@ -83,27 +83,25 @@ class AsyncClient(AsyncSpace[bytes]):
             resolver=resolver,
         )
         self._target = Target(target.endpoints, keyspace or target.keyspace, options, target.zone, target.local)
-        super().__init__(
-            self._create_dispatcher(target.endpoints, link), self._target.keyspace, b"", codecs.raw, options
-        )
-        self._dispatcher.cluster_map.zone, self._dispatcher.cluster_map.local = target.zone, target.local
+        super().__init__(self._create_runtime(target.endpoints, link), self._target.keyspace, b"", codecs.raw, options)
+        self._runtime.cluster_map.zone, self._runtime.cluster_map.local = target.zone, target.local
 
-    def _create_dispatcher(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> RequestDispatcher:
-        """Create the request dispatcher. Tests override this to replace the clock and the random numbers."""
-        return RequestDispatcher(endpoints, link)
+    def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
+        """Create the runtime. Tests override this to replace the clock and the random numbers."""
+        return ClientRuntime(endpoints, link)
 
     async def connect(self, *, timeout: float | str | None = None) -> Self:
         """Connect now. Raises NotConnected (exit code 8) as soon as every endpoint has failed, without waiting for
         the timeout.
         """
-        await self._dispatcher.ready(self._deadline(timeout), keeps_trying=False)
+        await self._runtime.ready(self._deadline(timeout), keeps_trying=False)
         return self
 
     async def close(self) -> None:
         """Close all connections. Pending calls raise ClientClosed, or OutcomeUnknown for writes that may have been
         executed.
         """
-        await self._dispatcher.close()
+        await self._runtime.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -123,7 +121,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         if not name or not isinstance(name, str):
             raise InvalidRequest(f"a keyspace name must be non-empty text, got {name!r}")
-        return AsyncSpace(self._dispatcher, name, b"", codecs.raw, self._options)
+        return AsyncSpace(self._runtime, name, b"", codecs.raw, self._options)
 
     async def create_keyspace(
         self,
@@ -192,19 +190,19 @@ class AsyncClient(AsyncSpace[bytes]):
         if history_seconds is not None:
             request.history_seconds = _check_count("history_seconds", history_seconds)
         made = await self._request(request, timeout, repeatable=if_absent)
-        self._dispatcher.cluster_map.add_keyspace(made)
+        self._runtime.cluster_map.add_keyspace(made)
         return KeyspaceInfo.of(made)
 
     async def list_keyspaces(self, *, timeout: float | str | None = None) -> list[KeyspaceInfo]:
         """Return all keyspaces, sorted by name."""
-        await fetch_ring(self._dispatcher, self._deadline(timeout))
-        return self._dispatcher.cluster_map.keyspaces()
+        await fetch_ring(self._runtime, self._deadline(timeout))
+        return self._runtime.cluster_map.keyspaces()
 
     async def describe_keyspace(self, name: str, *, timeout: float | str | None = None) -> KeyspaceInfo:
         """Return the settings of a keyspace. Raises UnknownKeyspace."""
         deadline = self._deadline(timeout)
-        await fetch_ring(self._dispatcher, deadline)
-        return (await find_route(self._dispatcher, name, deadline)).info
+        await fetch_ring(self._runtime, deadline)
+        return (await find_route(self._runtime, name, deadline)).info
 
     async def explain(self, name: str, *, timeout: float | str | None = None) -> Explanation:
         """Explain in words what the settings of a keyspace guarantee, and how stale its replicas were found. Raises
@@ -221,15 +219,15 @@ class AsyncClient(AsyncSpace[bytes]):
         set.
         """
         request = admin_pb2.DropKeyspaceRequest(name=name)
-        dropped = self._dispatcher.cluster_map.id_of(name)
+        dropped = self._runtime.cluster_map.id_of(name)
         try:
             await self._request(request, timeout, repeatable=if_exists)
         except UnknownKeyspace:
             if not if_exists:
                 raise
-        if self._dispatcher.cluster_map.id_of(name) != dropped:
+        if self._runtime.cluster_map.id_of(name) != dropped:
             return  # it may be a newer keyspace of that name, and no delta of the ring would repeat it
-        route = self._dispatcher.cluster_map.remove_keyspace(name)
+        route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:
             route.is_valid = False
 
@@ -282,8 +280,8 @@ class AsyncClient(AsyncSpace[bytes]):
 
     async def nodes(self, *, timeout: float | str | None = None) -> list[NodeInfo]:
         """Return all nodes of the cluster, running or not, sorted by name, with their zones and addresses."""
-        await self._dispatcher.ready(self._deadline(timeout))
-        return sorted(self._dispatcher.cluster_map.nodes.values(), key=lambda node: node.id)
+        await self._runtime.ready(self._deadline(timeout))
+        return sorted(self._runtime.cluster_map.nodes.values(), key=lambda node: node.id)
 
     async def transfer_leader(self, group: int, to: str = "", *, timeout: float | str | None = None) -> None:
         """Transfer the leadership of a group to a node; by default to the most up-to-date follower.
@@ -320,13 +318,13 @@ class AsyncClient(AsyncSpace[bytes]):
 
     def _use_direct_node(self, node: DirectNode) -> None:
         """Read and write single keys through this node where possible."""
-        self._dispatcher.direct_node = node
+        self._runtime.direct_node = node
 
     async def _request(self, request: Message, timeout: float | str | None, *, repeatable: bool) -> Any:
-        return await call_admin(self._dispatcher, request, self._deadline(timeout), repeatable=repeatable)
+        return await call_admin(self._runtime, request, self._deadline(timeout), repeatable=repeatable)
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self._target}{' (closed)' if self._dispatcher.closed else ''}>"
+        return f"<{type(self).__name__} {self._target}{' (closed)' if self._runtime.closed else ''}>"
 
 
 def _check_count(name: str, number: int) -> int:

@@ -27,7 +27,7 @@ class AsyncConflicts(KeyspaceView[V]):
     """
 
     def __init__(self, space: "AsyncSpace[V]") -> None:
-        super().__init__(space._dispatcher, space._keyspace, space._prefix, space._codec, space._options)
+        super().__init__(space._runtime, space._keyspace, space._prefix, space._codec, space._options)
         self._space = space
 
     async def show(
@@ -70,7 +70,7 @@ class AsyncConflicts(KeyspaceView[V]):
         did not respond.
         """
         request = pb.CountConflictsRequest(keyspace=self._keyspace, prefix=self._prefix + encode_key_part(prefix))
-        reply = await call_admin(self._dispatcher, request, self._deadline(timeout), repeatable=True)
+        reply = await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
         return LostCount(dict(sorted(reply.reasons.items())), tuple(reply.silent))
 
     async def list(
@@ -115,7 +115,7 @@ class AsyncConflicts(KeyspaceView[V]):
         )
 
     async def _fetch_page(self, request: pb.ListConflictsRequest, deadline: float) -> pb.ListConflictsReply:
-        page: pb.ListConflictsReply = await call_admin(self._dispatcher, request, deadline, repeatable=True)
+        page: pb.ListConflictsReply = await call_admin(self._runtime, request, deadline, repeatable=True)
         return page
 
     def _to_lost_value(self, value: pb.LostValue) -> LostValue[V]:

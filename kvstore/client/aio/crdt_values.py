@@ -91,11 +91,11 @@ class CrdtLocation(NamedTuple):
                 if not _has_effect(stored, state_of(stored, row), update):
                     return None
                 seen = encode_context(row.context)
-        batcher = view._dispatcher.batchers.writes(
+        batcher = view._runtime.batchers.writes(
             route, view._options.write_mode(route.info), full=full, batch_type=request_type
         )
         data = encode(update)
-        await acquire_capacity(view._dispatcher, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
+        await acquire_capacity(view._runtime, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
         try:
             return await batcher.add(_UPDATE, stored, data, 0, 0, deadline, seen)
         except PreconditionFailed as error:
@@ -118,11 +118,11 @@ class CrdtLocation(NamedTuple):
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept additions independently, so a "
                 "counter has no sum at the time of one, and no ttl; use `add` without one and `value`"
             )
-        writes = view._dispatcher.batchers.writes(route, view._options.write_mode(route.info))
-        reads = view._dispatcher.batchers.snapshot_reads(route, 0)
+        writes = view._runtime.batchers.writes(route, view._options.write_mode(route.info))
+        reads = view._runtime.batchers.snapshot_reads(route, 0)
         weight = len(stored) + OPERATION_BYTES + route.value_bytes
         for tries in count(1):
-            await acquire_capacity(view._dispatcher, route, 1, weight, deadline)
+            await acquire_capacity(view._runtime, route, 1, weight, deadline)
             row, receipt = await reads.add_in_full(stored, deadline, weight)  # its stamp is the leader's present time
             assert not isinstance(row, Versions), "there is a leader"
             now_ms = wall_of(Stamp(receipt.stamp))
@@ -134,11 +134,11 @@ class CrdtLocation(NamedTuple):
             check_size(route, stored, data)
             terms = (Condition.ABSENT, 0) if row is None else (Condition.STAMP, row.stamp)
             left_ms = min(max(0, expires - now_ms), TTL_MS_MAX)
-            await acquire_capacity(view._dispatcher, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
+            await acquire_capacity(view._runtime, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
             try:
                 version = await writes.add(_PUT, stored, data, *terms, deadline, b"", left_ms)
             except PreconditionFailed as error:
-                await sleep(delay_s(error, tries, "", view._dispatcher.rng))
+                await sleep(delay_s(error, tries, "", view._runtime.rng))
                 continue
             assert version is not None, "a put that succeeds has a version"
             return version, value_at(decode(data).fields, self.path, kind)

@@ -205,28 +205,26 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
     async def begin(self) -> None:
         """Join the group."""
-        self._dispatcher.check_not_forked(self._client, "member of a group")
+        self._runtime.check_not_forked(self._client, "member of a group")
         if self._assignment is not None:
             return
         self._route_found = route = await self._route(self._deadline(None))
         groups = [route.group_of(self._key_or_prefix)] if self._is_key else list(route.groups)
-        polls = LongPolls(
-            self._dispatcher, route, [], self._key_or_prefix, is_key=self._is_key, outage_s=self._outage_s
-        )
+        polls = LongPolls(self._runtime, route, [], self._key_or_prefix, is_key=self._is_key, outage_s=self._outage_s)
         if self._since is not None:
             self._since.check(route.timeline, route.info.id, groups)
         self._cursor = Cursor(route.timeline, route.info.id, {})
         rows = await self._open_group_state(f"{route.info.id}/{self._group_name}/")
         me = token_hex(8)
         here = partial(self._start_position, polls)
-        claims = PartitionAssignment(rows, self._dispatcher.clock, groups, me, self.lease_s, self._positions_of, here)
+        claims = PartitionAssignment(rows, self._runtime.clock, groups, me, self.lease_s, self._positions_of, here)
         self._polls = polls
         joining = asyncio.get_running_loop().create_task(claims.renew(self._add_partition, self._remove_partition))
         try:
             await asyncio.shield(joining)
         # cancelled, for example: release the partitions, so that others need not wait for the lease
         except BaseException:
-            self._dispatcher.run_cleanup(self._release(claims, joining))
+            self._runtime.run_cleanup(self._release(claims, joining))
             raise
         self._assignment = claims
         self._renewal_task = asyncio.get_running_loop().create_task(self._keep_renewing(claims))
@@ -236,11 +234,11 @@ class AsyncGroupWatch(AsyncWatch[V]):
         from kvstore.client.aio.space import AsyncSpace
 
         request = admin_pb2.CreateKeyspaceRequest(name=KEYSPACE, mode="leader", partitions=1, if_absent=True)
-        if KEYSPACE not in self._dispatcher.cluster_map.names:
-            self._dispatcher.cluster_map.add_keyspace(
-                await call_admin(self._dispatcher, request, self._deadline(None), repeatable=True)
+        if KEYSPACE not in self._runtime.cluster_map.names:
+            self._runtime.cluster_map.add_keyspace(
+                await call_admin(self._runtime, request, self._deadline(None), repeatable=True)
             )
-        return AsyncSpace(self._dispatcher, KEYSPACE, prefix.encode(), codecs.raw, Options())
+        return AsyncSpace(self._runtime, KEYSPACE, prefix.encode(), codecs.raw, Options())
 
     async def _start_position(self, polls: LongPolls, group: GroupId) -> Positions:
         """Return the start position of a partition that the group has never consumed."""
@@ -318,12 +316,12 @@ class AsyncGroupWatch(AsyncWatch[V]):
         """Leave the group. Errors are ignored: then others take over after the lease."""
         if kind is None:
             self._last_handled, self._last_event = self._last_event or self._last_handled, None
-        if self._client != self._dispatcher.operation_ids.client:
+        if self._client != self._runtime.operation_ids.client:
             return  # the parent of this process is still a member
         if self._renewal_task is not None:
             self._renewal_task.cancel()
         if self._assignment is not None:
-            leaving = self._dispatcher.run_cleanup(self._release(self._assignment))
+            leaving = self._runtime.run_cleanup(self._release(self._assignment))
             await asyncio.shield(leaving)
         else:
             self.close()

@@ -47,13 +47,13 @@ class AsyncLock:
     def __init__(self, view: "AsyncSpace[Any]", name: Key, ttl: Ttl, timeout: float | str | None) -> None:
         options = Options(timeout_s=view._timeout_s, acks=Acks.MAJORITY)
         self._keys = view._raw_space(options)
-        self._dispatch = view._dispatcher
-        self._clock, self._rng = view._dispatcher.clock, view._dispatcher.rng
+        self._runtime = view._runtime
+        self._clock, self._rng = view._runtime.clock, view._runtime.rng
         self._name, self._ttl_s, self._timeout = encode_key(name), ttl_ms_of(ttl) / 1000, timeout
         self._owner = b""
         """Value of the key while this lock holds it: host, process, and a random number that makes it unique."""
         self._version: Version | None = None
-        self._client = self._dispatch.operation_ids.client
+        self._client = self._runtime.operation_ids.client
         """The client id when the lock was acquired. A forked process has another one, and the lock remains its
         parent's.
         """
@@ -73,7 +73,7 @@ class AsyncLock:
     @property
     def _is_held(self) -> bool:
         """Whether this process has acquired the lock and not released it."""
-        return self._version is not None and self._client == self._dispatch.operation_ids.client
+        return self._version is not None and self._client == self._runtime.operation_ids.client
 
     async def acquire(self) -> int:
         """Wait for the lock and return its `fence`.
@@ -93,7 +93,7 @@ class AsyncLock:
                 f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so two clients could "
                 "hold the lock; use a keyspace with a leader"
             )
-        self._owner = f"{self._dispatch.describe_process()} {self._rng.getrandbits(64):016x}".encode()
+        self._owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}".encode()
         while (holder := await self._try_acquire(deadline)) is not None:
             await self._wait_until_free(holder, deadline)
         return self._fence
@@ -105,19 +105,19 @@ class AsyncLock:
             self._name, self._owner, if_absent=True, ttl=self._ttl_s, timeout=max(deadline - requested_at, 0.001)
         )
         taking = get_running_loop().create_task(put)
-        self._dispatch.await_on_close(taking)
+        self._runtime.await_on_close(taking)
         try:
             version = await shield(taking)
-            if self._dispatch.closed:
+            if self._runtime.closed:
                 raise ClientClosed()
         except PreconditionFailed as refused:
             holder: Record[bytes] = refused.current
             return holder
         except BaseException:  # cancelled, for example
-            self._dispatch.run_cleanup(self._undo_acquire(taking, self._owner))
+            self._runtime.run_cleanup(self._undo_acquire(taking, self._owner))
             raise
         self._version, self._fence, self._expires_at = version, version.stamp, requested_at + self._ttl_s
-        self._client = self._dispatch.operation_ids.client
+        self._client = self._runtime.operation_ids.client
         return None
 
     async def _undo_acquire(self, taking: Task[Version], owner: bytes) -> None:
@@ -139,7 +139,7 @@ class AsyncLock:
     def _release_in_background(self) -> None:
         """Release the lock in the background, if it is held."""
         if self._is_held:
-            self._dispatch.run_cleanup(self._release_quietly())
+            self._runtime.run_cleanup(self._release_quietly())
 
     async def _release_quietly(self) -> None:
         try:
@@ -171,7 +171,7 @@ class AsyncLock:
     async def release(self, *, timeout: float | str | None = None) -> None:
         """Release the lock, even if this call is cancelled. Raises LockLost if it had expired."""
         giving_back = get_running_loop().create_task(self._release(timeout))
-        self._dispatch.await_on_close(giving_back)
+        self._runtime.await_on_close(giving_back)
         await shield(giving_back)
 
     async def _release(self, timeout: float | str | None) -> None:

@@ -5,9 +5,9 @@ from asyncio import Future, as_completed
 from typing import Any
 
 from kvstore.client.records import Outcome, Verdict, Written
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import OutcomeCall
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.commands import Result, Status
 from kvstore.core.errors import (
     InvalidRequest,
@@ -40,7 +40,7 @@ def operation_of(named: OperationReference) -> tuple[OperationId, bytes | None]:
 
 
 async def find_outcome(
-    dispatch: RequestDispatcher, route: Route, named: OperationReference, key: bytes | None, deadline: float
+    runtime: ClientRuntime, route: Route, named: OperationReference, key: bytes | None, deadline: float
 ) -> Outcome:
     """Return the outcome of an operation, from the partition of its key or from all partitions. Raises the errors of
     reads.
@@ -55,12 +55,12 @@ async def find_outcome(
     # a transaction: its coordinating group, perhaps of another keyspace
     if isinstance(named, KvError) and "group" in named.facts:
         groups = (named.facts["group"],)
-    targets = [(group, node) for group in groups for node in _nodes_to_query(dispatch, route, group)]
+    targets = [(group, node) for group in groups for node in _nodes_to_query(runtime, route, group)]
     queries: list[Future[Any]] = []
     for group, node in targets:
         query = OutcomeCall(route, group, deadline, operation, node)
-        queries.append(query.create_future(dispatch.loop))
-        dispatch.enqueue(query)
+        queries.append(query.create_future(runtime.loop))
+        runtime.dispatcher.enqueue(query)
     answers = await _wait_for_first_result(queries)
     for (group, _), answer in zip(targets, answers, strict=True):
         if answer is not None and not isinstance(answer, BaseException):
@@ -73,9 +73,9 @@ async def find_outcome(
     return Outcome(Verdict.NOT_SEEN)
 
 
-def _nodes_to_query(dispatch: RequestDispatcher, route: Route, group: GroupId) -> tuple[str, ...]:
+def _nodes_to_query(runtime: ClientRuntime, route: Route, group: GroupId) -> tuple[str, ...]:
     """Return the nodes to query; "" means any suitable node."""
-    return dispatch.cluster_map.replicas_of(group) if route.is_leaderless else ("",)
+    return runtime.cluster_map.replicas_of(group) if route.is_leaderless else ("",)
 
 
 async def _wait_for_first_result(queries: "list[Future[Any]]") -> list[Any]:

@@ -42,7 +42,7 @@ class AsyncSession(AsyncSpace[V]):
 
     def keyspace(self, name: str) -> AsyncSpace[bytes]:
         """Return another keyspace in the same session."""
-        return AsyncSpace(self._dispatcher, name, b"", codecs.raw, self._options)
+        return AsyncSpace(self._runtime, name, b"", codecs.raw, self._options)
 
     async def __aenter__(self) -> Self:
         return self

@@ -163,7 +163,7 @@ class AsyncSpace(KeyspaceView[V]):
             seen = context_of(batcher.route, data, context)
         weight = len(data) + len(encoded) + OPERATION_BYTES
         if not self._in_flight_limit.try_acquire(1, weight):
-            await wait_for_capacity(self._dispatcher, batcher.route, 1, weight, deadline)
+            await wait_for_capacity(self._runtime, batcher.route, 1, weight, deadline)
         try:
             version = await batcher.add(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
         except PreconditionFailed as error:
@@ -234,7 +234,7 @@ class AsyncSpace(KeyspaceView[V]):
                 if known.is_deleted:
                     return False
                 terms = WriteCondition(context=encode_context(known.context))
-        await acquire_capacity(self._dispatcher, batcher.route, 1, len(data) + OPERATION_BYTES, deadline)
+        await acquire_capacity(self._runtime, batcher.route, 1, len(data) + OPERATION_BYTES, deadline)
         try:
             return (
                 await batcher.add(_DELETE, data, b"", terms.condition, terms.stamp, deadline, terms.context) is not None
@@ -266,9 +266,7 @@ class AsyncSpace(KeyspaceView[V]):
             options.write_mode(route.info)
             known, receipt = await self._read_siblings(data, deadline)
             if known.is_deleted:
-                operation = OperationId(
-                    self._dispatcher.operation_ids.client, self._dispatcher.operation_ids.allocate(1)
-                )
+                operation = OperationId(self._runtime.operation_ids.client, self._runtime.operation_ids.allocate(1))
                 return Written(data[len(self._prefix) :], None, operation, receipt)
             terms = WriteCondition(context=encode_context(known.context))
         return await self._write_with_receipt(_DELETE, key, b"", terms, deadline, options)
@@ -350,7 +348,7 @@ class AsyncSpace(KeyspaceView[V]):
     ) -> Written:
         data = self._stored_key(key)
         batcher = await self._write_batcher(deadline, options, full=True)
-        await acquire_capacity(self._dispatcher, batcher.route, 1, len(data) + len(encoded) + OPERATION_BYTES, deadline)
+        await acquire_capacity(self._runtime, batcher.route, 1, len(data) + len(encoded) + OPERATION_BYTES, deadline)
         try:
             written = await batcher.add_in_full(
                 kind, data, encoded, terms.condition, terms.stamp, deadline, terms.context, terms.ttl_ms
@@ -433,7 +431,7 @@ class AsyncSpace(KeyspaceView[V]):
         """
         has_read_options = consistency is not None or read is not None or max_staleness is not None
         has_read_options = has_read_options or resolver is not None or as_of is not None
-        if self._dispatcher.direct_node is not None and not has_read_options and timeout is None:
+        if self._runtime.direct_node is not None and not has_read_options and timeout is None:
             with suppress(KvError):  # a request is necessary, or reports the same error
                 value = self._read_directly(key, default)
                 await sleep(0)  # other tasks run as during a request
@@ -450,7 +448,7 @@ class AsyncSpace(KeyspaceView[V]):
             batcher = await self._read_batcher(deadline, options)
         weight = len(data) + OPERATION_BYTES + batcher.route.value_bytes
         if not self._in_flight_limit.try_acquire(1, weight):
-            await wait_for_capacity(self._dispatcher, batcher.route, 1, weight, deadline)
+            await wait_for_capacity(self._runtime, batcher.route, 1, weight, deadline)
         row = await batcher.add(data, deadline, weight)
         if row is None:
             return default
@@ -521,7 +519,7 @@ class AsyncSpace(KeyspaceView[V]):
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = await self._route(deadline)
         mode, kept = options.read_mode(route.info, route.timeline), max(1, route.info.history_versions)
-        versions = await read_history(self._dispatcher, route, mode, stored, min(kept, limit or kept), deadline)
+        versions = await read_history(self._runtime, route, mode, stored, min(kept, limit or kept), deadline)
         return [self._old_record(route, stored, version) for version in versions]
 
     # --- many keys ----------------------------------------------------------------------------------------------------
@@ -608,7 +606,7 @@ class AsyncSpace(KeyspaceView[V]):
         route = await self._route(deadline)
         given, writes = list(wanted), WriteColumns([], [], {}, {})
         try:
-            async for some in in_slices(self._dispatcher, given, deadline):
+            async for some in in_slices(self._runtime, given, deadline):
                 keys = [self._stored_key(key) for key in some]
                 values = [self._encode(wanted[key]) for key in some]
                 if max(map(len, values)) > route.info.value_bytes_max:
@@ -620,7 +618,7 @@ class AsyncSpace(KeyspaceView[V]):
             raise combined_error(dict.fromkeys(wanted, error), {}) from None
         if ttl_ms:
             writes.special_fields.update(dict.fromkeys(range(len(given)), (_PUT, 0, 0, b"", ttl_ms)))
-        ended = await Bulk(self._dispatcher, route, deadline).write(writes, options.write_mode(route.info))
+        ended = await Bulk(self._runtime, route, deadline).write(writes, options.write_mode(route.info))
         versions = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, Version)}
         if len(versions) < len(given):
             failed = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, KvError)}
@@ -776,7 +774,7 @@ class AsyncSpace(KeyspaceView[V]):
             as_of=as_of,
             resolver=resolver,
         )
-        return ScanCursor(self._dispatcher, self._route, what, options, lambda: self._deadline(options.timeout_s))
+        return ScanCursor(self._runtime, self._route, what, options, lambda: self._deadline(options.timeout_s))
 
     def range_of(
         self, prefix: str | bytes, start: str | bytes, end: str | bytes, limit: int | None, keys_only: bool
@@ -871,7 +869,7 @@ class AsyncSpace(KeyspaceView[V]):
                 if tries >= retries:
                     raise
             started = tx.started
-            await sleep(retry_delay_s(tries, self._dispatcher.rng))
+            await sleep(retry_delay_s(tries, self._runtime.rng))
         raise AssertionError("it returns or raises")
 
     @overload
@@ -1044,10 +1042,10 @@ class AsyncSpace(KeyspaceView[V]):
         """
         below, options = self._prefix + encode_key_part(prefix), self._options.changed(resolver=resolver)
         if codec is None:
-            return AsyncSpace(self._dispatcher, self._keyspace, below, self._codec, options)
+            return AsyncSpace(self._runtime, self._keyspace, below, self._codec, options)
         if not hasattr(codec, "decode"):
             raise InvalidRequest(f"codec must be one of kvstore.codecs, such as codecs.json, got {codec!r}")
-        return AsyncSpace(self._dispatcher, self._keyspace, below, codec, options)
+        return AsyncSpace(self._runtime, self._keyspace, below, codec, options)
 
     def with_options(
         self,
@@ -1079,7 +1077,7 @@ class AsyncSpace(KeyspaceView[V]):
             sloppy=sloppy,
             resolver=resolver,
         )
-        return AsyncSpace(self._dispatcher, self._keyspace, self._prefix, self._codec, options)
+        return AsyncSpace(self._runtime, self._keyspace, self._prefix, self._codec, options)
 
     def session(self, token: str | None = None) -> "AsyncSession[V]":
         """Return a space for the same keys with session guarantees, whichever replicas serve the requests.
@@ -1100,11 +1098,11 @@ class AsyncSpace(KeyspaceView[V]):
         from kvstore.client.aio.session import AsyncSession
 
         options = replace(self._options, session=SessionTracker(token))
-        return AsyncSession(self._dispatcher, self._keyspace, self._prefix, self._codec, options)
+        return AsyncSession(self._runtime, self._keyspace, self._prefix, self._codec, options)
 
     def _raw_space(self, options: Options) -> "AsyncSpace[bytes]":
         """Return a space for the same keys without a codec."""
-        return AsyncSpace(self._dispatcher, self._keyspace, self._prefix, codecs.raw, options)
+        return AsyncSpace(self._runtime, self._keyspace, self._prefix, codecs.raw, options)
 
     # --- inspection ---------------------------------------------------------------------------------------------------
 
@@ -1126,12 +1124,12 @@ class AsyncSpace(KeyspaceView[V]):
         """
         stored = self._stored_key(key)
         await self._route(self._deadline(timeout))
-        return self._dispatcher.cluster_map.where(self._keyspace, stored)
+        return self._runtime.cluster_map.where(self._keyspace, stored)
 
     async def partitions(self, *, timeout: float | str | None = None) -> list[Partition]:
         """Return the partitions of this keyspace with their replicas, and their leaders if known."""
         await self._route(self._deadline(timeout))
-        return self._dispatcher.cluster_map.partitions(self._keyspace)
+        return self._runtime.cluster_map.partitions(self._keyspace)
 
     async def why_not_gc(self, key: Key, *, timeout: float | str | None = None) -> WhyNotGc:
         """Return why the tombstone of a deleted key is still kept. It is collected now if there is no reason to keep
@@ -1143,7 +1141,7 @@ class AsyncSpace(KeyspaceView[V]):
         Raises WrongMode if the keyspace is not leaderless.
         """
         request = admin_pb2.WhyNotGcRequest(keyspace=self._keyspace, key=self._stored_key(key))
-        return WhyNotGc.of(await call_admin(self._dispatcher, request, self._deadline(timeout), repeatable=True))
+        return WhyNotGc.of(await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True))
 
     async def outcome(
         self, operation: OperationReference, *, key: Key | None = None, timeout: float | str | None = None
@@ -1162,4 +1160,4 @@ class AsyncSpace(KeyspaceView[V]):
         """
         deadline = self._deadline(timeout)
         stored = None if key is None else self._stored_key(key)
-        return await find_outcome(self._dispatcher, await self._route(deadline), operation, stored, deadline)
+        return await find_outcome(self._runtime, await self._route(deadline), operation, stored, deadline)

@@ -44,12 +44,12 @@ class AsyncTransactionSpace(KeyspaceView[V]):
     def __init__(
         self, view: KeyspaceView[Any], keyspace: str, prefix: bytes, codec: Codec[V], attempt: Attempt
     ) -> None:
-        super().__init__(view._dispatcher, keyspace, prefix, codec, view._options)
+        super().__init__(view._runtime, keyspace, prefix, codec, view._options)
         self._attempt = attempt
 
     def _known_route(self) -> Route | None:
         """Return the route of the keyspace if the client has used it before; otherwise `_route` finds it."""
-        return None if self._dispatcher.closed else self._dispatcher.cluster_map.used_route(self._keyspace)
+        return None if self._runtime.closed else self._runtime.cluster_map.used_route(self._keyspace)
 
     @overload
     async def get(self, key: Key, default: None = None, *, timeout: float | str | None = None) -> V | None: ...
@@ -273,7 +273,7 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
 
     async def rollback(self) -> None:
         """Discard all changes. No effect if the transaction has ended."""
-        self._dispatcher.check_loop()
+        self._runtime.check_loop()
         self._attempt.roll_back()
 
     async def __aenter__(self) -> Self:
@@ -334,4 +334,4 @@ def begin_attempt(
     if seconds > DURATION_S_MAX:
         raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
     chosen = None if strategy is None else STRATEGIES[strategy]
-    return Attempt(view._dispatcher, chosen, LEVELS[level], seconds, started)
+    return Attempt(view._runtime, chosen, LEVELS[level], seconds, started)

@@ -18,10 +18,10 @@ from kvstore.client.rpc.admin_requests import find_route
 from kvstore.client.rpc.batching import ReadBatcher, WriteBatcher
 from kvstore.client.rpc.bulk import Bulk, acquire_capacity, in_slices
 from kvstore.client.rpc.direct_puts import DirectPut
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import Row
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
@@ -47,14 +47,12 @@ SERVED_MODES: Final = ("leader", "leaderless", "multileader")
 class KeyspaceView(Generic[V]):
     """A keyspace with a key prefix, a codec and default options. It is cheap to create and holds no connection."""
 
-    def __init__(
-        self, dispatch: RequestDispatcher, keyspace: str, prefix: bytes, codec: Codec[V], options: Options
-    ) -> None:
-        self._dispatcher, self._keyspace, self._prefix, self._codec = dispatch, keyspace, prefix, codec
+    def __init__(self, runtime: ClientRuntime, keyspace: str, prefix: bytes, codec: Codec[V], options: Options) -> None:
+        self._runtime, self._keyspace, self._prefix, self._codec = runtime, keyspace, prefix, codec
         self._options, self._timeout_s = options, options.timeout_s
         self._key_bytes_max = KEY_BYTES_MAX - len(prefix)
         self._encode, self._decode = codec.encode, _decoder_of(codec)
-        self._in_flight_limit, self._clock = dispatch.in_flight_limit, dispatch.clock
+        self._in_flight_limit, self._clock = runtime.in_flight_limit, runtime.clock
         self._default_read_batcher: ReadBatcher | None = None
         self._default_write_batcher: WriteBatcher | None = None
 
@@ -62,7 +60,7 @@ class KeyspaceView(Generic[V]):
         """Return the deadline of a call that begins now. Raises DeadlineExceeded if that of a surrounding block has
         passed, and RuntimeError in another event loop.
         """
-        self._dispatcher.check_loop()
+        self._runtime.check_loop()
         now = self._clock()
         deadline, of_block = now + (self._timeout_s if timeout is None else seconds_of(timeout)), block_deadline.get()
         if of_block < deadline:
@@ -75,10 +73,10 @@ class KeyspaceView(Generic[V]):
         """Return the route of the keyspace. Raises UnknownKeyspace (after fetching the ring), NotConnected,
         ClientClosed.
         """
-        dispatch = self._dispatcher
-        if dispatch.closed or not dispatch.cluster_map.is_known:
-            await dispatch.ready(deadline)
-        route = await find_route(dispatch, self._keyspace, deadline)
+        runtime = self._runtime
+        if runtime.closed or not runtime.cluster_map.is_known:
+            await runtime.ready(deadline)
+        route = await find_route(runtime, self._keyspace, deadline)
         if route.info.mode not in SERVED_MODES:
             raise NotYetAvailable(f"keyspace {self._keyspace!r} is in mode {route.info.mode}, unknown to this client")
         if self._options.session is not None:
@@ -87,14 +85,14 @@ class KeyspaceView(Generic[V]):
 
     async def _read_batcher(self, deadline: float, options: Options, full: bool = False) -> ReadBatcher:
         route = await self._route(deadline)
-        batcher = self._dispatcher.batchers.reads(route, options.read_mode(route.info, route.timeline), full)
+        batcher = self._runtime.batchers.reads(route, options.read_mode(route.info, route.timeline), full)
         if options is self._options and not full:
             self._default_read_batcher = batcher
         return batcher
 
     async def _write_batcher(self, deadline: float, options: Options, full: bool = False) -> WriteBatcher:
         route = await self._route(deadline)
-        batcher = self._dispatcher.batchers.writes(route, options.write_mode(route.info), full)
+        batcher = self._runtime.batchers.writes(route, options.write_mode(route.info), full)
         if options is self._options and not full:
             self._default_write_batcher = batcher
         return batcher
@@ -104,7 +102,7 @@ class KeyspaceView(Generic[V]):
 
         Raises NotReady, or another KvError, if a request is necessary.
         """
-        node, batcher = self._dispatcher.direct_node, self._default_read_batcher
+        node, batcher = self._runtime.direct_node, self._default_read_batcher
         if (
             node is None
             or batcher is None
@@ -122,7 +120,7 @@ class KeyspaceView(Generic[V]):
 
         Raises the errors of invalid keys and values.
         """
-        node, batcher = self._dispatcher.direct_node, self._default_write_batcher
+        node, batcher = self._runtime.direct_node, self._default_write_batcher
         if node is None or batcher is None or not batcher.is_plain or not batcher.route.is_valid:
             return None
         stored, encoded = self._stored_key(key), self._encode(value)
@@ -130,7 +128,7 @@ class KeyspaceView(Generic[V]):
         if len(encoded) > batcher.value_bytes_max or until <= now:
             return None
         deadline = min(now + self._timeout_s, until)
-        return DirectPut(self._dispatcher, node, batcher.route, batcher.mode, stored, encoded, deadline)
+        return DirectPut(self._runtime, node, batcher.route, batcher.mode, stored, encoded, deadline)
 
     async def _read_row_with_receipt(
         self, stored: bytes, deadline: float, options: Options
@@ -138,7 +136,7 @@ class KeyspaceView(Generic[V]):
         """Read a key and return its row with the receipt."""
         batcher = await self._read_batcher(deadline, options, full=True)
         weight = len(stored) + OPERATION_BYTES + batcher.route.value_bytes
-        await acquire_capacity(self._dispatcher, batcher.route, 1, weight, deadline)
+        await acquire_capacity(self._runtime, batcher.route, 1, weight, deadline)
         row, receipt = await batcher.add_in_full(stored, deadline, weight)
         return batcher.route, row, receipt
 
@@ -154,11 +152,11 @@ class KeyspaceView(Generic[V]):
         """Return the route, the stored keys, and their rows."""
         deadline = self._deadline(timeout)
         stored: list[bytes] = []
-        async for some in in_slices(self._dispatcher, keys, deadline):
+        async for some in in_slices(self._runtime, keys, deadline):
             stored += [self._stored_key(key) for key in some]
         route = await self._route(deadline)
         way = options.read_mode(route.info, route.timeline)
-        rows = await Bulk(self._dispatcher, route, deadline).read(stored, way) if keys else []
+        rows = await Bulk(self._runtime, route, deadline).read(stored, way) if keys else []
         return route, stored, rows
 
     def _stored_key(self, key: Key) -> bytes:
@@ -209,7 +207,7 @@ class KeyspaceView(Generic[V]):
     def __repr__(self) -> str:
         prefix = f" prefix={self._prefix!r}" if self._prefix else ""
         codec = "" if self._codec is codecs.raw else f" {self._codec!r}"
-        return f"<{type(self).__name__} keyspace={self._keyspace!r}{prefix}{codec} {self._dispatcher!r}>"
+        return f"<{type(self).__name__} keyspace={self._keyspace!r}{prefix}{codec} {self._runtime!r}>"
 
 
 def _decoder_of(codec: Codec[V]) -> Callable[[bytes], V]:

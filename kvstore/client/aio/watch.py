@@ -59,7 +59,7 @@ class AsyncWatch(KeyspaceView[V]):
         progress: float | str | None,
         outage: float | str | None,
     ) -> None:
-        super().__init__(view._dispatcher, view._keyspace, view._prefix, view._codec, view._options)
+        super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, view._options)
         if key is not None and prefix:
             raise InvalidRequest("a watch takes either a key or a prefix")
         self._is_key = key is not None
@@ -68,7 +68,7 @@ class AsyncWatch(KeyspaceView[V]):
         self._progress_s = None if progress is None else seconds_of(progress)
         self._outage_s = OUTAGE_TIMEOUT_S if outage is None else seconds_of(outage)
         self._polls: LongPolls | None = None
-        self._client = self._dispatcher.operation_ids.client
+        self._client = self._runtime.operation_ids.client
         """The client id with which the polls were created. A forked process creates new ones."""
         self._cursor: Cursor | None = None
         """Position after all events that were queued."""
@@ -96,13 +96,13 @@ class AsyncWatch(KeyspaceView[V]):
 
     async def begin(self) -> None:
         """Determine the start position; `async with` does this first. Raises the errors of reads."""
-        client = self._dispatcher.operation_ids.client
+        client = self._runtime.operation_ids.client
         if self._polls is not None and self._client == client:
             return
         self._route_found = route = await self._route(self._deadline(None))
         groups = [route.group_of(self._key_or_prefix)] if self._is_key else list(route.groups)
         polls = LongPolls(
-            self._dispatcher, route, groups, self._key_or_prefix, is_key=self._is_key, outage_s=self._outage_s
+            self._runtime, route, groups, self._key_or_prefix, is_key=self._is_key, outage_s=self._outage_s
         )
         if self._cursor is not None and self._client != client:
             self._scan = None  # after a fork both processes continue from the parent's position
@@ -119,7 +119,7 @@ class AsyncWatch(KeyspaceView[V]):
 
     async def wait_for_event(self) -> None:
         """Wait until `pop_event` returns an event."""
-        self._dispatcher.check_loop()
+        self._runtime.check_loop()
         await self.begin()
         polls = self._polls
         assert polls is not None, "it has begun"
@@ -243,7 +243,7 @@ class AsyncWatch(KeyspaceView[V]):
         for (group, _), position in cursor.positions.items():
             session.state.record_position(group, session_position(position, self._route_found.info.mode))
         options = replace(self._options, session=session)
-        return ScanCursor(self._dispatcher, self._route, Range(start, end), options, lambda: self._deadline(None))
+        return ScanCursor(self._runtime, self._route, Range(start, end), options, lambda: self._deadline(None))
 
     def _stop_scan(self) -> None:
         if self._scan is not None:
@@ -274,7 +274,7 @@ class AsyncWatch(KeyspaceView[V]):
 
     def close(self) -> None:
         """Stop the watch. `cursor` keeps its value."""
-        self._dispatcher.check_loop()
+        self._runtime.check_loop()
         self._stop_scan()
         if self._polls is not None:
             self._polls.close()

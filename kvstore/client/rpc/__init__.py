@@ -1,5 +1,6 @@
 """The client's engine: batches operations by partition, sends them to the right node, and retries.
 
+the whole     `runtime`: creates the other components, and closes them
 batches       `request_batch`, `write_requests`, `read_requests`; `batching` fills them
 sending       `dispatcher`, `connection_pool`, `connection`
 decisions     `routing`, `retry_policy`, `request_timeouts`

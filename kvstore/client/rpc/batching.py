@@ -32,7 +32,7 @@ from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
-    from kvstore.client.rpc.dispatcher import RequestDispatcher
+    from kvstore.client.rpc.runtime import ClientRuntime
 
 
 LATEST = ReadMode(pb.READ_LEVEL_LINEARIZABLE)
@@ -45,10 +45,10 @@ class Batcher:
     If its batches `may_span`, the partitions of a Raft group share one.
     """
 
-    __slots__ = ("_create_future", "_dispatcher", "_full", "_groups", "_may_span", "_open_batches", "_shift", "route")
+    __slots__ = ("_create_future", "_full", "_groups", "_may_span", "_open_batches", "_runtime", "_shift", "route")
 
-    def __init__(self, dispatcher: "RequestDispatcher", route: Route, full: bool, may_span: bool) -> None:
-        self._dispatcher, self._create_future = dispatcher, dispatcher.loop.create_future
+    def __init__(self, runtime: "ClientRuntime", route: Route, full: bool, may_span: bool) -> None:
+        self._runtime, self._create_future = runtime, runtime.loop.create_future
         self.route, self._shift = route, route.shift
         self._groups = route.targets_for(may_span)
         self._full, self._may_span = full, may_span
@@ -57,7 +57,7 @@ class Batcher:
     def _open(self, batch: KeysBatch) -> None:
         batch.open_batches, batch.may_span = self._open_batches, self._may_span
         self._open_batches[batch.group] = batch
-        self._dispatcher.enqueue(batch)
+        self._runtime.dispatcher.enqueue(batch)
 
 
 class WriteBatcher(Batcher):
@@ -66,9 +66,9 @@ class WriteBatcher(Batcher):
     __slots__ = ("_batch_type", "is_plain", "mode", "value_bytes_max")
 
     def __init__(
-        self, dispatcher: "RequestDispatcher", route: Route, mode: WriteMode, full: bool, batch_type: type[SingleWrites]
+        self, runtime: "ClientRuntime", route: Route, mode: WriteMode, full: bool, batch_type: type[SingleWrites]
     ) -> None:
-        super().__init__(dispatcher, route, full, not full and writes_may_span(route, mode))
+        super().__init__(runtime, route, full, not full and writes_may_span(route, mode))
         self.mode, self._batch_type = mode, batch_type
         self.value_bytes_max = route.info.value_bytes_max
         self.is_plain = not route.is_leaderless and mode == WriteMode(mode.acks)
@@ -92,7 +92,7 @@ class WriteBatcher(Batcher):
         group = self._groups[mmh3_x64_128_utupledigest(key)[0] >> self._shift]
         batch: SingleWrites | None = self._open_batches.get(group)
         if batch is None:
-            batch = self._batch_type(self.route, group, deadline, self.mode, self._dispatcher.operation_ids, self._full)
+            batch = self._batch_type(self.route, group, deadline, self.mode, self._runtime.operation_ids, self._full)
             self._open(batch)
         if kind or condition or ttl_ms:
             batch.special_fields[len(batch.keys)] = (kind, condition, stamp, context, ttl_ms)
@@ -105,7 +105,7 @@ class WriteBatcher(Batcher):
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
             batch.deadline = deadline
-            self._dispatcher.wake_by(deadline)
+            self._runtime.dispatcher.wake_by(deadline)
         batch.size = size = batch.size + len(key) + len(value) + OPERATION_BYTES
         if size >= CALL_BYTES_MAX or len(batch.keys) >= CALL_OPERATIONS_MAX:
             batch.seal()
@@ -133,10 +133,8 @@ class ReadBatcher(Batcher):
 
     __slots__ = ("_mode", "reads_latest")
 
-    def __init__(
-        self, dispatcher: "RequestDispatcher", route: Route, mode: ReadMode, full: bool, may_span: bool
-    ) -> None:
-        super().__init__(dispatcher, route, full, may_span and reads_may_span(route, mode))
+    def __init__(self, runtime: "ClientRuntime", route: Route, mode: ReadMode, full: bool, may_span: bool) -> None:
+        super().__init__(runtime, route, full, may_span and reads_may_span(route, mode))
         self._mode = mode
         self.reads_latest = not route.is_leaderless and mode == LATEST
         """Whether its reads are linearizable and have no other options."""
@@ -157,7 +155,7 @@ class ReadBatcher(Batcher):
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
             batch.deadline = deadline
-            self._dispatcher.wake_by(deadline)
+            self._runtime.dispatcher.wake_by(deadline)
         batch.size = size = batch.size + weight
         if size >= READ_BYTES_MAX or len(batch.keys) >= CALL_OPERATIONS_MAX:
             batch.seal()
@@ -172,8 +170,8 @@ class ReadBatcher(Batcher):
 class Batchers:
     """All batchers of a client, created on first use. Those of a session are kept in the session."""
 
-    def __init__(self, dispatcher: "RequestDispatcher") -> None:
-        self._dispatcher = dispatcher
+    def __init__(self, runtime: "ClientRuntime") -> None:
+        self._runtime = runtime
         self._writes: dict[tuple[Route, WriteMode, bool, type[SingleWrites]], WriteBatcher] = {}
         self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher] = {}
         self._snapshot_reads: dict[tuple[Route, int], ReadBatcher] = {}
@@ -184,25 +182,25 @@ class Batchers:
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[SingleWrites] = SingleWrites
     ) -> WriteBatcher:
         if mode.session is not None:
-            make = partial(WriteBatcher, self._dispatcher, route, mode, full, batch_type)
+            make = partial(WriteBatcher, self._runtime, route, mode, full, batch_type)
             return mode.session.batcher((route, mode, full, batch_type), make)
         batcher = self._writes.get((route, mode, full, batch_type))
         if batcher is None:
             self._writes = {key: batcher for key, batcher in self._writes.items() if key[0].is_valid}
-            batcher = WriteBatcher(self._dispatcher, route, mode, full, batch_type)
+            batcher = WriteBatcher(self._runtime, route, mode, full, batch_type)
             self._writes[route, mode, full, batch_type] = batcher
         return batcher
 
     def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher:
         if mode.session is not None:
-            make = partial(ReadBatcher, self._dispatcher, route, mode, full, False)
+            make = partial(ReadBatcher, self._runtime, route, mode, full, False)
             return mode.session.batcher((route, mode, full), make)
         if mode.as_of:  # not kept: there would be one for each instant
-            return ReadBatcher(self._dispatcher, route, mode, full, not full)
+            return ReadBatcher(self._runtime, route, mode, full, not full)
         batcher = self._reads.get((route, mode, full))
         if batcher is None:
             self._reads = {key: batcher for key, batcher in self._reads.items() if key[0].is_valid}
-            batcher = ReadBatcher(self._dispatcher, route, mode, full, not full)
+            batcher = ReadBatcher(self._runtime, route, mode, full, not full)
             self._reads[route, mode, full] = batcher
         return batcher
 
@@ -215,7 +213,7 @@ class Batchers:
             if len(self._snapshot_reads) >= SNAPSHOT_BATCHERS_MAX:
                 del self._snapshot_reads[next(iter(self._snapshot_reads))]
             mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
-            batcher = self._snapshot_reads[route, as_of] = ReadBatcher(self._dispatcher, route, mode, True, True)
+            batcher = self._snapshot_reads[route, as_of] = ReadBatcher(self._runtime, route, mode, True, True)
         return batcher
 
 

@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.client.options import ReadMode, WriteMode
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import MultiGetCall, Row, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.write_requests import BulkWriteCall, SpecialFields, select_fields, writes_may_span
 from kvstore.core.commands import alternative_to_atomic
 from kvstore.core.errors import (
@@ -85,41 +85,37 @@ Ended = Version | None | KvError
 """Outcome of one write of a bulk operation: its version, None if there was nothing to delete, or an error."""
 
 
-async def in_slices(dispatcher: RequestDispatcher, items: Sequence[T], deadline: float) -> AsyncIterator[Sequence[T]]:
+async def in_slices(runtime: ClientRuntime, items: Sequence[T], deadline: float) -> AsyncIterator[Sequence[T]]:
     """Yield the items in slices, so that other tasks can run while a large call is prepared. Raises
     DeadlineExceeded.
     """
     for start in range(0, len(items), SLICE):
         if start:
             await sleep(0)
-            if dispatcher.clock() >= deadline:
+            if runtime.clock() >= deadline:
                 raise DeadlineExceeded(TOO_MANY_KEYS)
         yield items[start : start + SLICE]
 
 
-async def acquire_capacity(
-    dispatcher: RequestDispatcher, route: Route, operations: int, size: int, deadline: float
-) -> None:
+async def acquire_capacity(runtime: ClientRuntime, route: Route, operations: int, size: int, deadline: float) -> None:
     """Acquire capacity from the in-flight limit, waiting if necessary. Raises the errors of `wait_for_capacity`."""
     if not route.is_valid:
-        raise invalid_route_error(dispatcher, route)
-    if not dispatcher.in_flight_limit.try_acquire(operations, size):
-        await wait_for_capacity(dispatcher, route, operations, size, deadline)
+        raise invalid_route_error(runtime, route)
+    if not runtime.in_flight_limit.try_acquire(operations, size):
+        await wait_for_capacity(runtime, route, operations, size, deadline)
 
 
-async def wait_for_capacity(
-    dispatcher: RequestDispatcher, route: Route, operations: int, size: int, deadline: float
-) -> None:
+async def wait_for_capacity(runtime: ClientRuntime, route: Route, operations: int, size: int, deadline: float) -> None:
     """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace."""
-    await dispatcher.in_flight_limit.acquire(operations, size, deadline, dispatcher.loop)
+    await runtime.in_flight_limit.acquire(operations, size, deadline, runtime.loop)
     if not route.is_valid:
-        dispatcher.in_flight_limit.release(operations, size)
-        raise invalid_route_error(dispatcher, route)
+        runtime.in_flight_limit.release(operations, size)
+        raise invalid_route_error(runtime, route)
 
 
-def invalid_route_error(dispatcher: RequestDispatcher, route: Route) -> KvError:
+def invalid_route_error(runtime: ClientRuntime, route: Route) -> KvError:
     """Return the error for a route that is no longer valid."""
-    if dispatcher.closed:
+    if runtime.closed:
         return ClientClosed()
     return UnknownKeyspace(f"keyspace {route.info.name!r} was dropped", name=route.info.name)
 
@@ -127,8 +123,8 @@ def invalid_route_error(dispatcher: RequestDispatcher, route: Route) -> KvError:
 class Bulk:
     """The operations of one call on one keyspace, with one deadline."""
 
-    def __init__(self, dispatcher: RequestDispatcher, route: Route, deadline: float) -> None:
-        self._dispatcher, self._route, self._deadline = dispatcher, route, deadline
+    def __init__(self, runtime: ClientRuntime, route: Route, deadline: float) -> None:
+        self._runtime, self._route, self._deadline = runtime, route, deadline
 
     async def write(self, writes: WriteColumns, mode: WriteMode, *, atomic: bool = False) -> list[Ended]:
         """Execute the writes and return their outcomes, in order. With `atomic` they are sent as one call and
@@ -144,7 +140,7 @@ class Bulk:
                 async for positions in self._split_into_calls(writes, atomic, may_span):
                     chunk = writes.select(positions)
                     size = chunk.weight
-                    await acquire_capacity(self._dispatcher, self._route, len(positions), size, self._deadline)
+                    await acquire_capacity(self._runtime, self._route, len(positions), size, self._deadline)
                     in_flight.append((positions, *self._send_writes(chunk, mode, atomic, may_span, size)))
             # the remaining writes are not sent; the outcomes of the sent ones are still reported
             except KvError as error:
@@ -182,7 +178,7 @@ class Bulk:
         else:
             sizes: defaultdict[GroupId, int] = defaultdict(int)
             targets = tuple(targets)  # writes of one key must not get into two open calls
-            async for positions in in_slices(self._dispatcher, range(len(keys)), self._deadline):
+            async for positions in in_slices(self._runtime, range(len(keys)), self._deadline):
                 partitions += route.partitions_of([keys[position] for position in positions])
                 for position in positions:
                     target = targets[partitions[position]]
@@ -211,14 +207,14 @@ class Bulk:
     def _send_writes(
         self, writes: WriteColumns, mode: WriteMode, atomic: bool, may_span: bool, size: int
     ) -> tuple[BulkWriteCall, "Future[Any]"]:
-        dispatcher, route = self._dispatcher, self._route
+        runtime, route = self._runtime, self._route
         keys, values, special_fields, contexts = writes
-        batch = BulkWriteCall(route, self._target_of(keys[0], may_span), self._deadline, mode, dispatcher.operation_ids)
+        batch = BulkWriteCall(route, self._target_of(keys[0], may_span), self._deadline, mode, runtime.operation_ids)
         batch.keys, batch.values, batch.special_fields, batch.contexts = keys, values, special_fields, contexts
         batch.atomic, batch.may_span, batch.size = atomic, may_span, size
         batch.close()
-        future = batch.create_future(dispatcher.loop)
-        dispatcher.enqueue(batch)
+        future = batch.create_future(runtime.loop)
+        runtime.dispatcher.enqueue(batch)
         return batch, future
 
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
@@ -227,7 +223,7 @@ class Bulk:
         may_span = reads_may_span(self._route, mode)
         targets = self._route.targets_for(may_span)
         by_target: defaultdict[GroupId, list[int]] = defaultdict(list)
-        async for positions in in_slices(self._dispatcher, range(len(keys)), self._deadline):
+        async for positions in in_slices(self._runtime, range(len(keys)), self._deadline):
             partitions = self._route.partitions_of([keys[position] for position in positions])
             for position, partition in zip(positions, partitions, strict=True):
                 by_target[targets[partition]].append(position)
@@ -251,13 +247,13 @@ class Bulk:
 
         Each call is sized by the values that were read so far. Raises DeadlineExceeded.
         """
-        dispatcher, route, may_span = self._dispatcher, self._route, reads_may_span(self._route, mode)
+        runtime, route, may_span = self._runtime, self._route, reads_may_span(self._route, mode)
         in_flight: list[tuple[list[int], Future[Any]]] = []
         try:
             for part in parts:
                 start = 0
                 while start < len(part):
-                    if in_flight and dispatcher.clock() >= self._deadline:
+                    if in_flight and runtime.clock() >= self._deadline:
                         raise DeadlineExceeded(TOO_MANY_KEYS)
                     weight = route.value_bytes + OPERATION_BYTES
                     call = part[start : start + max(1, min(CALL_OPERATIONS_MAX, READ_BYTES_MAX // weight))]
@@ -265,9 +261,9 @@ class Bulk:
                     batch = MultiGetCall(route, self._target_of(keys[call[0]], may_span), self._deadline, mode)
                     batch.keys, batch.size = [keys[position] for position in call], len(call) * weight
                     batch.may_span = may_span
-                    await acquire_capacity(dispatcher, route, batch.count, batch.size, self._deadline)
-                    in_flight.append((call, batch.create_future(dispatcher.loop)))
-                    dispatcher.enqueue(batch)
+                    await acquire_capacity(runtime, route, batch.count, batch.size, self._deadline)
+                    in_flight.append((call, batch.create_future(runtime.loop)))
+                    runtime.dispatcher.enqueue(batch)
             answers = await gather(*(future for _, future in in_flight), return_exceptions=True)
         except BaseException:
             _cancel_all(future for _, future in in_flight)

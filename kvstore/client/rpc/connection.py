@@ -9,12 +9,11 @@ request is delayed until as many operations wait as are unanswered, or no respon
 This is checked again after each response. A single operation at a time is never delayed. (64 concurrent reads from 3
 nodes on a busy machine: 3,200/s without this, with 1.2 operations per message; 19,700/s with it, with 12.7.)
 
-Each connection estimates the latency of its node. `RetryBudget` limits the duplicate requests that are sent to other
-nodes before a response arrives.
+Each connection estimates the latency of its node.
 """
 
-from asyncio import AbstractEventLoop, TimerHandle
-from collections.abc import Callable
+import logging
+from asyncio import TimerHandle
 from copy import copy
 from enum import Enum
 from math import inf
@@ -26,7 +25,7 @@ from kvstore.core.errors import KvError, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
-    from kvstore.client.rpc.dispatcher import RequestDispatcher
+    from kvstore.client.rpc.runtime import ClientRuntime
 
 _REQUEST_BYTES_SENT_MAX: Final = 4 << 20
 """No more batches are added to a request of this size. A single batch may be larger, up to the message limit."""
@@ -40,6 +39,8 @@ STUCK_S: Final = 0.1
 _DEADLINE_MS_MAX: Final = 0xFFFF_FFFF
 _LATENCY_SAMPLE_INTERVAL: Final = 8
 """The latency of one call in this many is measured."""
+
+log = logging.getLogger("kvstore.client")
 
 
 class ConnectionState(Enum):
@@ -65,14 +66,7 @@ class _HedgedRequest(NamedTuple):
 class NodeConnection:
     """Connects to one address, sends batches and receives replies. Routing and retries are the dispatcher's task."""
 
-    def __init__(
-        self,
-        address: str,
-        dispatcher: "RequestDispatcher",
-        connect: Callable[[str], Transport],
-        loop: AbstractEventLoop,
-        clock: Callable[[], float],
-    ) -> None:
+    def __init__(self, address: str, runtime: "ClientRuntime") -> None:
         self.address, self.node = address, ""
         self.state = ConnectionState.IDLE
         self.failures = 0
@@ -85,7 +79,7 @@ class NodeConnection:
         """Whether it is down because the node refused this client, or the client the node."""
         self.is_silent = False
         """Whether responses are overdue and nothing at all was received meanwhile."""
-        self.last_message_at = clock()
+        self.last_message_at = runtime.clock()
         """When the last message was received."""
         self.in_flight: dict[int, RequestBatch] = {}
         """Requests in flight, by call id."""
@@ -95,7 +89,7 @@ class NodeConnection:
         """When the last attempt to connect began."""
         self.transport: Transport | None = None
         self._queued: list[RequestBatch] = []
-        self._dispatcher, self._connect, self._loop, self._clock = dispatcher, connect, loop, clock
+        self._runtime, self._loop, self._clock = runtime, runtime.loop, runtime.clock
         self._next_call = 0
         self._flush_due = False
         self._gather_timer: TimerHandle | None = None
@@ -108,7 +102,7 @@ class NodeConnection:
         """Connect, unless that is done or in progress. Raises the errors of `connect`, such as ClientClosed."""
         if self.state in (ConnectionState.CONNECTING, ConnectionState.OPEN):
             return
-        self.transport = self._connect(self.address)
+        self.transport = self._runtime.connect(self.address)
         self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
         self.transport.open(hello, self)
 
@@ -176,7 +170,7 @@ class NodeConnection:
     def _add(self, request: pb.SessionRequest, batch: RequestBatch, now: float) -> bool:
         batch.seal()
         if batch.state is DONE or not batch.prune():
-            self._dispatcher.finish(batch)
+            self._runtime.dispatcher.finish(batch)
             return False
         self._next_call = number = self._next_call + 1
         left_ms = int((max(batch.deadlines) - now) * 1000)
@@ -232,8 +226,8 @@ class NodeConnection:
         if reply.HasField("welcome"):
             self._on_welcome(reply.welcome)
         if reply.HasField("ring"):
-            self._dispatcher.on_ring(self, reply.ring)
-        in_flight, answered = self.in_flight, self._dispatcher.on_response
+            self._runtime.rings.on_ring(self, reply.ring)
+        in_flight, answered = self.in_flight, self._runtime.dispatcher.on_response
         for answer in reply.replies[:]:
             batch = in_flight.pop(answer.id, None)
             if batch is None:
@@ -249,12 +243,12 @@ class NodeConnection:
         late = self._hedged.pop(answer.id, None)
         if late is not None:
             self.latency.add_sample(self.last_message_at - late.as_sent.last_sent)
-            self._dispatcher.on_late_response(late.batch, late.as_sent, answer)
+            self._runtime.dispatcher.on_late_response(late.batch, late.as_sent, answer)
 
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
         self.node, self.state = welcome.node, ConnectionState.OPEN
         self.failures, self.error, self.is_refused = 0, None, False
-        self._dispatcher.on_welcome(self, welcome)
+        self._runtime.pool.on_welcome(self, welcome)
         self.on_writable()
 
     def on_writable(self) -> None:
@@ -270,7 +264,7 @@ class NodeConnection:
         transport = self.transport
         self._on_end(error)
         if transport is not None:
-            self._dispatcher.close_in_background(transport)
+            self._runtime.run_in_background(transport.close())
 
     def _on_end(self, error: KvError) -> None:
         self._stop_gathering()
@@ -282,7 +276,10 @@ class NodeConnection:
         self.failures += 1
         for batch in in_flight:
             _release(batch)
-        self._dispatcher.on_connection_lost(self, waiting, in_flight, error)
+        log.debug("%s: %s", self, error)
+        self._runtime.pool.on_connection_lost(self)
+        self._runtime.rings.on_change()
+        self._runtime.dispatcher.on_connection_lost(self, waiting, in_flight, error)
 
     async def close(self) -> None:
         """Close the transport. The caller must fail the pending batches."""
@@ -307,17 +304,11 @@ def _release(batch: RequestBatch) -> None:
         batch.state = UNASSIGNED
 
 
-# ── latency, and budget for retries ───────────────────────────────────────────────────────────────────────────────────
+# ── latency ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 _LATENCY_S_MAX: Final = 1.0
 """Upper bound of the estimate in seconds: a slow node is not given more time than this."""
-BUDGET_PER_RESPONSE: Final = 0.1
-"""Duplicate requests allowed per answered request, in the long run. So a cluster that is slow because of overload
-does not get much more load.
-"""
-BUDGET_MAX: Final = 100.0
-"""Largest number of duplicate requests that can be saved up while few are needed."""
 
 
 class _LatencyEstimator:
@@ -349,29 +340,3 @@ class _LatencyEstimator:
     def upper_bound_s(self) -> float:
         """Latency in seconds that hardly any response exceeds."""
         return min(self._mean_s + 4 * self._deviation_s, _LATENCY_S_MAX)
-
-
-class RetryBudget:
-    """Limits duplicate requests to a share of the answered ones.
-
-    >>> budget = RetryBudget()
-    >>> sum(budget.spend() for _ in range(1_000))
-    100
-    """
-
-    __slots__ = ("_left",)
-
-    def __init__(self) -> None:
-        self._left = BUDGET_MAX
-
-    def earn(self) -> None:
-        """Add to the budget; called for each answered request."""
-        if self._left < BUDGET_MAX:
-            self._left += BUDGET_PER_RESPONSE
-
-    def spend(self) -> bool:
-        """Count one duplicate request. Returns whether the budget allows it."""
-        if self._left < 1:
-            return False
-        self._left -= 1
-        return True

@@ -1,24 +1,24 @@
 """Connection pool: all connections of a client. Finds the node for a request and avoids unreachable nodes.
 
-`Bootstrap` obtains the ring when the client knows only the configured endpoints.
+`RingUpdater` obtains the first ring from the configured endpoints, and passes later ones to the cluster map.
 """
 
-from asyncio import AbstractEventLoop, Future, TimerHandle, timeout
+import logging
+from asyncio import Future, Task, TimerHandle, timeout
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from random import Random
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.rpc.connection import OPEN, ConnectionState, NodeConnection
 from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import DELAY_S_FIRST, DELAY_S_MAX
-from kvstore.client.rpc.routing import ClusterMap
-from kvstore.client.rpc.transport import Transport, with_address
-from kvstore.core.errors import KvError, NotConnected, WrongCluster
+from kvstore.client.rpc.transport import with_address
+from kvstore.core.errors import KvError, NotConnected, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.v1 import ring_pb2
 
 if TYPE_CHECKING:
-    from kvstore.client.rpc.dispatcher import RequestDispatcher
+    from kvstore.client.rpc.runtime import ClientRuntime
 
 FIRST_STEPS: Final = (
     "Check that the cluster runs and has this address (kv://HOST:PORT, given in the call or in KVSTORE_URL); "
@@ -26,6 +26,7 @@ FIRST_STEPS: Final = (
 )
 """What to do if the client has never reached a node."""
 
+SOFTWARE: Final = "kvstore-python"
 _CONNECTING_MAX: Final = 3
 """Number of endpoints that are tried at the same time until the ring is known."""
 _REFUSED_WAIT_S: Final = 5.0
@@ -35,23 +36,13 @@ _REFUSED_WAIT_S: Final = 5.0
 class ConnectionPool:
     """Connections by address and by node. They connect on first use."""
 
-    def __init__(
-        self,
-        endpoints: Sequence[str],
-        connect: Callable[[str], Transport],
-        dispatcher: "RequestDispatcher",
-        hello: Callable[[], pb.SessionHello],
-        cluster_map: ClusterMap,
-        loop: AbstractEventLoop,
-        clock: Callable[[], float],
-        rng: Random,
-    ) -> None:
-        self._connect, self._dispatcher, self._hello = connect, dispatcher, hello
-        self._cluster_map, self._loop, self._clock, self._rng = cluster_map, loop, clock, rng
+    def __init__(self, runtime: "ClientRuntime", endpoints: Sequence[str]) -> None:
+        self._runtime = runtime
+        self._cluster_map, self._clock, self._rng = runtime.cluster_map, runtime.clock, runtime.rng
         self._by_address: dict[str, NodeConnection] = {}
         self._by_node: dict[str, NodeConnection] = {}
         seeds = list(endpoints)
-        rng.shuffle(seeds)  # so that clients with the same URL do not all start with the same node
+        self._rng.shuffle(seeds)  # so that clients with the same URL do not all start with the same node
         self._seeds = [self._connection_at(address) for address in seeds]
 
     @property
@@ -66,7 +57,7 @@ class ConnectionPool:
     def _connection_at(self, address: str) -> NodeConnection:
         known = self._by_address.get(address)
         if known is None:
-            known = NodeConnection(address, self._dispatcher, self._connect, self._loop, self._clock)
+            known = NodeConnection(address, self._runtime)
             self._by_address[address] = known
         return known
 
@@ -81,9 +72,24 @@ class ConnectionPool:
             return known
         return self._connection_at(info.client_address)  # first contact, or the node has a new address
 
-    def register(self, connection: NodeConnection) -> None:
-        """Register the node that was found at a connection's address."""
-        self._by_node[connection.node] = connection
+    def _hello(self) -> pb.SessionHello:
+        known = self._cluster_map
+        return pb.SessionHello(
+            client=self._runtime.operation_ids.client,
+            cluster=known.cluster,
+            timeline=known.timeline,
+            software=SOFTWARE,
+            wants_ring_deltas=True,
+        )
+
+    def on_welcome(self, connection: NodeConnection, welcome: pb.SessionWelcome) -> None:
+        """Handle a node's welcome. The connection is closed if the node belongs to another cluster or timeline."""
+        try:
+            self._cluster_map.check(welcome.cluster, welcome.timeline)
+        except (WrongCluster, WrongTimeline) as error:
+            connection.disconnect(error)
+        else:
+            self._by_node[connection.node] = connection
 
     def find(self, batch: RequestBatch) -> NodeConnection | None:
         """Return the connection for a batch, connecting if necessary; None if no node is worth an attempt now."""
@@ -188,19 +194,24 @@ class ConnectionPool:
             await connection.close()
 
 
-# ── bootstrap ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+# ── rings ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+RING_TIMEOUT_S: Final = 1.0
 _POLL_INTERVAL_S: Final = 0.25
 
+log = logging.getLogger("kvstore.client")
 
-class Bootstrap:
-    """Connects to the endpoints, a few at a time and repeatedly, while a call waits for the ring."""
 
-    def __init__(
-        self, cluster_map: ClusterMap, pool: ConnectionPool, loop: AbstractEventLoop, clock: Callable[[], float]
-    ) -> None:
-        self._cluster_map, self._pool, self._loop, self._clock = cluster_map, pool, loop, clock
+class RingUpdater:
+    """Keeps the cluster map current. While a call waits for the first ring, it connects to the endpoints, a few at a
+    time and repeatedly.
+    """
+
+    def __init__(self, runtime: "ClientRuntime") -> None:
+        self._runtime, self._pool, self._loop, self._clock = runtime, runtime.pool, runtime.loop, runtime.clock
+        self._cluster_map = runtime.cluster_map
+        self._refreshing: Task[None] | None = None
         self._waiting: list[Future[None]] = []
         self._connect_timer: TimerHandle | None = None
 
@@ -249,3 +260,32 @@ class Bootstrap:
                 waiting.set_exception(error())
         if self._connect_timer is not None:
             self._connect_timer.cancel()
+
+    def on_ring(self, connection: NodeConnection, ring: ring_pb2.Ring) -> None:
+        """Handle a ring that a node published, or its news about leaders."""
+        try:
+            self.update(ring)
+        except (WrongCluster, WrongTimeline, NotConnected) as error:
+            connection.disconnect(error)
+
+    def update(self, ring: ring_pb2.Ring, *, is_latest: bool = False) -> None:
+        """Update the cluster map from a ring; see `ClusterMap.update`."""
+        change = self._cluster_map.update(ring, is_latest=is_latest)
+        self.on_change()
+        for route in change.dropped:
+            route.is_valid = False
+        self._runtime.dispatcher.on_new_leaders(change.new_leaders)
+
+    def refresh(self) -> None:
+        """Fetch the ring in the background, unless that is already in progress."""
+        if not self._runtime.closed and (self._refreshing is None or self._refreshing.done()):
+            self._refreshing = self._runtime.run_in_background(self._refresh())
+
+    async def _refresh(self) -> None:
+        connection = self._pool.find_any()
+        if connection is None or connection.transport is None:
+            return
+        try:
+            self.on_ring(connection, await connection.transport.get_ring(RING_TIMEOUT_S))
+        except KvError as error:
+            log.debug("the ring could not be fetched from %s: %s", connection.address, error)

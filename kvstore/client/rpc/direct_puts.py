@@ -8,9 +8,9 @@ from asyncio import Future, get_running_loop
 from threading import Lock
 
 from kvstore.client.options import WriteMode
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import DirectNode
 from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.core.commands import PutBatch, StampRun, decode_response, encode
@@ -23,13 +23,25 @@ class DirectPut:
     """One put. It is a `PendingOperation`, and a `LoopCall`."""
 
     __slots__ = (
-        "_batch", "_deadline", "_dispatcher", "_group", "_key", "_mode", "_node", "_result", "_route", "_started_at",
-        "_value", "done", "finished", "first",
+        "_batch",
+        "_deadline",
+        "_group",
+        "_key",
+        "_mode",
+        "_node",
+        "_result",
+        "_route",
+        "_runtime",
+        "_started_at",
+        "_value",
+        "done",
+        "finished",
+        "first",
     )  # fmt: skip
 
     def __init__(
         self,
-        dispatcher: RequestDispatcher,
+        runtime: ClientRuntime,
         node: DirectNode,
         route: Route,
         mode: WriteMode,
@@ -37,7 +49,7 @@ class DirectPut:
         value: bytes,
         deadline: float,
     ) -> None:
-        self._dispatcher, self._node, self._route, self._mode = dispatcher, node, route, mode
+        self._runtime, self._node, self._route, self._mode = runtime, node, route, mode
         self._group = route.group_of(key)
         self._key, self._value, self._deadline = key, value, deadline
         self.first, self.finished = 0, False
@@ -47,17 +59,17 @@ class DirectPut:
         """The result, if the first attempt failed."""
         self.done = Lock()
         self.done.acquire()
-        dispatcher.direct_puts.add(self)
+        runtime.direct_puts.add(self)
 
     def start(self) -> None:
         """Make the first attempt. Runs on the event loop."""
-        ids = self._dispatcher.operation_ids
-        self._started_at = self._dispatcher.clock()
+        ids = self._runtime.operation_ids
+        self._started_at = self._runtime.clock()
         self.first = ids.allocate(1)
         ids.add_pending(self)
         commands = encode(PutBatch(ids.client, ids.answered_below(), self.first, [self._key], [self._value], []))
         left_ms = max(1, int((self._deadline - self._started_at) * 1000))
-        alone = len(self._dispatcher.direct_puts) == 1
+        alone = len(self._runtime.direct_puts) == 1
         try:
             self._node.write(self._group, commands, self._mode.acks, left_ms, self._on_answer, alone)
         except KvError as error:
@@ -69,26 +81,26 @@ class DirectPut:
             self._resume(error or OutcomeUnknown("the result of the write needs another request"))
             return
         self._result = Version(self._route.timeline, self._group, Stamp(answers.first))
-        self._dispatcher.latest_stamp = max(self._dispatcher.latest_stamp, stamp)
+        self._runtime.latest_stamp = max(self._runtime.latest_stamp, stamp)
         self._finish()
 
     def _resume(self, error: KvError) -> None:
         """Let the dispatcher continue after this error."""
-        dispatcher = self._dispatcher
-        batch = SingleWrites(self._route, self._group, self._deadline, self._mode, dispatcher.operation_ids, full=False)
+        runtime = self._runtime
+        batch = SingleWrites(self._route, self._group, self._deadline, self._mode, runtime.operation_ids, full=False)
         batch.resume([self._key], [self._value], self.first)
         batch.size = len(self._key) + len(self._value) + OPERATION_BYTES
         batch.first_sent = self._started_at
         self._batch = batch.create_future(get_running_loop())
         self._batch.add_done_callback(self._on_batch_done)
-        dispatcher.resume(batch, error)
+        runtime.dispatcher.resume(batch, error)
 
     def _on_batch_done(self, _: "Future[Version | None]") -> None:
         self._finish()
 
     def _finish(self) -> None:
         self.finished = True
-        self._dispatcher.direct_puts.discard(self)
+        self._runtime.direct_puts.discard(self)
         self.done.release()
 
     def cancel(self) -> None:
@@ -97,7 +109,7 @@ class DirectPut:
             self._batch.cancel()
 
     def discard(self) -> None:
-        self._dispatcher.direct_puts.discard(self)
+        self._runtime.direct_puts.discard(self)
 
     def result(self) -> Version:
         """Return the version, or raise the error of the write."""

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import FeedCall, FeedPage
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.change_feed import Cursor, Source, Sources, successful_responses
 from kvstore.core.errors import FeedCompacted, KvError
 from kvstore.core.ids import GroupId
@@ -35,7 +35,7 @@ class LongPolls:
 
     def __init__(
         self,
-        dispatcher: RequestDispatcher,
+        runtime: ClientRuntime,
         route: Route,
         groups: Sequence[GroupId],
         prefix: bytes,
@@ -43,7 +43,7 @@ class LongPolls:
         is_key: bool,
         outage_s: float,
     ) -> None:
-        self._dispatcher, self._route = dispatcher, route
+        self._runtime, self._route = runtime, route
         self._prefix, self._is_key = prefix, is_key
         self._sources = Sources(outage_s)
         for group in groups:
@@ -66,13 +66,13 @@ class LongPolls:
         """Return the sources of a partition's changes: its leader, or all replicas in leaderless mode."""
         if self._route.info.mode != "leaderless":
             return [(group, "")]
-        return [(group, node) for node in self._dispatcher.cluster_map.replicas_of(group)]
+        return [(group, node) for node in self._runtime.cluster_map.replicas_of(group)]
 
     def unavailable_s(self) -> float:
         """Return the seconds for which a partition has been unavailable, the largest of all partitions; 0 if all are
         available.
         """
-        now = self._dispatcher.clock()
+        now = self._runtime.clock()
         requested = {
             source: now - sent_at
             for source, (sent_at, batch) in self._last_requests.items()
@@ -100,10 +100,10 @@ class LongPolls:
     def _send_request(self, source: Source, position: bytes, wait_s: float) -> "asyncio.Future[FeedPage]":
         feed = pb.Feed(after=position, prefix=self._prefix, is_key=self._is_key, wait_ms=int(wait_s * 1_000))
         group, node = source
-        batch = FeedCall(self._route, group, self._dispatcher.clock() + wait_s + TRANSFER_S_MAX, feed, node)
-        self._last_requests[source] = self._dispatcher.clock(), batch
-        future = batch.create_future(self._dispatcher.loop)
-        self._dispatcher.enqueue(batch)
+        batch = FeedCall(self._route, group, self._runtime.clock() + wait_s + TRANSFER_S_MAX, feed, node)
+        self._last_requests[source] = self._runtime.clock(), batch
+        future = batch.create_future(self._runtime.loop)
+        self._runtime.dispatcher.enqueue(batch)
         return future
 
     async def current_positions(self, group: GroupId | None = None) -> dict[Source, bytes]:
@@ -121,7 +121,7 @@ class LongPolls:
             if source in self._pending or source in self._sources.lost:
                 continue
             position = cursor.positions.get(source, b"")
-            wait_s = POLL_S_MAX if self._sources.on_request(source, position, self._dispatcher.clock()) else 0.0
+            wait_s = POLL_S_MAX if self._sources.on_request(source, position, self._runtime.clock()) else 0.0
             self._pending[source] = future = self._send_request(source, position, wait_s)
             future.add_done_callback(partial(self._on_response, source))
 
@@ -151,16 +151,16 @@ class LongPolls:
             try:
                 response = answered.result()
             except FeedCompacted as error:
-                lost = self._sources.on_compacted(source, error, self._dispatcher.clock())
+                lost = self._sources.on_compacted(source, error, self._runtime.clock())
                 if lost is not None:
                     return lost, None
             except KvError as error:
-                self._sources.on_failure(source, error, self._dispatcher.clock())
+                self._sources.on_failure(source, error, self._runtime.clock())
             else:
                 self._unread -= response.size
                 self._sources.on_response(source)
                 return source, response
-        lost = self._sources.pop_restartable(FeedCompacted(), self._dispatcher.clock())
+        lost = self._sources.pop_restartable(FeedCompacted(), self._runtime.clock())
         return None if lost is None else (lost, None)
 
     async def wait(self, wait_s: float | None) -> bool:

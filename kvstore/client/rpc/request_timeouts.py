@@ -7,20 +7,26 @@
 
 Both are guesses, so the connection still accepts the late response, and the first response counts. Most guesses are
 wrong when the whole cluster is overloaded. Therefore the timeout doubles with each attempt, and duplicate requests are
-limited by a budget (`connection.RetryBudget`). Requests to a node that was silent for long do not count: the node does
+limited by a budget (`RetryBudget`). Requests to a node that was silent for long do not count: the node does
 not execute them, so a retry is no additional load.
 
 All deadlines of a client share one timer (`DeadlineTimer`), instead of one for each operation.
 """
 
+import logging
 from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 from math import inf
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.client.rpc.connection import ConnectionState, NodeConnection, RetryBudget
-from kvstore.client.rpc.connection_pool import ConnectionPool
+from kvstore.client.rpc.connection import ConnectionState, NodeConnection
+from kvstore.client.rpc.connection_pool import RING_TIMEOUT_S
 from kvstore.client.rpc.request_batch import RequestBatch
+from kvstore.client.rpc.retry_policy import RetryBudget, interrupted_error
+from kvstore.core.errors import DeadlineExceeded, KvError
+
+if TYPE_CHECKING:
+    from kvstore.client.rpc.runtime import ClientRuntime
 
 TIMEOUT_S_MIN: Final = 0.1
 """Shortest timeout in seconds. Garbage collection or a slow disk may take as long."""
@@ -36,6 +42,8 @@ BLOCKED_LOOP_S: Final = 0.03
 """If the timer for timeouts fires later than this (seconds), the event loop was blocked: received replies are
 processed before timeouts are declared.
 """
+
+log = logging.getLogger("kvstore.client")
 
 
 class Timeouts(NamedTuple):
@@ -66,13 +74,55 @@ def timeouts_of(batch: RequestBatch, connection: NodeConnection) -> Timeouts:
 
 
 class TimeoutMonitor:
-    """Finds the requests of a connection that should go to another node. The dispatcher sends them there."""
+    """Finds the requests that should go to another node, and returns them to the dispatcher."""
 
-    def __init__(self, pool: ConnectionPool) -> None:
-        self._pool = pool
+    def __init__(self, runtime: "ClientRuntime") -> None:
+        self._runtime, self._pool, self._dispatcher = runtime, runtime.pool, runtime.dispatcher
         self.budget = RetryBudget()
+        self.timer = DeadlineTimer(runtime.loop, runtime.clock, self._check, BLOCKED_LOOP_S)
+        """It sleeps while no request is in flight; the dispatcher starts it."""
 
-    def overdue(self, connection: NodeConnection, now: float) -> tuple[list[RequestBatch], float]:
+    def _check(self, now: float) -> float | None:
+        """Send overdue requests to other nodes. Returns the time of the next check, or None if no response is due."""
+        nearest = inf
+        for connection in self._pool.connections:
+            was_silent = connection.is_silent
+            late, check_at = self._overdue(connection, now)
+            nearest = min(nearest, check_at)
+            if connection.is_silent and not was_silent:
+                self._runtime.run_in_background(self._probe(connection))
+            if late:
+                self._hedge(connection, late)
+            if connection.has_queued:
+                nearest = min(nearest, now + TIMEOUT_S_MIN)
+                for batch in self._unaccepted(connection, now):
+                    self._dispatcher.send(batch)
+        return None if nearest == inf else min(nearest, now + TIMEOUT_S_MIN)
+
+    async def _probe(self, connection: NodeConnection) -> None:
+        """Probe a silent node, so that it is used again as soon as it responds."""
+        transport = connection.transport
+        while transport is not None and transport is connection.transport and connection.is_silent:
+            try:
+                self._runtime.rings.on_ring(connection, await transport.get_ring(RING_TIMEOUT_S))
+            except DeadlineExceeded:
+                continue
+            except KvError as error:
+                log.debug("%s: %s", connection, error)  # a broken transport reports `on_lost` itself
+            connection.mark_responsive()
+
+    def _hedge(self, connection: NodeConnection, late: list[RequestBatch]) -> None:
+        """Retry overdue requests on other nodes."""
+        connection.keep_hedged(late)
+        for batch in late:
+            batch.timeouts += 1
+            why = f"node {connection.node} {'is silent' if connection.is_silent else 'has not responded'}"
+            if batch.is_write and batch.route.info.mode == "leader":
+                why += ", or waits for a transaction that has locked the key"
+            self._dispatcher.on_failure(batch, interrupted_error(batch.is_write, why, connection.node))
+            batch.avoid = (connection.node,)
+
+    def _overdue(self, connection: NodeConnection, now: float) -> tuple[list[RequestBatch], float]:
         """Return the overdue requests in flight, and the time of the next check. May mark the node as silent."""
         late, nearest = list[RequestBatch](), inf
         for batch in connection.in_flight.values():  # in the order in which they were sent
@@ -96,7 +146,7 @@ class TimeoutMonitor:
         """Whether there is time for another attempt, and another node for it."""
         return max(batch.deadlines) - now >= _RETRY_S_MIN and self._pool.has_alternative(connection)
 
-    def unaccepted(self, connection: NodeConnection, now: float) -> list[RequestBatch]:
+    def _unaccepted(self, connection: NodeConnection, now: float) -> list[RequestBatch]:
         """Remove and return the queued batches if the node does not accept them. A stopped process accepts
         connections, but never sends a welcome.
         """

@@ -46,6 +46,12 @@ ATTEMPTS_MAX = {StorageFull: 3, Corruption: 3, ClockTooFarAhead: 3, MergeFunctio
 """Maximum number of attempts for errors that other replicas may not have, but that do not pass by themselves before
 a deadline.
 """
+BUDGET_PER_RESPONSE = 0.1
+"""Duplicate requests allowed per answered request, in the long run. So a cluster that is slow because of overload
+does not get much more load.
+"""
+BUDGET_MAX = 100.0
+"""Largest number of duplicate requests that can be saved up while few are needed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,3 +138,29 @@ def expired_error(*, sent: bool, maybe_applied: bool, is_connected: bool, last: 
     if not is_connected:
         return NotConnected(f"no node could be reached before the deadline{why}; nothing was sent")
     return DeadlineExceeded("not sent before the deadline: too many requests were queued")
+
+
+class RetryBudget:
+    """Limits duplicate requests to a share of the answered ones.
+
+    >>> budget = RetryBudget()
+    >>> sum(budget.spend() for _ in range(1_000))
+    100
+    """
+
+    __slots__ = ("_left",)
+
+    def __init__(self) -> None:
+        self._left = BUDGET_MAX
+
+    def earn(self) -> None:
+        """Add to the budget; called for each answered request."""
+        if self._left < BUDGET_MAX:
+            self._left += BUDGET_PER_RESPONSE
+
+    def spend(self) -> bool:
+        """Count one duplicate request. Returns whether the budget allows it."""
+        if self._left < 1:
+            return False
+        self._left -= 1
+        return True

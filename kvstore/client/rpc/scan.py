@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kvstore.client.options import Options, ReadMode
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import HistoryCall, PageRow, Row, ScanPageCall
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
@@ -87,17 +87,17 @@ class ScanCursor:
 
     def __init__(
         self,
-        dispatcher: RequestDispatcher,
+        runtime: ClientRuntime,
         find_route: Callable[[float], Awaitable[Route]],
         what: Range,
         options: Options,
         until: Callable[[], float],
     ) -> None:
-        self._dispatcher, self._find_route, self._range = dispatcher, find_route, what
+        self._runtime, self._find_route, self._range = runtime, find_route, what
         self._deadline = until
         self.options = options
         self._left = what.limit
-        self._client = dispatcher.operation_ids.client
+        self._client = runtime.operation_ids.client
         self._partitions: list[PartitionPages] | None = None
 
     async def _begin(self) -> list[PartitionPages]:
@@ -126,17 +126,17 @@ class ScanCursor:
 
     def _request_page(self, group: GroupId, start: bytes) -> "Future[Any]":
         batch = ScanPageCall(self.route, group, self._deadline(), self._page(start), self._mode.session)
-        future = batch.create_future(self._dispatcher.loop)
+        future = batch.create_future(self._runtime.loop)
         future.add_done_callback(_retrieve_error)
-        self._dispatcher.enqueue(batch)
+        self._runtime.dispatcher.enqueue(batch)
         return future
 
     async def chunk(self) -> list[PageRow]:
         """Return the next rows in the order of their keys; empty at the end. Raises the errors of the partitions."""
         if self._range.is_empty:
             return []
-        self._dispatcher.check_loop()
-        self._dispatcher.check_not_forked(self._client, "scan")
+        self._runtime.check_loop()
+        self._runtime.check_not_forked(self._client, "scan")
         if self._partitions is None:
             self._partitions = await self._begin()
         try:
@@ -184,7 +184,7 @@ def _retrieve_error(page: "Future[Any]") -> None:
 
 
 async def read_history(
-    dispatcher: RequestDispatcher, route: Route, mode: ReadMode, key: bytes, limit: int, deadline: float
+    runtime: ClientRuntime, route: Route, mode: ReadMode, key: bytes, limit: int, deadline: float
 ) -> list[StoredVersion]:
     """Return the stored versions of a key, newest first, at most `limit`."""
     versions: list[StoredVersion] = []
@@ -192,8 +192,8 @@ async def read_history(
     while more and len(versions) < limit:
         before = versions[-1].stamp if versions else 0
         request = HistoryCall(route, deadline, mode, key, limit - len(versions), before)
-        answer = request.create_future(dispatcher.loop)
-        dispatcher.enqueue(request)
+        answer = request.create_future(runtime.loop)
+        runtime.dispatcher.enqueue(request)
         page, more = await answer
         versions += page
     return versions

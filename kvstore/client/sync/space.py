@@ -104,7 +104,7 @@ class Space(SpaceHandle[V]):
         with `outcome(error)`.
         """
         if (
-            self._inner._dispatcher.direct_node is not None
+            self._inner._runtime.direct_node is not None
             and if_absent is False
             and (if_version is None)
             and (context is None)
@@ -341,7 +341,7 @@ class Space(SpaceHandle[V]):
         Its result is returned but not stored; `update` stores it.
         """
         if (
-            self._inner._dispatcher.direct_node is not None
+            self._inner._runtime.direct_node is not None
             and consistency is None
             and (read is None)
             and (timeout is None)
@@ -703,7 +703,7 @@ class Space(SpaceHandle[V]):
                 if tries >= retries:
                     raise
             started = tx.started
-            self._thread.run(sleep(retry_delay_s(tries, self._inner._dispatcher.rng)))
+            self._thread.run(sleep(retry_delay_s(tries, self._inner._runtime.rng)))
         raise AssertionError("it returns or raises")
 
     @overload

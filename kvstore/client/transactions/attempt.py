@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from kvstore.client.options import Acks, WriteMode
 from kvstore.client.rpc.bulk import acquire_capacity
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, copy_error
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.read_write_set import ReadWriteSet, TransactionScan, apply_own_write, conflict_error
 from kvstore.client.transactions.requests import (
@@ -74,12 +74,12 @@ class Attempt:
     """One attempt of a transaction. It begins with the first request and ends with `commit` or `roll_back`."""
 
     def __init__(
-        self, dispatcher: RequestDispatcher, strategy: Strategy | None, level: Isolation, seconds: float, started: int
+        self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, started: int
     ) -> None:
-        self.dispatcher, self.strategy, self.level = dispatcher, strategy, level
+        self.runtime, self.strategy, self.level = runtime, strategy, level
         """If `strategy` is None, that of the first keyspace used applies."""
         self.is_serializable = level is _SERIALIZABLE
-        self.expires_at = dispatcher.clock() + seconds
+        self.expires_at = runtime.clock() + seconds
         self.started = started
         """The stamp of the first response, kept when the transaction is run again: the older transaction wins a
         lock. 0: not known yet.
@@ -91,7 +91,7 @@ class Attempt:
         """How it ended, as part of a message; empty while it is open."""
         self._waiting_reads: list[Future[None]] | None = None
         """Reads that wait for the first response, while that is due."""
-        self._client = dispatcher.operation_ids.client
+        self._client = runtime.operation_ids.client
         """The client id at the beginning. A forked process has another one and must not end its parent's
         transaction.
         """
@@ -107,26 +107,24 @@ class Attempt:
     def operation(self) -> OperationId | None:
         """Its operation id, the same in every partition; None if nothing was locked or written yet."""
         return (
-            None
-            if self._operation is None
-            else OperationId(self.dispatcher.operation_ids.client, self._operation.first)
+            None if self._operation is None else OperationId(self.runtime.operation_ids.client, self._operation.first)
         )
 
     @property
     def is_open(self) -> bool:
-        return not self.end_state and self._error is None and self.dispatcher.clock() < self.expires_at
+        return not self.end_state and self._error is None and self.runtime.clock() < self.expires_at
 
     def check(self, route: Route | None = None) -> None:
         """Raise an error if the transaction cannot continue: InvalidRequest, TransactionExpired, WrongMode or the
         error that ended it.
         """
-        if self._client != self.dispatcher.operation_ids.client:
-            self.dispatcher.check_not_forked(self._client, "transaction")
+        if self._client != self.runtime.operation_ids.client:
+            self.runtime.check_not_forked(self._client, "transaction")
         if self._error is not None:
             raise copy_error(self._error)
         if self.end_state:
             raise InvalidRequest(f"this transaction {self.end_state}: begin another one")
-        if self.dispatcher.clock() >= self.expires_at:
+        if self.runtime.clock() >= self.expires_at:
             raise self._fail(self._expired_error())
         if route is not None and route.info.mode != "leader":
             raise WrongMode(
@@ -179,7 +177,7 @@ class Attempt:
             self._fail(error)
             raise
         except DeadlineExceeded:
-            if self.dispatcher.clock() >= self.expires_at:
+            if self.runtime.clock() >= self.expires_at:
                 raise self._fail(self._expired_error()) from None
             if locks:
                 message = f"{key!r} could not be locked before the deadline: another transaction may have it"
@@ -191,23 +189,23 @@ class Attempt:
         """Read a committed row. The first response determines the snapshot, or the age for locks, so concurrent reads
         wait for it.
         """
-        dispatcher = self.dispatcher
+        runtime = self.runtime
         while (is_first := not (self.started if locks else self.as_of)) and self._waiting_reads is not None:
-            self._waiting_reads.append(turn := dispatcher.loop.create_future())
+            self._waiting_reads.append(turn := runtime.loop.create_future())
             await turn
         if is_first:
             self._waiting_reads = []
-        known, weight = dispatcher.latest_stamp, len(key) + OPERATION_BYTES + route.value_bytes
+        known, weight = runtime.latest_stamp, len(key) + OPERATION_BYTES + route.value_bytes
         if self.expires_at < deadline:
             deadline = self.expires_at
         try:
-            if not (route.is_valid and dispatcher.in_flight_limit.try_acquire(1, weight)):
-                await acquire_capacity(dispatcher, route, 1, weight, deadline)
+            if not (route.is_valid and runtime.in_flight_limit.try_acquire(1, weight)):
+                await acquire_capacity(runtime, route, 1, weight, deadline)
             row: Any
             if locks:
                 (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
             else:  # batched with all other reads of the same snapshot
-                batcher = dispatcher.batchers.snapshot_reads(route, self.as_of)
+                batcher = runtime.batchers.snapshot_reads(route, self.as_of)
                 row, receipt = await batcher.add_in_full(key, deadline, weight)
                 stamp = receipt.stamp
         finally:
@@ -230,15 +228,15 @@ class Attempt:
     ) -> "Future[tuple[Sequence[Stored | None], int]]":
         """Send a read that locks its key."""
         group = route.group_of(key)
-        left_ms = max(1, int((self.expires_at - self.dispatcher.clock()) * 1000))
+        left_ms = max(1, int((self.expires_at - self.runtime.clock()) * 1000))
         lock = LockRequest(
-            self.dispatcher.operation_ids.client, self._id_for_locks().first, self.started, exclusive, left_ms
+            self.runtime.operation_ids.client, self._id_for_locks().first, self.started, exclusive, left_ms
         )
         self._locked[group] = route
         batch = LockedReads(route, group, deadline, lock)
         batch.keys, batch.size = [key], weight
-        future = batch.create_future(self.dispatcher.loop)
-        self.dispatcher.enqueue(batch)
+        future = batch.create_future(self.runtime.loop)
+        self.runtime.dispatcher.enqueue(batch)
         return future
 
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
@@ -294,14 +292,14 @@ class Attempt:
             raise
         finally:
             if self._commit is not None and not self._commit.done():  # cancelled: the locks end with the commit
-                self.dispatcher.cleanup_tasks.add(self._commit)
+                self.runtime.cleanup_tasks.add(self._commit)
                 self._commit.add_done_callback(self._committed_late)
             elif self._operation is not None:
                 self._end_locks()
 
     def _committed_late(self, answer: "Future[Any]") -> None:
         """Handle the response to a commit whose call was cancelled."""
-        self.dispatcher.cleanup_tasks.discard(answer)
+        self.runtime.cleanup_tasks.discard(answer)
         error = answer.exception()
         if error.definite if isinstance(error, KvError) else answer.result().status != Status.WRITTEN:
             self.end_state = "was not committed"
@@ -315,13 +313,13 @@ class Attempt:
 
     async def _write_all(self, deadline: float) -> None:
         """Send the shares of all partitions, and wait for the result."""
-        dispatcher, ids, size = self.dispatcher, self.dispatcher.operation_ids, self.read_write_set.size
+        runtime, ids, size = self.runtime, self.runtime.operation_ids, self.read_write_set.size
         sequence = (self._operation or self._allocate_id()).first
         snapshot = 0 if self.is_serializable else self.as_of
         shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
         route, _ = next(iter(self.read_write_set.writes))
-        if not (route.is_valid and dispatcher.in_flight_limit.try_acquire(1, size)):
-            await acquire_capacity(dispatcher, route, 1, size, deadline)
+        if not (route.is_valid and runtime.in_flight_limit.try_acquire(1, size)):
+            await acquire_capacity(runtime, route, 1, size, deadline)
         self._commit = self._send_commit(route, shares, size, deadline)
         result = await (shield(self._commit) if self._locked else self._commit)
         if result.status != _WRITTEN:
@@ -329,27 +327,27 @@ class Attempt:
 
     def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
-        dispatcher = self.dispatcher
+        runtime = self.runtime
         is_alone = self._locked or size >= CALL_BYTES_MAX or route.info.acks == _ALL
         target = None if is_alone else route.common_target(shares)
         if target is not None:
-            batch: Commits | None = dispatcher.batchers.open_commits.get(target)
+            batch: Commits | None = runtime.batchers.open_commits.get(target)
             if batch is None:
-                batch = Commits(dispatcher, route, target, deadline, _mode_of(route).acks)
+                batch = Commits(runtime, route, target, deadline, _mode_of(route).acks)
             return batch.add(shares, size, deadline)
         request = commit_request(route, shares, deadline, _mode_of(route).acks)
         request.size = size
-        future = request.create_future(dispatcher.loop)
-        dispatcher.enqueue(request)
+        future = request.create_future(runtime.loop)
+        runtime.dispatcher.enqueue(request)
         return future
 
     async def _write_one(self, route: Route, command: Command, condition: int, stamp: int, deadline: float) -> None:
         """Commit a transaction with a single key as a compare-and-set, which is batched with other writes."""
-        dispatcher, key, value = self.dispatcher, command.key, command.value
+        runtime, key, value = self.runtime, command.key, command.value
         weight = len(key) + len(value) + OPERATION_BYTES
-        if not (route.is_valid and dispatcher.in_flight_limit.try_acquire(1, weight)):
-            await acquire_capacity(dispatcher, route, 1, weight, deadline)
-        batcher = dispatcher.batchers.writes(route, _mode_of(route))
+        if not (route.is_valid and runtime.in_flight_limit.try_acquire(1, weight)):
+            await acquire_capacity(runtime, route, 1, weight, deadline)
+        batcher = runtime.batchers.writes(route, _mode_of(route))
         try:
             await batcher.add(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)
         except PreconditionFailed:
@@ -357,7 +355,7 @@ class Attempt:
 
     def roll_back(self) -> None:
         """End the transaction without writing anything. No effect if it has ended."""
-        if not self.end_state and self._client == self.dispatcher.operation_ids.client:
+        if not self.end_state and self._client == self.runtime.operation_ids.client:
             self.end_state = "was rolled back"
             self._release()
             self._finish()
@@ -365,7 +363,7 @@ class Attempt:
     # --- locks --------------------------------------------------------------------------------------------------------
 
     def _allocate_id(self) -> OpenOperation:
-        operation_ids = self.dispatcher.operation_ids
+        operation_ids = self.runtime.operation_ids
         self._operation = OpenOperation(operation_ids.allocate(1))
         operation_ids.add_pending(self._operation)
         return self._operation
@@ -376,9 +374,9 @@ class Attempt:
             self._operation = self._allocate_id()
             # An abandoned transaction ends at its timeout: then its locks are released, and nodes need not keep results
             # for it.
-            left_s = self.expires_at - self.dispatcher.clock()
-            self._timer = self.dispatcher.loop.call_later(left_s, self._on_timeout)
-            self.dispatcher.before_close[self._on_client_close] = None
+            left_s = self.expires_at - self.runtime.clock()
+            self._timer = self.runtime.loop.call_later(left_s, self._on_timeout)
+            self.runtime.before_close[self._on_client_close] = None
         return self._operation
 
     def _on_timeout(self) -> None:
@@ -395,18 +393,18 @@ class Attempt:
         named = self.operation
         if named is None or not locked:
             return
-        message, deadline = encode(Release(*named)), self.dispatcher.clock() + RELEASE_S_MAX
+        message, deadline = encode(Release(*named)), self.runtime.clock() + RELEASE_S_MAX
         for group, route in locked.items():
             batch = TransactionEnd(route, group, deadline, named, message)
-            self.dispatcher.in_flight_limit.acquire_now(1, 0)
-            answer = batch.create_future(self.dispatcher.loop)
-            self.dispatcher.cleanup_tasks.add(answer)
+            self.runtime.in_flight_limit.acquire_now(1, 0)
+            answer = batch.create_future(self.runtime.loop)
+            self.runtime.cleanup_tasks.add(answer)
             answer.add_done_callback(self._on_released)
-            self.dispatcher.enqueue(batch)
+            self.runtime.dispatcher.enqueue(batch)
 
     def _on_released(self, answer: "Future[Any]") -> None:
         """Retrieve the error, so that asyncio does not log it."""
-        self.dispatcher.cleanup_tasks.discard(answer)
+        self.runtime.cleanup_tasks.discard(answer)
         if not answer.cancelled():
             answer.exception()
 
@@ -415,7 +413,7 @@ class Attempt:
         if self._operation is not None:
             self._operation.finished = True
         if self._timer is not None:
-            self.dispatcher.before_close.pop(self._on_client_close, None)
+            self.runtime.before_close.pop(self._on_client_close, None)
             self._timer.cancel()
 
 

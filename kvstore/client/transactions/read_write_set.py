@@ -203,7 +203,7 @@ class TransactionScan(ScanCursor):
         async def find_route(deadline: float) -> Route:
             return route
 
-        super().__init__(attempt.dispatcher, find_route, extended, Options(), until)
+        super().__init__(attempt.runtime, find_route, extended, Options(), until)
         self._limit = what.limit or None
         """Number of keys still to return; None: no limit."""
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.bulk import Bulk
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.read_requests import MultiGetCall, ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.read_write_set import ReadWriteSet, conflict_error
 from kvstore.core.commands import Result, Stored, decode_results, encode
 from kvstore.core.errors import HistoryGone, KvError, MalformedFrame, TransactionConflict
@@ -122,30 +122,28 @@ class Commits(RequestBatch):
     same operation id, and so are all if it refuses the batch.
     """
 
-    __slots__ = ("_acks", "_dispatcher", "_transactions")
+    __slots__ = ("_acks", "_runtime", "_transactions")
 
     is_write = spans = proves_leader = True
 
-    def __init__(
-        self, dispatcher: RequestDispatcher, route: Route, target: GroupId, deadline: float, acks: int
-    ) -> None:
+    def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float, acks: int) -> None:
         """Open the batch of a target (`Route.common_target`), and queue it."""
         super().__init__(route, target, deadline)
-        self._dispatcher, self._acks = dispatcher, acks
+        self._runtime, self._acks = runtime, acks
         self._transactions: list[Shares] = []
-        self.open_batches = dispatcher.batchers.open_commits
+        self.open_batches = runtime.batchers.open_commits
         self.open_batches[target] = self
-        dispatcher.enqueue(self)
+        runtime.dispatcher.enqueue(self)
 
     def add(self, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add a commit. The caller has acquired its size from the in-flight limit."""
-        future: Future[Result] = self._dispatcher.loop.create_future()
+        future: Future[Result] = self._runtime.loop.create_future()
         self._transactions.append(shares)
         self.futures.append(future)
         self.deadlines.append(deadline)
         if deadline < self.deadline:
             self.deadline = deadline
-            self._dispatcher.wake_by(deadline)
+            self._runtime.dispatcher.wake_by(deadline)
         self.size += size
         if self.size >= CALL_BYTES_MAX or len(self.futures) >= CALL_OPERATIONS_MAX:
             self.seal()
@@ -167,7 +165,7 @@ class Commits(RequestBatch):
             if future.done():
                 continue
             if result is None:
-                self._dispatcher.enqueue_parts(self, [self._alone(position)])
+                self._runtime.dispatcher.enqueue_parts(self, [self._alone(position)])
             else:
                 future.set_result(result)
 
@@ -198,7 +196,7 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     await _compare(attempt, deadline, ReadMode(pb.READ_LEVEL_LINEARIZABLE))
     if read.ranges or 0 in read.checks.values():
         try:
-            mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=attempt.dispatcher.latest_stamp)
+            mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=attempt.runtime.latest_stamp)
             await _compare(attempt, deadline, mode)
         except HistoryGone:
             raise TransactionConflict(
@@ -221,7 +219,7 @@ async def _compare(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:
 async def _validate_keys(attempt: "Attempt", route: Route, deadline: float, mode: ReadMode) -> None:
     """Compare the keys of one keyspace."""
     checks = {key: stamp for (its, key), stamp in attempt.read_write_set.checks.items() if its is route}
-    rows = await Bulk(attempt.dispatcher, route, deadline).read(list(checks), mode)
+    rows = await Bulk(attempt.runtime, route, deadline).read(list(checks), mode)
     for (key, stamp), row in zip(checks.items(), rows, strict=True):
         if stamp != (row.stamp if isinstance(row, Stored) else 0):
             raise conflict_error(key)
@@ -235,8 +233,8 @@ async def _validate_range(
     while more:
         page = pb.Page(start=start, end=what.end, keys_only=True, level=mode.level, as_of=mode.as_of)  # type: ignore[arg-type]
         batch = ScanPageCall(route, group, deadline, page)
-        future = batch.create_future(attempt.dispatcher.loop)
-        attempt.dispatcher.enqueue(batch)
+        future = batch.create_future(attempt.runtime.loop)
+        attempt.runtime.dispatcher.enqueue(batch)
         found, more = await future
         rows += [(key, row.stamp) for key, row in found]
         start = found[-1][0] + b"\0" if more else b""

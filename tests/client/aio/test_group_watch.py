@@ -10,7 +10,7 @@ import pytest
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.group_watch import KEYSPACE, AsyncGroupWatch
 from kvstore.client.results import EventKind
-from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import ClientId
@@ -29,9 +29,9 @@ def play(scenario: Scenario) -> None:
 class OtherClient(virtual_client.VirtualClient):
     """A client with an id of its own."""
 
-    def _create_dispatcher(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> RequestDispatcher:
+    def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
         clock = asyncio.get_running_loop().time
-        return RequestDispatcher(endpoints, link, client=ClientId(0x57), rng=Random(2), clock=clock)
+        return ClientRuntime(endpoints, link, client=ClientId(0x57), rng=Random(2), clock=clock)
 
 
 class Consumer:

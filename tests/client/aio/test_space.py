@@ -39,7 +39,7 @@ def test_put_many_and_get_many() -> None:
         assert await db.get_many([b"key:1", b"key:1"]) == {b"key:1": b"1"}
         assert await db.put_many([("x", b"1"), ("x", b"2")]) and await db.get("x") == b"2"
         assert await db.put_many({}) == {} and await db.get_many([]) == {}
-        assert db._dispatcher.in_flight_limit.operations_free == 10_000
+        assert db._runtime.in_flight_limit.operations_free == 10_000
 
     play(scenario)
 
@@ -51,7 +51,7 @@ def test_bulks_larger_than_the_in_flight_limit_complete() -> None:
             items = {f"key:{i}": b"x" for i in range(10_000)}
             await db.put_many(items)
             assert await db.get_many(items) == items
-            assert db._dispatcher.in_flight_limit.operations_free == 1500
+            assert db._runtime.in_flight_limit.operations_free == 1500
 
     run(scenario())
 

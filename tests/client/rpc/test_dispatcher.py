@@ -42,8 +42,8 @@ from tests.client.virtual_time import VirtualLoop, now, run, turns
 
 def settled(db: AsyncClient) -> bool:
     """Return whether nothing is in flight and the in-flight limit is fully released."""
-    limit = db._dispatcher.in_flight_limit
-    return not db._dispatcher._pending and (limit.operations_free, limit.bytes_free) == (10_000, 64 << 20)
+    limit = db._runtime.in_flight_limit
+    return not db._runtime.dispatcher.pending and (limit.operations_free, limit.bytes_free) == (10_000, 64 << 20)
 
 
 def happened_and_lost(cluster: FakeCluster, name: str) -> Callable[[pb.Call], Answer | bool]:
@@ -474,6 +474,22 @@ def test_a_write_is_not_sent_again_after_the_outcome_window() -> None:
     play(scenario)
 
 
+def test_a_write_is_not_sent_to_a_new_leader_after_the_outcome_window() -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        await db.put("a", b"0")
+        node = cluster.leader_of(b"a")
+        node.before = [lambda call: None]  # there is no other node, so the write stays in flight
+        put = asyncio.ensure_future(db.put("a", b"1", timeout="1h"))
+        await asyncio.sleep(601)
+        for group in cluster.groups:
+            cluster.move_leader(group, "other")
+        with pytest.raises(OperationExpired):
+            await put
+        assert len(node.requests) == 2
+
+    play(scenario, FakeCluster(nodes=1))
+
+
 def test_a_deadline_error_of_the_node_is_final() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
@@ -495,7 +511,7 @@ def test_answers_that_arrived_while_the_process_was_stopped_count() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, VirtualLoop)
         loop.jump(60)
-        db._dispatcher.deadline_timer.fire()  # before anything else is looked at
+        db._runtime.dispatcher.deadline_timer.fire()  # before anything else is looked at
         await write
 
     play(scenario)
@@ -513,14 +529,14 @@ def test_outstanding_operations_are_bounded() -> None:
 
             def count(call: pb.Call) -> bool:
                 nonlocal outstanding, peak
-                outstanding = 50 - db._dispatcher.in_flight_limit.operations_free
+                outstanding = 50 - db._runtime.in_flight_limit.operations_free
                 peak = max(peak, outstanding)
                 return False
 
             for node in cluster.nodes.values():
                 node.always = count
             await asyncio.gather(*(db.put(f"key:{i}", b"x") for i in range(1000)))
-            assert peak == 50 and db._dispatcher.in_flight_limit.operations_free == 50
+            assert peak == 50 and db._runtime.in_flight_limit.operations_free == 50
 
     run(scenario())
 
@@ -800,7 +816,7 @@ def test_a_client_belongs_to_one_event_loop() -> None:
 
     async def first() -> None:
         await db.put("a", b"1")
-        await db._dispatcher.pool.close()
+        await db._runtime.pool.close()
 
     async def second() -> None:
         with pytest.raises(RuntimeError, match="event loop"):

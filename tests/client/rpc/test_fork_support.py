@@ -95,7 +95,7 @@ def test_a_watch_continues_in_both_processes() -> None:
         async with db.watch() as events:
             cluster.write((b"a", b"1"))
             assert (await anext(events)).value == b"1"
-            db._dispatcher.on_fork()  # as a child finds it
+            db._runtime.on_fork()  # as a child finds it
             cluster.write((b"a", b"2"))
             assert (await anext(events)).value == b"2"
 

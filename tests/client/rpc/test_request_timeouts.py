@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.rpc.connection import BUDGET_MAX, BUDGET_PER_RESPONSE
 from kvstore.client.rpc.request_timeouts import LEADER_TIMEOUT_S, TIMEOUT_S_MIN, WELCOME_TIMEOUT_S
+from kvstore.client.rpc.retry_policy import BUDGET_MAX, BUDGET_PER_RESPONSE
 from kvstore.core.errors import DeadlineExceeded
 from kvstore.v1 import kv_pb2 as pb
 from tests.client import virtual_client
@@ -74,7 +74,7 @@ def test_the_first_answer_counts_even_from_a_node_that_timed_out() -> None:
         left, written = await asyncio.gather(db.put("a", b"1", timeout=0.3), db.put("a", b"2"), return_exceptions=True)
         assert now() - began == pytest.approx(0.4, abs=0.02)
         assert isinstance(left, DeadlineExceeded) and written == (await db.read("a")).version
-        assert not db._dispatcher._pending and db._dispatcher.in_flight_limit.operations_free == 10_000
+        assert not db._runtime.dispatcher.pending and db._runtime.in_flight_limit.operations_free == 10_000
 
     play(scenario)
 

@@ -84,7 +84,9 @@ def test_pages_are_bounded_by_bytes_and_one_ahead() -> None:
         assert len(requested) <= 2 * len(cluster.groups), "at most one page ahead"
         await scan.aclose()  # type: ignore[attr-defined]
         await turns()
-        assert not db._dispatcher._pending or all(batch.futures[0].cancelled() for batch in db._dispatcher._pending)
+        assert not db._runtime.dispatcher.pending or all(
+            batch.futures[0].cancelled() for batch in db._runtime.dispatcher.pending
+        )
 
     play(scenario)
 

@@ -76,7 +76,7 @@ def test_a_refused_call_is_sent_again_by_partition(calls, monkeypatch, how):
             found = cluster.run(db.get_many(KEYS)) if how == "bulk" else cluster.run(gets(db))
             assert len(found) == len(KEYS) and calls == [(False, True), *[(False, False)] * 8]
         assert versions == cluster.run(stored_versions(db))
-        limit = db._dispatcher.in_flight_limit
+        limit = db._runtime.in_flight_limit
         assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
 
 

@@ -120,7 +120,7 @@ def test_an_idle_watch_causes_no_timeouts_and_delays_no_requests() -> None:
             await db.put("key", b"1")
             assert now() - begun < 0.004
             assert len(cluster.dials) == dials
-            assert not any(conversation.is_silent for conversation in db._dispatcher.pool.connections)
+            assert not any(conversation.is_silent for conversation in db._runtime.pool.connections)
             cluster.write((b"key", b"1"))
             assert (await waiting).value == b"1"
 

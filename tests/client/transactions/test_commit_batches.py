@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.requests import Commits
 from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, TransactionConflict, WrongType
 from kvstore.node.open_requests import OpenRequests
@@ -37,7 +37,7 @@ def cluster():
     with SimCluster(seed=1) as cluster:
         cluster.db = cluster.async_client()
         yield cluster
-        limit = cluster.db._dispatcher.in_flight_limit
+        limit = cluster.db._runtime.in_flight_limit
         assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
 
 
@@ -117,7 +117,7 @@ def test_commits_with_a_partition_that_has_moved_are_sent_alone(cluster, commits
 
 @pytest.mark.parametrize("is_disk_full", [False, True])
 def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, monkeypatch, is_disk_full):
-    on_response, failure = RequestDispatcher.on_response, encode_failure(Failure.of(OutcomeUnknown("lost")))
+    on_response, failure = ClientRuntime.on_response, encode_failure(Failure.of(OutcomeUnknown("lost")))
 
     def lose_responses(self, batch, reply):
         if isinstance(batch, Commits):
@@ -138,7 +138,7 @@ def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, 
                 assert end is None
         assert await times_written(db) == [1] * len(PAIRS)
 
-    monkeypatch.setattr(RequestDispatcher, "on_response", lose_responses)
+    monkeypatch.setattr(ClientRuntime, "on_response", lose_responses)
     cluster.run(work(cluster.db))
 
 

@@ -1,0 +1,207 @@
+"""Client runtime: the state that all spaces of a client share, its start, its end, and its background tasks.
+
+    batchers ──batches──▶ dispatcher ──▶ connection of the pool ──calls──▶ transport ──▶ node
+                             ▲  ▲          │ replies   │ rings
+                             │  └──────────┘           ▼
+                      timeout monitor             ring updater ──▶ cluster map
+
+These components need an event loop, so the first call creates them, and again the first call in a forked process.
+"""
+
+import logging
+from asyncio import AbstractEventLoop, Future, Task, _get_running_loop, get_running_loop, wait
+from collections.abc import Callable, Coroutine, Sequence
+from contextvars import copy_context
+from math import inf
+from os import getpid
+from random import Random
+from socket import gethostname
+from threading import get_ident
+from typing import Any, Final
+
+from kvstore.client.clocks import MACHINE
+from kvstore.client.deadlines import block_deadline
+from kvstore.client.rpc.batching import BYTES_MAX, OPERATIONS_MAX, Batchers, InFlightLimit
+from kvstore.client.rpc.connection_pool import ConnectionPool, RingUpdater
+from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.fork_support import never_finalize, register_fork_aware
+from kvstore.client.rpc.request_timeouts import TimeoutMonitor
+from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.rpc.transport import DirectNode, Transport
+from kvstore.client.rpc.write_requests import OperationIdAllocator
+from kvstore.core.errors import (
+    ClientClosed,
+    InvalidRequest,
+)
+from kvstore.core.ids import ClientId
+
+CLEANUP_TIMEOUT_S: Final = 1.0
+"""Seconds for which `close` waits for pending clean-up requests, such as releasing locks."""
+WRONG_LOOP: Final = (
+    "a client belongs to the event loop that used it first: create another one for this loop (each asyncio.run has its "
+    "own), or use kvstore.Client, which needs no event loop"
+)
+
+log = logging.getLogger("kvstore.client")
+
+
+def _describe_process() -> str:
+    return f"{gethostname()} process {getpid()}"
+
+
+class ClientRuntime:
+    """The components of one client. It belongs to the event loop that first awaits `ready`."""
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        connect: Callable[[str], Transport],
+        *,
+        client: ClientId | None = None,
+        rng: Random | None = None,
+        clock: Callable[[], float] = MACHINE.monotonic,
+        operations_max: int = OPERATIONS_MAX,
+        bytes_max: int = BYTES_MAX,
+    ) -> None:
+        self.operation_ids = OperationIdAllocator(client)
+        self.cluster_map = ClusterMap(self.operation_ids.client)
+        self.in_flight_limit = InFlightLimit(operations_max, bytes_max)
+        self.clock, self.rng = clock, rng or Random()
+        """The only sources of time and randomness of this client, so that a simulation is deterministic."""
+        self.direct_node: DirectNode | None = None
+        """The node, if it runs in this process: it serves most reads and writes of single keys without messages."""
+        self.direct_puts: set[object] = set()
+        """Puts to that node, each with a thread that waits for it. Threads add theirs."""
+        self.describe_process = _describe_process
+        """Returns the text by which others recognize this process, for example as the holder of a lock."""
+        self.closed = False
+        self.latest_stamp = 0
+        """The largest stamp in any receipt. A snapshot that begins now must include it."""
+        self.before_close: dict[Callable[[], None], None] = {}
+        """Callbacks that `close` calls first: they release resources for which other clients may be waiting."""
+        self.cleanup_tasks: set[Future[Any]] = set()
+        """Clean-up tasks without an awaiter. `close` waits for them, for at most CLEANUP_TIMEOUT_S seconds."""
+        self._endpoints, self.connect = tuple(endpoints), connect
+        self._tasks: set[Task[None]] = set()
+        self._running = False
+        register_fork_aware(self)
+
+    def on_fork(self) -> None:
+        """Reset the client in a forked child: the next call connects anew, with a new client id. Pending requests
+        belong to the parent.
+        """
+        never_finalize(dict(vars(self)))
+        for route in self.cluster_map.used_routes:
+            route.is_valid = False  # so that views look up a new route
+        self.operation_ids.reset()
+        before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
+        self.cluster_map.zone, self.cluster_map.local = before.zone, before.local
+        self.in_flight_limit.clear()
+        self.before_close, self.cleanup_tasks = {}, set()
+        self._tasks, self._running = set(), False
+
+    def check_not_forked(self, client: ClientId, what: str) -> None:
+        """Raise InvalidRequest if an object was created under another client id, that is, before this process was
+        forked.
+        """
+        if client != self.operation_ids.client:
+            raise InvalidRequest(f"this {what} belongs to the parent of this forked process: begin another one here")
+
+    # --- start and close ----------------------------------------------------------------------------------------------
+
+    def _start(self) -> None:
+        self.loop: AbstractEventLoop = get_running_loop()
+        self.pool = ConnectionPool(self, self._endpoints)
+        self.rings = RingUpdater(self)
+        self.dispatcher = RequestDispatcher(self)
+        self.timeout_monitor = TimeoutMonitor(self)
+        self.batchers = Batchers(self)
+        self._thread = get_ident()
+        self._running = True
+
+    def check_loop(self) -> None:
+        """Raise RuntimeError outside the event loop that used the client first, unless the client is closed."""
+        if not self._running or (self._thread == get_ident() and self.loop.is_running()):
+            return  # without `_get_running_loop`, which makes a system call
+        if not self.closed and self.loop is not _get_running_loop():
+            raise RuntimeError(WRONG_LOOP) from None
+
+    async def ready(self, deadline: float, keeps_trying: bool = True) -> None:
+        """Wait until the ring is known, connecting if necessary. Raises ClientClosed, NotConnected or a node's refusal.
+
+        With `keeps_trying=False` it fails as soon as every endpoint has failed once, otherwise only at the deadline.
+        """
+        if self.closed:
+            raise ClientClosed()
+        self.check_loop()
+        if not self._running:
+            self._start()
+        if not self.cluster_map.is_known:
+            await self.rings.wait(deadline, keeps_trying)
+
+    async def close(self) -> None:
+        """Close all connections. Pending calls fail with ClientClosed, or OutcomeUnknown for a write that may have
+        been executed.
+        """
+        if self.closed:
+            return
+        self.check_loop()
+        self.closed = True
+        if not self._running:
+            return
+        for release in list(self.before_close):
+            release()
+        deadline = self.clock() + CLEANUP_TIMEOUT_S
+        while self.cleanup_tasks and (left_s := deadline - self.clock()) > 0:
+            await wait(self.cleanup_tasks, timeout=left_s)
+        for route in self.cluster_map.used_routes:
+            route.is_valid = False
+        self.in_flight_limit.close(ClientClosed)
+        self.rings.fail(ClientClosed)
+        self.dispatcher.close()
+        self.timeout_monitor.timer.stop()
+        await self.pool.close()
+        for task in list(self._tasks):
+            await task
+
+    # --- background tasks ---------------------------------------------------------------------------------------------
+
+    def run_cleanup(self, work: Coroutine[Any, Any, None]) -> Task[None]:
+        """Run the clean-up of a cancelled call in the background; `close` waits for it for a while."""
+        task = self.run_in_background(work)
+        self.await_on_close(task)
+        return task
+
+    def await_on_close(self, task: Task[Any]) -> None:
+        """Let `close` wait for this task for a while, even if the call that awaits it is cancelled."""
+        self.cleanup_tasks.add(task)
+        task.add_done_callback(self._on_cleanup_done)
+
+    def _on_cleanup_done(self, task: Task[Any]) -> None:
+        self.cleanup_tasks.discard(task)
+        if not task.cancelled():
+            task.exception()  # so that asyncio does not log it as never retrieved
+
+    def run_in_background(self, work: Coroutine[Any, Any, None]) -> Task[None]:
+        """Run a background task. Its exceptions are logged, because no caller awaits it."""
+        context = copy_context()
+        context.run(block_deadline.set, inf)  # the caller's `timeout` block does not apply to it
+        task = self.loop.create_task(work, context=context)
+        self._tasks.add(task)
+        task.add_done_callback(self._on_background_done)
+        return task
+
+    def _on_background_done(self, task: Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and task.exception() is not None:
+            log.warning("a background task failed", exc_info=task.exception())
+
+    def __repr__(self) -> str:
+        state = (
+            "closed"
+            if self.closed
+            else f"{len(self.dispatcher.pending)} in flight"
+            if self._running
+            else "not connected"
+        )
+        return f"cluster={self.cluster_map.cluster or '?'} {state}"
