@@ -47,7 +47,6 @@ from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.server.storage.disk_writer import DiskWriter
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Completion
-from kvstore.storage.engine import Batch
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 log = logging.getLogger("kvstore.server")
@@ -101,6 +100,7 @@ class NodeRuntime:
         self.sync_streams = SyncStreams(self)
         """Streams with offline leaders; in an embedded node, with the clusters whose keyspaces it leads."""
         self._writer = DiskWriter(engine, self._on_batches_written, journal, self._on_rows_written)
+        self.persist, self.write_rows = self._writer.submit, self._writer.submit_rows
         self.environment: Environment = self
         """Carries out the effects of each step. Fault injection replaces it."""
         self._node_lock = Lock()
@@ -227,12 +227,6 @@ class NodeRuntime:
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
         if not self.peer_connections.send(peer, messages) and peer in self.sync_streams:
             self.sync_streams.send(peer, messages)
-
-    def persist(self, batch: Batch, ticket: int) -> None:
-        self._writer.submit(batch, ticket)
-
-    def write_rows(self, rows: Batch, ticket: int) -> None:
-        self._writer.submit_rows(rows, ticket)
 
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import Target
+from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.core.ids import ClientId
@@ -44,3 +45,17 @@ def play(scenario: Callable[[FakeCluster, AsyncClient], Awaitable[Any]], cluster
             return await scenario(nodes, db)
 
     return run(main())
+
+
+def observe_calls(monkeypatch, on_sent) -> None:
+    """Call `on_sent` with each batch that any client has sent."""
+    send = NodeConnection._send
+
+    def observed(self, transport):
+        before = set(self.in_flight)
+        send(self, transport)
+        for number, batch in self.in_flight.items():
+            if number not in before:
+                on_sent(batch)
+
+    monkeypatch.setattr(NodeConnection, "_send", observed)

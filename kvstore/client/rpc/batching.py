@@ -1,7 +1,7 @@
 """Batchers: collect single operations into request batches until their node can take them (hot path).
 
 There is one batcher for each keyspace and mode (`options.ReadMode`, `WriteMode`); callers look it up once and keep it.
-Adding an operation costs a hash, a future and four list entries; all other costs arise once per batch.
+Adding an operation costs a hash, a future and five list entries; all other costs arise once per batch.
 
 `InFlightLimit` bounds the number and size of outstanding operations, so that memory stays bounded under overload.
 """
@@ -22,7 +22,6 @@ from kvstore.client.rpc.request_batch import (
     CALL_OPERATIONS_MAX,
     OPERATION_BYTES,
     READ_BYTES_MAX,
-    KeysBatch,
 )
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
@@ -54,11 +53,6 @@ class Batcher:
         self._full, self._may_span = full, may_span
         self._open_batches: dict[GroupId, Any] = {}
 
-    def _open(self, batch: KeysBatch) -> None:
-        batch.open_batches, batch.may_span = self._open_batches, self._may_span
-        self._open_batches[batch.group] = batch
-        self._runtime.dispatcher.enqueue(batch)
-
 
 class WriteBatcher(Batcher):
     """Batches single writes to one keyspace that use the same mode."""
@@ -89,16 +83,20 @@ class WriteBatcher(Batcher):
 
         The future gets a Version, or None if there was nothing to delete; with `full` it gets Written.
         """
-        group = self._groups[mmh3_x64_128_utupledigest(key)[0] >> self._shift]
+        partition = mmh3_x64_128_utupledigest(key)[0] >> self._shift
+        group = self._groups[partition]
         batch: SingleWrites | None = self._open_batches.get(group)
         if batch is None:
             batch = self._batch_type(self.route, group, deadline, self.mode, self._runtime.operation_ids, self._full)
-            self._open(batch)
+            batch.open_batches, batch.may_span = self._open_batches, self._may_span
+            self._open_batches[group] = batch
+            self._runtime.dispatcher.enqueue(batch)
         if kind or condition or ttl_ms:
             batch.special_fields[len(batch.keys)] = (kind, condition, stamp, context, ttl_ms)
         elif context:
             batch.contexts[len(batch.keys)] = context
         batch.keys.append(key)
+        batch.partitions.append(partition)
         batch.values.append(value)
         future: Future[Version | None] = self._create_future()
         batch.futures.append(future)
@@ -144,12 +142,16 @@ class ReadBatcher(Batcher):
 
         The future gets a row, or None if the key does not exist; with `full` it gets a FullRow.
         """
-        group = self._groups[mmh3_x64_128_utupledigest(key)[0] >> self._shift]
+        partition = mmh3_x64_128_utupledigest(key)[0] >> self._shift
+        group = self._groups[partition]
         batch: SingleReads | None = self._open_batches.get(group)
         if batch is None:
             batch = SingleReads(self.route, group, deadline, self._mode, self._full)
-            self._open(batch)
+            batch.open_batches, batch.may_span = self._open_batches, self._may_span
+            self._open_batches[group] = batch
+            self._runtime.dispatcher.enqueue(batch)
         batch.keys.append(key)
+        batch.partitions.append(partition)
         future: Future[Row | None] = self._create_future()
         batch.futures.append(future)
         batch.deadlines.append(deadline)

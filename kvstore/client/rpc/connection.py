@@ -153,36 +153,34 @@ class NodeConnection:
             self._send(transport)
 
     def _send(self, transport: Transport) -> None:
-        self._stop_gathering()
+        """Encode queued batches as calls, as many as fit into a message, and write it."""
+        if self._gather_timer is not None:
+            self._stop_gathering()
         request, size, now, taken = pb.SessionRequest(), 0, self._clock(), 0
+        calls, first_call = request.calls, self._next_call
         for batch in self._queued:
             if size >= _REQUEST_BYTES_SENT_MAX:
                 break
             taken += 1
-            if self._add(request, batch, now):
-                size += batch.size
+            batch.seal()
+            if batch.state is DONE or not batch.prune():
+                self._runtime.dispatcher.finish(batch)
+                continue
+            self._next_call = number = self._next_call + 1
+            left_ms = int((max(batch.deadlines) - now) * 1000)
+            call = calls.add()
+            call.id, call.group = number, batch.group
+            call.deadline_ms = left_ms if 0 < left_ms < _DEADLINE_MS_MAX else 1 if left_ms <= 0 else _DEADLINE_MS_MAX
+            batch.fill(call)
+            batch.state, batch.call_id, batch.node = SENT, number, self.node
+            batch.first_sent, batch.last_sent = batch.first_sent or now, now
+            self.in_flight[number] = batch
+            size += batch.size
         del self._queued[:taken]
-        if request.calls:
+        if self._next_call != first_call:
             transport.send(request)
         if self._queued and transport.writable and not self._flush_due:  # the request was full, and is written already
             self._flush_soon()
-
-    def _add(self, request: pb.SessionRequest, batch: RequestBatch, now: float) -> bool:
-        batch.seal()
-        if batch.state is DONE or not batch.prune():
-            self._runtime.dispatcher.finish(batch)
-            return False
-        self._next_call = number = self._next_call + 1
-        left_ms = int((max(batch.deadlines) - now) * 1000)
-        call = request.calls.add()
-        call.id, call.group = number, batch.group
-        call.deadline_ms = left_ms if 0 < left_ms < _DEADLINE_MS_MAX else 1 if left_ms <= 0 else _DEADLINE_MS_MAX
-        batch.fill(call)
-        batch.state, batch.call_id = SENT, number
-        batch.last_sent, batch.node = now, self.node
-        batch.first_sent = batch.first_sent or now
-        self.in_flight[number] = batch
-        return True
 
     def withdraw(self, batch: RequestBatch) -> None:
         """Remove a batch that is queued or in flight; a late response to it is ignored."""

@@ -133,9 +133,12 @@ class RequestDispatcher:
             batch.maybe_applied = batch.is_write
             self.on_failure(batch, unusable)
             return
-        receipt = reply.receipt
-        self._on_served(batch, receipt.stamp)
-        served_by = receipt.node
+        self.finish(batch)
+        runtime, receipt = self._runtime, reply.receipt
+        runtime.timeout_monitor.budget.earn()
+        stamp, served_by = receipt.stamp, receipt.node
+        if stamp > runtime.latest_stamp:
+            runtime.latest_stamp = stamp
         if batch.proves_leader and served_by and self._cluster_map.set_leader(batch.group, served_by):
             self.on_new_leaders([batch.group])
 
@@ -151,13 +154,9 @@ class RequestDispatcher:
         except (MalformedFrame, NotReady):
             return
         _withdraw(batch)
-        self._on_served(batch, reply.receipt.stamp)
-
-    def _on_served(self, batch: RequestBatch, stamp: int) -> None:
         self.finish(batch)
         self._runtime.timeout_monitor.budget.earn()
-        if stamp > self._runtime.latest_stamp:
-            self._runtime.latest_stamp = stamp
+        self._runtime.latest_stamp = max(self._runtime.latest_stamp, reply.receipt.stamp)
 
     def finish(self, batch: RequestBatch) -> None:
         """End a batch: its futures are resolved or cancelled."""

@@ -54,9 +54,10 @@ class FramedTransport(GrpcTransport):
 
     @property
     def writable(self) -> bool:
-        if self._framed is None:
+        framed = self._framed
+        if framed is None:
             return super().writable
-        return self._framed.writable and not self._is_ending
+        return not (framed.is_blocked or self._is_ending or framed.transport.is_closing())
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._client = listener
@@ -104,7 +105,7 @@ class FramedTransport(GrpcTransport):
         self.on_writable()
 
     def _move(self, connection: "_FramedConnection") -> None:
-        if connection.writable:
+        if not connection.is_blocked and not connection.transport.is_closing():
             connection.transport.write(self._ticket)
             super().send(pb.SessionRequest(moves=True))
             self._framed = connection
@@ -112,6 +113,7 @@ class FramedTransport(GrpcTransport):
     # --- events of both connections -----------------------------------------------------------------------------------
 
     def on_reply(self, reply: pb.SessionReply) -> None:
+        """Handle a message of the gRPC stream. The framed connection passes its messages to the client itself."""
         if self._connecting is None and self._client is not None and reply.welcome.HasField("framed"):
             self._connecting = asyncio.get_running_loop().create_task(self._connect(reply.welcome.framed))
         if self._client is not None:
@@ -154,14 +156,10 @@ class _FramedConnection(asyncio.Protocol):
     def __init__(self, owner: FramedTransport) -> None:
         self._owner = owner
         self._reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
-        self._is_blocked = False
+        self.is_blocked = False
         self.greeting: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         """The first bytes; empty if the connection ended before."""
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-
-    @property
-    def writable(self) -> bool:
-        return not self._is_blocked and not self.transport.is_closing()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
@@ -179,7 +177,7 @@ class _FramedConnection(asyncio.Protocol):
             if (greeting := reader.take_token()) is not None:
                 self.greeting.set_result(greeting)
             return
-        while reader.buffer and owner.is_framed:
+        while reader.buffer and owner._framed is self and owner._client is not None:
             try:
                 reply = reader.take_message()
             except KvError as error:
@@ -187,13 +185,13 @@ class _FramedConnection(asyncio.Protocol):
                 return
             if reply is None:
                 return
-            owner.on_reply(reply)
+            owner._client.on_reply(reply)
 
     def pause_writing(self) -> None:
-        self._is_blocked = True
+        self.is_blocked = True
 
     def resume_writing(self) -> None:
-        self._is_blocked = False
+        self.is_blocked = False
         asyncio.get_running_loop().call_soon(self._owner.on_writable)  # the transport is still inside its write
 
     def connection_lost(self, exc: Exception | None) -> None:

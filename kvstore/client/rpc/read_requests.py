@@ -80,9 +80,10 @@ class ReadCall(KeysBatch):
 
     __slots__ = ("any_replica", "mode", "proves_leader")
 
-    def __init__(self, route: Route, group: GroupId, deadline: float, mode: ReadMode) -> None:
-        super().__init__(route, group, deadline)
-        self.mode = mode
+    def __init__(self, route: Route, group: GroupId, deadline: float, mode: ReadMode, full: bool = False) -> None:
+        RequestBatch.__init__(self, route, group, deadline)
+        self.keys, self.partitions, self.mode, self.full = [], [], mode, full
+        self.may_span = self.spans = False
         self.any_replica = mode.level == pb.READ_LEVEL_FOLLOWER
         self.proves_leader = mode.level == pb.READ_LEVEL_LINEARIZABLE
 
@@ -90,8 +91,9 @@ class ReadCall(KeysBatch):
         read = call.read
         read.keys.extend(self.keys)
         if self.may_span:
-            self._address(call, self.route.partitions_of(self.keys))
-            read.spans = self.spans
+            self._address(call)
+            if self.spans:
+                read.spans = True
         level, bound_ms, quorum, session, as_of = self.mode
         read.level = level  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
         if bound_ms:
@@ -102,6 +104,11 @@ class ReadCall(KeysBatch):
             read.as_of = as_of
         if session is not None:
             session.add_requirements(self, read)
+
+    def _part(self, group: GroupId, positions: list[int]) -> Self:
+        part = type(self)(self.route, group, self.deadline, self.mode, self.full)
+        part._take_keys(self, positions)
+        return part
 
     def _is_awaited(self, position: int) -> bool:
         """Whether the future for this row is still pending."""
@@ -138,15 +145,11 @@ class ReadCall(KeysBatch):
 class SingleReads(ReadCall):
     """Batch of single reads. Each future gets a row or None; with `full` it gets the receipt, too."""
 
-    __slots__ = ("full",)
-
-    def __init__(self, route: Route, group: GroupId, deadline: float, mode: ReadMode, full: bool) -> None:
-        super().__init__(route, group, deadline, mode)
-        self.full = full
+    __slots__ = ()
 
     def keep(self, positions: list[int]) -> None:
         super().keep(positions)
-        self.keys = [self.keys[position] for position in positions]
+        self._take_keys(self, positions)
 
     def settle(self, reply: pb.Reply) -> None:
         rows = self.rows(reply) if self.full else self.rows(reply, decode_value)
@@ -154,11 +157,6 @@ class SingleReads(ReadCall):
         for future, row in zip(self.futures, rows, strict=True):
             if not future.done():
                 future.set_result(row if receipt is None else (row, receipt))
-
-    def _part(self, group: GroupId, positions: list[int]) -> Self:
-        part = type(self)(self.route, group, self.deadline, self.mode, self.full)
-        part.keys = [self.keys[position] for position in positions]
-        return part
 
     def split(self) -> Sequence[RequestBatch]:
         if len(self.keys) < 2:
@@ -189,11 +187,6 @@ class MultiGetCall(ReadCall):
         rows = self.rows(reply)
         if self.futures and not self.futures[0].done():
             self.futures[0].set_result(rows)
-
-    def _part(self, group: GroupId, positions: list[int]) -> Self:
-        part = type(self)(self.route, group, self.deadline, self.mode)
-        part.keys = [self.keys[position] for position in positions]
-        return part
 
     def _split_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
         def fail(_: Self, error: KvError) -> None:

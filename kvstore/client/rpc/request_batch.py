@@ -222,18 +222,26 @@ class RequestBatch:
 class KeysBatch(RequestBatch):
     """A batch of reads or writes of keys. If it `may_span`, `group` is the target of their partitions (`Route`)."""
 
-    __slots__ = ("keys", "may_span", "spans")
+    __slots__ = ("full", "keys", "may_span", "partitions", "spans")
 
-    def __init__(self, route: Route, group: GroupId, deadline: float) -> None:
-        super().__init__(route, group, deadline)
-        self.keys: list[bytes] = []
-        self.may_span = self.spans = False
+    full: bool
+    """Whether the futures of single operations get receipts, too."""
+    keys: list[bytes]
+    may_span: bool
+    partitions: list[int]
+    """The partition of each key; empty if they have not been computed."""
 
-    def _address(self, call: pb.Call, partitions: list[int]) -> None:
-        """Address the call of a batch that may span, whose keys are in these partitions."""
+    def _address(self, call: pb.Call) -> None:
+        """Address the call of a batch that may span."""
+        partitions = self.partitions = self.partitions or self.route.partitions_of(self.keys)
         self.spans = partitions.count(partitions[0]) < len(partitions)
         if not self.spans:
             call.group = self.route.groups[partitions[0]]
+
+    def _take_keys(self, whole: "KeysBatch", positions: list[int]) -> None:
+        """Take over the keys at these positions of another batch, or of this one."""
+        self.keys = [whole.keys[position] for position in positions]
+        self.partitions = [whole.partitions[position] for position in positions] if whole.partitions else []
 
     def _part(self, group: GroupId, positions: list[int]) -> Self:
         """Return a batch with the operations at these positions, without futures."""

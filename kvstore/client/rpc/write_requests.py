@@ -135,7 +135,6 @@ class WriteCall(KeysBatch):
     __slots__ = (
         "_encoded",
         "_numbers",
-        "_partitions",
         "atomic",
         "contexts",
         "first",
@@ -149,9 +148,17 @@ class WriteCall(KeysBatch):
     is_write = True
 
     def __init__(
-        self, route: Route, group: GroupId, deadline: float, mode: WriteMode, operation_ids: OperationIdAllocator
+        self,
+        route: Route,
+        group: GroupId,
+        deadline: float,
+        mode: WriteMode,
+        operation_ids: OperationIdAllocator,
+        full: bool = False,
     ) -> None:
-        super().__init__(route, group, deadline)
+        RequestBatch.__init__(self, route, group, deadline)
+        self.keys, self.partitions, self.full = [], [], full
+        self.may_span = self.spans = False
         self.mode, self.operation_ids = mode, operation_ids
         self.proves_leader = not route.is_leaderless
         self.atomic = False
@@ -164,14 +171,13 @@ class WriteCall(KeysBatch):
         """The smallest operation number; 0 before numbers are assigned."""
         self._numbers: Sequence[int] = ()
         self._encoded: bytes | None = None
-        self._partitions: list[int] = []
-        """The partition of each key that was encoded, if the batch may span."""
 
     def close(self) -> None:
         """Accept no more operations and assign the operation numbers."""
         if self.first:
             return
-        self.seal()
+        if self.open_batches is not None:
+            self.seal()
         count = len(self.keys)
         self.first = first = self.operation_ids.allocate(count)
         self._numbers = range(first, first + count)
@@ -184,7 +190,7 @@ class WriteCall(KeysBatch):
 
     def fill(self, call: pb.Call) -> None:
         if self._encoded is None:
-            if self.may_span:
+            if self.may_span and not self.first and len(self.keys) > 1:
                 self._sort_by_partition()
             self.close()
             if self.mode.session is not None:
@@ -193,8 +199,9 @@ class WriteCall(KeysBatch):
         write = call.write
         write.commands = self._encoded
         if self.may_span:
-            self._address(call, self._partitions)
-            write.spans = self.spans
+            self._address(call)
+            if self.spans:
+                write.spans = True
         acks, quorum, sloppy, session = self.mode
         if acks:
             write.acks = acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
@@ -206,17 +213,20 @@ class WriteCall(KeysBatch):
             session.add_requirements(self, write)
 
     def _sort_by_partition(self) -> None:
-        """Find the partitions of the keys. Sort the writes by them, unless they have their numbers already: nodes
-        handle adjacent writes of a partition together. Writes of one key keep their order.
+        """Sort the writes by partition: nodes handle adjacent writes of a partition together. Writes of one key keep
+        their order.
         """
-        partitions = self._partitions = self.route.partitions_of(self.keys)
-        if not self.first and len(partitions) > 1:
-            self.keep(sorted(range(len(partitions)), key=partitions.__getitem__))
-            partitions.sort()
+        partitions = self.partitions or self.route.partitions_of(self.keys)
+        self.keep(sorted(range(len(partitions)), key=partitions.__getitem__))
+
+    def _part(self, group: GroupId, positions: list[int]) -> Self:
+        part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids, self.full)
+        part._take_writes(self, positions)
+        return part
 
     def _take_writes(self, whole: "WriteCall", positions: list[int]) -> None:
         """Take over the writes at these positions of another batch, with their numbers."""
-        self.keys = [whole.keys[position] for position in positions]
+        self._take_keys(whole, positions)
         self.values = [whole.values[position] for position in positions]
         self.special_fields = select_fields(whole.special_fields, positions)
         self.contexts = select_fields(whole.contexts, positions)
@@ -267,7 +277,7 @@ class WriteCall(KeysBatch):
         """Return the key's version after a write. The context is used in leaderless and multi-leader keyspaces only."""
         route = self.route
         if not route.is_leaderless:
-            group = route.groups[self._partitions[position]] if self.may_span else self.group
+            group = route.groups[self.partitions[position]] if self.may_span else self.group
             return Version(route.timeline, group, Stamp(stamp))
         hashed = key_hash(self.keys[position])
         return CausalVersion(route.timeline, self.group, Stamp(stamp), hashed, context or NOTHING_SEEN)
@@ -276,7 +286,7 @@ class WriteCall(KeysBatch):
         """Return the versions of all keys, if all were written."""
         timeline, group = self.route.timeline, self.group
         if not self.route.is_leaderless:
-            groups = map(self.route.groups.__getitem__, self._partitions) if self.may_span else repeat(group)
+            groups = map(self.route.groups.__getitem__, self.partitions) if self.may_span else repeat(group)
             return list(map(Version, repeat(timeline), groups, run.stamps))  # type: ignore[arg-type]  # Stamps
         rows = zip(run.stamps, map(key_hash, self.keys), run.contexts, strict=True)
         return [CausalVersion(timeline, group, stamp, hashed, seen) for stamp, hashed, seen in rows]  # type: ignore[arg-type]
@@ -316,19 +326,7 @@ class SingleWrites(WriteCall):
     gets Written.
     """
 
-    __slots__ = ("full",)
-
-    def __init__(
-        self,
-        route: Route,
-        group: GroupId,
-        deadline: float,
-        mode: WriteMode,
-        operation_ids: OperationIdAllocator,
-        full: bool,
-    ) -> None:
-        super().__init__(route, group, deadline, mode, operation_ids)
-        self.full = full
+    __slots__ = ()
 
     def settle(self, reply: pb.Reply) -> None:
         answers = self.decode_results(reply)
@@ -337,15 +335,12 @@ class SingleWrites(WriteCall):
             return
         if not isinstance(answers, StampRun):
             self._settle_one_by_one(answers)
-            return
-        for future, version in zip(self.futures, self.versions(answers), strict=False):
-            if not future.done():
-                future.set_result(version)
-
-    def _part(self, group: GroupId, positions: list[int]) -> Self:
-        part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids, self.full)
-        part._take_writes(self, positions)
-        return part
+        elif answers.count > 1 or answers.contexts:
+            for future, version in zip(self.futures, self.versions(answers), strict=False):
+                if not future.done():
+                    future.set_result(version)
+        elif not self.futures[0].done():
+            self.futures[0].set_result(self.version(0, answers.first, b""))
 
     def _settle_one_by_one(self, results: list[Result]) -> None:
         for position, result in enumerate(results):
@@ -411,11 +406,6 @@ class BulkWriteCall(WriteCall):
     def errors(self, error: KvError) -> list[KvError]:
         """Return the outcome of each write, if the whole batch has failed."""
         return [self.error_at(position, error) for position in range(self.count)]
-
-    def _part(self, group: GroupId, positions: list[int]) -> Self:
-        part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids)
-        part._take_writes(self, positions)
-        return part
 
     def _split_futures(self, parts: list[tuple[Self, list[int]]]) -> None:
         self._join_futures(parts, BulkWriteCall.errors)

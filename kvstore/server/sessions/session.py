@@ -232,8 +232,9 @@ class ServerSession:
         self._is_flush_due = False
         stream, was_reading = self.stream, self.is_reading
         while not self._is_closed and stream.writable:
-            self._count_unread(-self._writing_bytes)
-            self._writing_bytes = 0
+            if self._writing_bytes:
+                self._count_unread(-self._writing_bytes)
+                self._writing_bytes = 0
             message = self._next_message()
             if message is not None:
                 stream.write(message)
@@ -246,6 +247,7 @@ class ServerSession:
                 self._runtime.loop.call_soon(paused.resume_reading)
 
     def _next_message(self) -> pb.SessionReply | None:
+        """Take the welcome, the ring, and as many replies as fit. A single one may be as large as a message can be."""
         ring = self._runtime.node.ring if self._must_send_ring else None
         if not self._replies and ring is None and self._welcome is None:
             refusal, self._refusal = self._refusal, None
@@ -257,17 +259,13 @@ class ServerSession:
         if ring is not None:
             self._must_send_ring = False
             message.ring.CopyFrom(self._rings.encode(ring, self._runtime.node.leader_of))
-        self._take_replies(message)
-        return message
-
-    def _take_replies(self, message: pb.SessionReply) -> None:
-        """Move queued replies to the message, as many as fit. A single one may be as large as a message can be."""
         replies, add, size = self._replies, message.replies.add, 0
         while replies and (not size or size + replies[0][0] <= REPLY_BYTES_MAX):
             more, number, answer = replies.popleft()
             put_reply(add(), number, answer)
             size += more
         self._writing_bytes += size
+        return message
 
     # ── end ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

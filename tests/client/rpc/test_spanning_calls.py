@@ -4,7 +4,6 @@ import asyncio
 
 import pytest
 
-from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import DeadlineExceeded, OutcomeUnknown, PreconditionFailed, StorageFull, TransactionConflict
@@ -13,6 +12,7 @@ from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure
+from tests.client.virtual_client import observe_calls
 
 KEYS = [b"key:%d" % i for i in range(40)]
 
@@ -20,14 +20,8 @@ KEYS = [b"key:%d" % i for i in range(40)]
 @pytest.fixture
 def calls(monkeypatch):
     """The batches that were sent, as (is_write, spans)."""
-    sent, add = [], NodeConnection._add
-
-    def record(self, request, batch, now):
-        if added := add(self, request, batch, now):
-            sent.append((batch.is_write, batch.spans))
-        return added
-
-    monkeypatch.setattr(NodeConnection, "_add", record)
+    sent = []
+    observe_calls(monkeypatch, lambda batch: sent.append((batch.is_write, batch.spans)))
     return sent
 
 

@@ -4,9 +4,8 @@ import asyncio
 
 import pytest
 
-from kvstore.client.rpc.connection import NodeConnection
+from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.requests import Commits
 from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, TransactionConflict, WrongType
 from kvstore.node.open_requests import OpenRequests
@@ -14,6 +13,7 @@ from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure
+from tests.client.virtual_client import observe_calls
 
 PAIRS = [(b"from:%d" % i, b"to:%d" % i) for i in range(20)]
 
@@ -21,14 +21,13 @@ PAIRS = [(b"from:%d" % i, b"to:%d" % i) for i in range(20)]
 @pytest.fixture
 def commits(monkeypatch):
     """The calls with commits that were sent: the size of a batch, or "alone"."""
-    sent, add = [], NodeConnection._add
+    sent = []
 
-    def record(self, request, batch, now):
-        if (added := add(self, request, batch, now)) and type(batch).__module__ == Commits.__module__:
+    def record(batch):
+        if type(batch).__module__ == Commits.__module__:
             sent.append(len(batch.futures) if isinstance(batch, Commits) else "alone")
-        return added
 
-    monkeypatch.setattr(NodeConnection, "_add", record)
+    observe_calls(monkeypatch, record)
     return sent
 
 
@@ -117,7 +116,7 @@ def test_commits_with_a_partition_that_has_moved_are_sent_alone(cluster, commits
 
 @pytest.mark.parametrize("is_disk_full", [False, True])
 def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, monkeypatch, is_disk_full):
-    on_response, failure = ClientRuntime.on_response, encode_failure(Failure.of(OutcomeUnknown("lost")))
+    on_response, failure = RequestDispatcher.on_response, encode_failure(Failure.of(OutcomeUnknown("lost")))
 
     def lose_responses(self, batch, reply):
         if isinstance(batch, Commits):
@@ -138,7 +137,7 @@ def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, 
                 assert end is None
         assert await times_written(db) == [1] * len(PAIRS)
 
-    monkeypatch.setattr(ClientRuntime, "on_response", lose_responses)
+    monkeypatch.setattr(RequestDispatcher, "on_response", lose_responses)
     cluster.run(work(cluster.db))
 
 
