@@ -411,7 +411,7 @@ class SharedState:
         for share, part, before, answer in zip(shares, parts, sizes, apply_together(parts), strict=True):
             answers.append(None if answer is None else [answer])
             if not part.is_ahead:
-                part.state.end_entry(part.stamp + len(part.share))
+                part.state.end_entry()
                 self._add_dirty(share.partition, part.state, before)
                 touched[share.partition] = part.state
         return answers

@@ -139,21 +139,23 @@ class PartitionState(PartitionRows):
             for change in content.changes:
                 assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
                 self.apply_seal(entry.index, content.first_stamp, change)
-            self.end_entry(content.next_stamp)
+            self._set_stamp(content.next_stamp)
             self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
         elif entry.payload:
             payload = decode_payload(entry.payload)
-            answers = self.apply_batches(
-                entry.index,
-                payload.first_stamp,
-                batches if batches is not None else map(decode_logged, payload.batches),
-            )
+            decoded = list(map(decode_logged, payload.batches)) if batches is None else batches
+            answers = self.apply_batches(entry.index, payload.first_stamp, decoded)
+            self._set_stamp(payload.first_stamp + sum(map(len, decoded)))
             self.closed_timestamp = max(self.closed_timestamp, payload.closed_timestamp)
         self.applied = LogPosition(entry.term, entry.index)
         return answers
 
     def apply_batches(self, index: Index, stamp: int, batches: Iterable[LogBatch]) -> list[Answers | None]:
-        """Apply the partition's batches in the entry at `index`, at consecutive stamps."""
+        """Apply the partition's batches in the entry at `index`, at consecutive stamps.
+
+        `self.stamp` stays that of the previous entry until the whole entry is applied. Validation depends on it
+        (`changed_after`), and replicas apply the earlier batches of an entry in different ways.
+        """
         answers: list[Answers | None] = []
         self.begin_entry(index, stamp)
         for batch in batches:
@@ -163,7 +165,7 @@ class PartitionState(PartitionRows):
                 answer = self._apply_transaction(batch, stamp)
                 answers.append(None if answer is None else [answer])
             stamp += len(batch)
-        self.end_entry(stamp)
+        self.end_entry()
         return answers
 
     def apply_new_puts(self, index: Index, stamp: int, batch: PutBatch, start: int, end: int) -> int:
@@ -210,10 +212,12 @@ class PartitionState(PartitionRows):
         self.log_time, self.last_change = stamp >> COUNTER_BITS, index + self.offset  # type: ignore[assignment]
         self.is_redoing = self.last_change <= self._meta.redo_until
 
-    def end_entry(self, stamp: int) -> None:
-        """Handle that this was applied. `stamp` is the next one."""
-        self.stamp, self.log_time = stamp, Millis(stamp >> COUNTER_BITS)
+    def end_entry(self) -> None:
+        """Handle that this was applied."""
         self._sort_keys(RUN_WRITES)
+
+    def _set_stamp(self, stamp: int) -> None:
+        self.stamp, self.log_time = stamp, Millis(stamp >> COUNTER_BITS)
 
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""

@@ -381,3 +381,18 @@ def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 1)
     with pytest.raises(VersionSkew, match="format level 2"):
         decode_entry(payload)
+
+
+@pytest.mark.parametrize("is_opened", [False, True])
+@pytest.mark.parametrize("joint", [0, 1])
+def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the_entry(is_opened, joint):
+    """Without history, a missing key counts as unchanged only for snapshots that include the previous entry."""
+    replica, opening = Replica(), OpenPartitions(1, 1, PartitionSettings(1, 0, 0, 1 << 20))
+    replica.apply(Entry(Term(1), Index(1), encode_entry(GroupEntry(SECOND, SECOND, 0, [], [opening]))))
+    if is_opened:  # by a read
+        replica.state.partition(GroupId(1))
+    put = encode(batch_of(7, 0, [Command(1, Kind.PUT, b"a", b"1")]))
+    commit = encode(PrepareRequest(7, 0, 2, SECOND, [], [], [Command(0, Kind.PUT, b"b", b"2")]))
+    shares = [Share(GroupId(1), 2 * SECOND, [put]), Share(GroupId(1), 2 * SECOND + 1, [commit], joint)]
+    answers = replica.apply(Entry(Term(1), Index(2), encode_entry(GroupEntry(2 * SECOND, 2 * SECOND + 2, 0, shares))))
+    assert [status for ((status, *_),) in answers] == [Status.WRITTEN] * 2
