@@ -102,5 +102,5 @@ def writes_of(
         size += len(value)
         if share.anchor and size > SHARE_BYTES_MAX:
             return ValidationFailure(Status.TOO_LARGE.value, len(share.checks) + len(share.ranges) + place)
-        writes.append(Command(place, kind, command.key, value, ttl_ms=command.ttl_ms))
+        writes.append(Command(place, kind, command.key, value, 0, 0, b"", command.ttl_ms))
     return writes

@@ -266,9 +266,9 @@ class SharedState:
             for change in content.changes:
                 self._apply_change(position, content, change, touched)
             known = iter(batches) if batches is not None else map(decode_logged, _batches_in(content))
-            for joint, shares in groupby(content.shares, key=_JOINT_OF):
-                if joint:
-                    answers += self._apply_joint(entry.index, list(shares), known, touched)
+            for is_joint, shares in groupby(content.shares, key=lambda share: share.joint > 0):
+                if is_joint:
+                    self._apply_joints(entry.index, list(shares), known, touched, answers)
                 else:
                     self._apply_shares(entry.index, shares, known, touched, answers)
             self.stamp, self.log_time = content.next_stamp, wall_of(Stamp(content.next_stamp))
@@ -343,14 +343,16 @@ class SharedState:
             else:
                 (found,) = self._apply_batches(index, partition, stamp + start, [batch.part(start, end)], touched)
                 others.append((start, end, found))
+        run = StampRun(stamp, end)
         if not others:
-            return StampRun(stamp, end)
-        answers: list[Answer] = list(StampRun(stamp, end))  # type: ignore[arg-type]  # it has no contexts
+            return run
+        written: list[Answer] = list(run)  # type: ignore[arg-type]  # it has no contexts
+        answers = written.copy()
         for start, end, found in others:
             if found is None:
                 return None
             answers[start:end] = found  # type: ignore[assignment]
-        return answers
+        return run if answers == written else answers
 
     def _apply_batches(
         self,
@@ -385,36 +387,34 @@ class SharedState:
             for data in share.batches:
                 logged[1] += len(data)
 
-    def _apply_joint(
+    def _apply_joints(
         self,
         index: Index,
         shares: list[Share],
         known: Iterator[LogBatch],
         touched: dict[GroupId, PartitionState],
-    ) -> list[Answers | None]:
-        """Apply the shares of a transaction, all or none."""
-        parts: list[JointShare] = []
-        sizes: list[tuple[int, int]] = []
-        for share in shares:
-            self._count(share)
-            state, batch = self._to_change(share.partition), next(known)
-            assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
-            if state is not None:
-                parts.append(JointShare(state, batch, share.first_stamp, state.has_applied(index)))
-                sizes.append(state.dirty_size)
-        if len(parts) < len(shares):  # the group was never sent a partition, because it was dropped before
-            return [None] * len(shares)
-        for part in parts:
-            if not part.is_ahead:
-                part.state.begin_entry(index, part.stamp)
-        answers: list[Answers | None] = []
-        for share, part, before, answer in zip(shares, parts, sizes, apply_together(parts), strict=True):
-            answers.append(None if answer is None else [answer])
-            if not part.is_ahead:
-                part.state.end_entry()
-                self._add_dirty(share.partition, part.state, before)
-                touched[share.partition] = part.state
-        return answers
+        answers: list[Answers | None],
+    ) -> None:
+        """Apply transactions, each with all its shares or none."""
+        states = {each: self._to_change(each) for each in {share.partition: None for share in shares}}
+        behind = {each: state for each, state in states.items() if state is not None and not state.has_applied(index)}
+        sizes = [state.dirty_size for state in behind.values()]
+        for state in behind.values():
+            state.begin_entry(index, shares[0].first_stamp)
+        for _, own in groupby(shares, key=_JOINT_OF):
+            parts, count = [], 0
+            for share in own:
+                self._count(share)
+                found, batch, count = states[share.partition], next(known), count + 1
+                assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
+                if found is not None:  # else the group was never sent the partition, because it was dropped before
+                    parts.append(JointShare(found, batch, share.first_stamp, share.partition not in behind))
+            for answer in apply_together(parts) if len(parts) == count else [None] * count:
+                answers.append(None if answer is None else [answer])
+        for (partition, state), before in zip(behind.items(), sizes, strict=True):
+            state.end_entry()
+            self._add_dirty(partition, state, before)
+        touched.update(behind)
 
     def _apply_change(
         self, position: LogPosition, entry: GroupEntry, change: PartitionChange, touched: dict[GroupId, PartitionState]

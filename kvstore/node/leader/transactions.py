@@ -36,6 +36,7 @@ import msgspec
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import Command, Status
 from kvstore.core.errors import TransactionConflict
+from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Millis
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
@@ -192,11 +193,16 @@ def apply_together(shares: list[JointShare]) -> list[Answer | None]:
     partition records the outcome. So when an entry is applied again and one of them was flushed before the crash, its
     record decides for those that were not.
     """
-    is_usual = True
+    is_usual, redone = True, None
     for each in shares:
-        if each.is_ahead or each.state.is_redoing:
-            return _redo_together(shares, each)
-        is_usual = is_usual and each.state.takes_at_once(each.share)
+        state = each.state
+        if not each.is_ahead:
+            state.log_time = each.stamp >> COUNTER_BITS  # type: ignore[assignment]  # a call of Millis costs more
+        if each.is_ahead or state.is_redoing:
+            redone = redone or each
+        is_usual = is_usual and redone is None and state.takes_at_once(each.share)
+    if redone is not None:
+        return _redo_together(shares, redone)
     earlier = None if is_usual else _without_validation(shares)
     if earlier is not None:
         return earlier
@@ -232,7 +238,8 @@ def _finish_share(each: JointShare, writes: list[Command] | ValidationFailure, c
     if isinstance(writes, ValidationFailure):
         answer: Answer = (writes.status, writes.place, each.stamp)
     elif committed:
-        _write(each.state, writes, each.stamp, committed)
+        for command in writes:
+            each.state.put(command, each.stamp + command.sequence, committed)
         answer = (_WRITTEN, committed, each.stamp)
     else:
         answer = (_ABORTED, 0, each.stamp)
