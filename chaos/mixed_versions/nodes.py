@@ -32,10 +32,13 @@ from kvstore.node.requests import Answer
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
 from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.keys import CONFLICT_TABLES, HARD_STATE, LOG, POSITION
 from kvstore.v1 import ring_pb2
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 from kvstore.wire.rings import decode_ring
 
+_JOURNAL_TABLES = frozenset((HARD_STATE, LOG, POSITION, *CONFLICT_TABLES))
+"""Earlier versions recognize log writes by their tables."""
 _COPIED_FIELDS = ("ticket", "rows_ticket", "wake_at", "ring_changed", "failure")
 
 
@@ -145,6 +148,7 @@ def _copy_batch(theirs: Any) -> Batch | None:
         return None
     ours = Batch(urgent=theirs.urgent)
     ours.operations, ours.size_bytes = theirs.operations, theirs.size_bytes
+    ours.log_writes = sum(key[:1] in _JOURNAL_TABLES for key, _, _ in ours.operations)
     return ours
 
 

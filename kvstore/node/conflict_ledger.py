@@ -197,8 +197,8 @@ class _BoundedLog:
         if not self._kept_ms or size > self._bytes_max or self._engine.is_full():
             self.evicted += 1
             return
-        batch.put(key, row)
-        batch.put(conflict_index_key(self._number, operation), seal(_STAMP.pack(stamp)))
+        batch.put_log(key, row)
+        batch.put_log(conflict_index_key(self._number, operation), seal(_STAMP.pack(stamp)))
         self._recent_rows[operation] = (key, row)
         self._count(batch, 1, size)
 
@@ -229,8 +229,8 @@ class _BoundedLog:
             is_in_time = stamp >= outdated
             if (is_in_time and self.size_bytes - size <= self._bytes_max) or size >= bytes_max:
                 break
-            batch.delete(key)
-            batch.delete(conflict_index_key(self._number, operation))
+            batch.delete_log(key)
+            batch.delete_log(conflict_index_key(self._number, operation))
             self._recent_rows.pop(operation, None)
             self._removed_up_to = stamp
             self.evicted += is_in_time
@@ -242,7 +242,7 @@ class _BoundedLog:
     def _count(self, batch: Batch, entries: int, size: int) -> None:
         self.entries += entries
         self.size_bytes += size
-        batch.put(conflict_totals_key(self._number), seal(_TOTALS.pack(self.entries, self.size_bytes)))
+        batch.put_log(conflict_totals_key(self._number), seal(_TOTALS.pack(self.entries, self.size_bytes)))
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────
 

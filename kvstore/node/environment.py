@@ -42,7 +42,7 @@ class Environment(Protocol):
     def write_rows(self, rows: Batch, ticket: int) -> None:
         """Commit these rows, in the order of their tickets, then give `RowsWritten(ticket)` to the node.
 
-        Rows are in other tables than log entries and hard states. A batch of only those need not wait for rows, nor
+        Rows are in other tables than log entries and hard states. A batch of log writes need not wait for rows, nor
         rows for it. Any other batch is written after the rows that were submitted before it, and before those submitted
         after it.
         """

@@ -11,7 +11,6 @@ from kvstore.core.errors import StorageFull
 from kvstore.node.environment import AFTER_COMMIT, AFTER_JOURNAL_SYNC, BEFORE_COMMIT, BEFORE_JOURNAL_SYNC
 from kvstore.sim.scheduler import MILLI, Micros, Scheduler, between
 from kvstore.storage.engine import Batch
-from kvstore.storage.journal import Destination, route_of, split
 from kvstore.storage.memory_engine import MemoryEngine
 
 JOURNAL, DATA = 0, 1
@@ -27,15 +26,15 @@ class _Write(Struct, order=True):
     order: int
     batch: Batch
     ticket: int
-    way: Destination
+    for_journal: bool
 
 
 class Disk:
     """The storage engine of one machine with the queues of its writers; calls back after each fsync.
 
-    The journal and the data file are written in parallel. Batches that contain only log entries and hard states go to
-    the journal; any other batch waits until the journal is idle and goes to the data file, where it keeps its order
-    among the background rows. Readers see only what was synced, as with LMDB.
+    The journal and the data file are written in parallel. Batches of log writes go to the journal; any other batch
+    waits until the journal is idle and goes to the data file, where it keeps its order among the background rows.
+    Readers see only what was synced, as with LMDB.
     """
 
     def __init__(
@@ -70,13 +69,13 @@ class Disk:
     def write(self, batch: Batch, ticket: int) -> None:
         """Commit the batch with the next fsync."""
         self._order += 1
-        self._batches.append(_Write(self._order, batch, ticket, route_of(batch)))
+        self._batches.append(_Write(self._order, batch, ticket, batch.is_for_journal))
         self._start()
 
     def write_rows(self, rows: Batch, ticket: int) -> None:
         """Commit background rows: no reply depends on them."""
         self._order += 1
-        self._rows.append(_Write(self._order, rows, ticket, Destination.ENGINE))
+        self._rows.append(_Write(self._order, rows, ticket, for_journal=False))
         self._start()
 
     def _start(self) -> None:
@@ -86,7 +85,7 @@ class Disk:
             self._sync(DATA, [self._rows.popleft()], self._rows_synced)
         if JOURNAL in self._busy or not self._batches:
             return
-        if self._batches[0].way is Destination.JOURNAL:
+        if self._batches[0].for_journal:
             self._sync(JOURNAL, self._take_run(self._order + 1), self._batches_synced)
         elif DATA not in self._busy and self._batches[0].order < rows_first:
             self._busy.add(JOURNAL)  # the journal stays idle until this is done
@@ -95,23 +94,23 @@ class Disk:
     def _next_for_data(self) -> int:
         """Return the order of the next batch that does not go to the journal alone."""
         for write in self._batches:
-            if write.way is not Destination.JOURNAL:
+            if not write.for_journal:
                 return write.order
         return self._order + 1
 
     def _take_run(self, before: int) -> list[_Write]:
         """Take the batches at the head of the queue that go to the same file."""
-        for_journal = self._batches[0].way is Destination.JOURNAL
+        for_journal = self._batches[0].for_journal
         run = []
         while self._batches and self._batches[0].order < before:
-            if (self._batches[0].way is Destination.JOURNAL) is not for_journal:
+            if self._batches[0].for_journal is not for_journal:
                 break
             run.append(self._batches.popleft())
         return run
 
     def _sync(self, file: int, writes: list[_Write], then: Callable[[int, float], None]) -> None:
         self._busy.add(file)
-        parts = deque(_parts(writes))
+        parts = deque(write.batch for write in writes)
         self._commit_parts(self._generation, file, parts, writes[-1].ticket, then)
 
     def _commit_parts(
@@ -212,12 +211,3 @@ class Disk:
 
 def _ignore_failure(reason: str) -> None:
     """Default of `on_failed`, for a disk without a machine."""
-
-
-def _parts(writes: list[_Write]) -> list[Batch]:
-    """Return the parts that are written in one operation each, in their order."""
-    batches = [write.batch for write in writes]
-    if any(write.way is not Destination.BOTH for write in writes):
-        return batches  # each batch is written whole, since it is one transaction or one record
-    halves = [split(batch) for batch in batches]
-    return [hot for hot, _ in halves if hot] + [cold for _, cold in halves if cold]

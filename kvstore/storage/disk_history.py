@@ -73,10 +73,10 @@ class DiskHistory:
     def advance(self, batch: Batch) -> None:
         """Assign the next position to a batch that is about to be written."""
         self._assigned += 1
-        batch.put(POSITION, seal(_POSITION.pack(self._assigned)))
+        batch.put_log(POSITION, seal(_POSITION.pack(self._assigned)))
         if not self._is_marked:
             self._is_marked = True
-            batch.put(STARTS, seal(_ENCODER.encode((self.incarnation, self.starts))))
+            batch.put_log(STARTS, seal(_ENCODER.encode((self.incarnation, self.starts))))
 
     def on_persisted(self, batches: int) -> None:
         """Record that this many batches of this start are on disk."""

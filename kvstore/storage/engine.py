@@ -30,14 +30,19 @@ def check_row_key(key: bytes) -> None:
 
 
 class Batch:
-    """An ordered list of writes. Later ones win."""
+    """An ordered list of writes. Later ones win.
 
-    __slots__ = ("operations", "size_bytes", "urgent")
+    A write is of one of two types. *Log writes* are those that messages wait for: log entries, hard states, dropped
+    values and the disk's position. A running node never reads them from the engine, so a batch with nothing else may go
+    to the journal (`journal.py`). All others are *row writes*.
+    """
+
+    __slots__ = ("log_writes", "operations", "size_bytes", "urgent")
 
     def __init__(self, *, urgent: bool = False) -> None:
         self.operations: list[Operation] = []
         """(key, value, None) puts; (key, None, None) deletes; (start, None, end) deletes a range, end exclusive."""
-        self.size_bytes = 0
+        self.size_bytes = self.log_writes = 0
         self.urgent = urgent
         """Whether it may use the reserve above the limit: for writes that free space, such as the log entry of a
         delete.
@@ -58,11 +63,28 @@ class Batch:
     def delete_range(self, start: bytes, end: bytes) -> None:
         self.operations.append((start, None, end))
 
+    def put_log(self, key: bytes, value: bytes) -> None:
+        """Put a row as a log write."""
+        self.operations.append((key, value, None))
+        self.size_bytes += len(key) + len(value)
+        self.log_writes += 1
+
+    def delete_log(self, key: bytes, end: bytes | None = None) -> None:
+        """Delete a row, or the range up to `end`, as a log write."""
+        self.operations.append((key, None, end))
+        self.log_writes += 1
+
+    @property
+    def is_for_journal(self) -> bool:
+        """Whether it consists of log writes."""
+        return 0 < self.log_writes == len(self.operations)
+
     def extend(self, other: "Batch") -> None:
         """Append another batch's writes. The result is urgent only if both parts are."""
         self.urgent = other.urgent and (self.urgent or not self.operations)
         self.operations += other.operations
         self.size_bytes += other.size_bytes
+        self.log_writes += other.log_writes
 
     def has_puts(self) -> bool:
         return any(value is not None for _, value, _ in self.operations)

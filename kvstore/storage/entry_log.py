@@ -22,9 +22,9 @@ _INDEX_BYTES = 8
 def append(batch: Batch, group: GroupId, entries: Iterable[Entry], truncate_from: Index | None) -> None:
     """Add entries, after deleting those from `truncate_from` on, which conflict with the leader's log (Raft §5.3)."""
     if truncate_from is not None:
-        batch.delete_range(log_key(group, truncate_from), log_range(group)[1])
+        batch.delete_log(log_key(group, truncate_from), log_range(group)[1])
     for entry in entries:
-        batch.put(log_key(group, entry.index), seal(_TERM.pack(entry.term) + entry.payload))
+        batch.put_log(log_key(group, entry.index), seal(_TERM.pack(entry.term) + entry.payload))
 
 
 def compact(batch: Batch, group: GroupId, upto: Index) -> None:

@@ -19,7 +19,7 @@ _HEAD = Struct(">QB")
 def put_hard_state(batch: Batch, group: GroupId, hard_state: HardState) -> None:
     """Add the hard state to a batch. It must be on disk before any message that depends on it is sent (Raft §5.2)."""
     name = (hard_state.voted_for or "").encode()
-    batch.put(hard_state_key(group), seal(_HEAD.pack(hard_state.term, hard_state.voted_for is not None) + name))
+    batch.put_log(hard_state_key(group), seal(_HEAD.pack(hard_state.term, hard_state.voted_for is not None) + name))
 
 
 def load_hard_state(reader: Reader, group: GroupId) -> HardState:

@@ -23,18 +23,11 @@ be torn; its write was never acknowledged. A broken record with a valid successo
 later: Corruption. (For the very last record damaged and torn cannot be distinguished.) Corruption is also raised for a
 file that is shorter than it was created, and for one that begins with later records than `j` expects.
 
-The route of a batch depends on its tables:
-
-    JOURNAL   only hard states are put, log entries put, truncated or compacted, dropped values recorded or removed, and
-              the disk's position recorded
-    BOTH      rows of a state are written, a slice of a flush or of a snapshot, and perhaps new log entries or hard
-              states. The two parts do not depend on each other. The journal is written first.
-    ENGINE    everything else, as one transaction with all that the journal holds. The main case is compaction, whose
-              rows must not be deleted before the state contains them.
+A batch goes to the journal if it consists of log writes (`engine.Batch`). Any other batch goes to the data file, as one
+transaction with all that the journal holds. The main cases are compaction and the chunks of a snapshot.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from enum import Enum
 from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
@@ -44,7 +37,7 @@ import msgspec
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
 from kvstore.storage.engine import Batch, Operation, Reader
-from kvstore.storage.keys import CONFLICT_TABLES, DELETING, HARD_STATE, JOURNAL_POSITION, LOG, POSITION, STATE_TABLES
+from kvstore.storage.keys import JOURNAL_POSITION
 
 _HEAD = Struct(">QII")
 _NUMBER = Struct(">Q")
@@ -52,49 +45,10 @@ _POSITION = Struct(">QQI")
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(list[tuple[bytes, bytes | None, bytes | None]])
 _BYTES_OR_NONE = (bytes, type(None))
-_JOURNAL_TABLES = frozenset(table[0] for table in (HARD_STATE, LOG, POSITION, *CONFLICT_TABLES))
-_STATE = frozenset(table[0] for table in (*STATE_TABLES, DELETING))
 _HOW_TO_RECOVER = (
     "Restore the node's directory; or move it away, so that the node starts empty, under a new incarnation, "
     "and fetches its data from the other replicas"
 )
-
-
-class Destination(Enum):
-    """Where a batch must be written before it counts as durable."""
-
-    JOURNAL = "journal"
-    BOTH = "journal, then the data file"
-    ENGINE = "the data file, with everything the journal holds"
-
-
-def route_of(batch: Batch) -> Destination:
-    """Return the route of a batch, as described in the module."""
-    has_journal_rows = has_state_rows = deletes = False
-    for key, value, end in batch.operations:
-        table = key[0] if key else -1
-        if table in _JOURNAL_TABLES:
-            has_journal_rows = True
-            deletes = deletes or value is None
-        elif table in _STATE:
-            has_state_rows = True
-        else:
-            return Destination.ENGINE
-        if end is not None and end > bytes((table + 1,)):
-            return Destination.ENGINE  # a range across several tables
-    if not has_state_rows:
-        return Destination.JOURNAL if has_journal_rows else Destination.ENGINE
-    return Destination.ENGINE if deletes else Destination.BOTH
-
-
-def split(batch: Batch) -> tuple[Batch, Batch]:
-    """Split a batch into the part for the journal, and the part for the data file after it."""
-    for_journal, for_data_file = Batch(urgent=batch.urgent), Batch(urgent=batch.urgent)
-    for operation in batch.operations:
-        part = for_journal if operation[0][0] in _JOURNAL_TABLES else for_data_file
-        part.operations.append(operation)
-        part.size_bytes += len(operation[0]) + len(operation[1] or b"")
-    return for_journal, for_data_file
 
 
 # ── position of the data file in the journal ──────────────────────────────────────────────────────────────────────────

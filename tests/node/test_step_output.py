@@ -1,4 +1,4 @@
-"""The batch of a step on a disk with a journal: a node never reads rows in the journal, and survives half a batch."""
+"""The batch of a step on a disk with a journal: a node never reads rows in the journal, and can restart at any time."""
 
 from kvstore.core.ids import NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
@@ -9,7 +9,7 @@ from kvstore.placement.keyspaces import Settings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import load_all_metadata
-from kvstore.storage.journal import Destination, PendingRows, route_of, split
+from kvstore.storage.journal import PendingRows
 from kvstore.storage.keys import (
     ARCHIVE,
     DELETING,
@@ -37,7 +37,7 @@ class Journaled(SteppedCluster):
 
     def __init__(self, **parts: object) -> None:
         self.pending: dict[NodeId, PendingRows] = {}
-        self.tables: dict[Destination, set[frozenset[bytes]]] = {way: set() for way in Destination}
+        self.tables: dict[str, set[frozenset[bytes]]] = {"journal": set(), "data file": set(), "rows": set()}
         self.cuts = self.slices = 0
         super().__init__(**parts)  # type: ignore[arg-type]
 
@@ -53,7 +53,7 @@ class Journaled(SteppedCluster):
 
     def _execute_effects(self, name: NodeId, effects: Effects) -> None:
         if effects.rows is not None:
-            self.tables[Destination.BOTH].add(frozenset(key[:1] for key, _, _ in effects.rows.operations))
+            self.tables["rows"].add(frozenset(key[:1] for key, _, _ in effects.rows.operations))
             self.slices += 1
             self._check_restart(name, effects.rows)  # before the batch, and before the batches in flight
         if effects.batch is not None:
@@ -64,22 +64,20 @@ class Journaled(SteppedCluster):
 
     def _route(self, name: NodeId, batch: Batch) -> Batch:
         """What goes to the data file now."""
-        way, pending = route_of(batch), self.pending[name]
+        way, pending = "journal" if batch.is_for_journal else "data file", self.pending[name]
         self.tables[way].add(frozenset(key[:1] for key, _, _ in batch.operations))
-        if way is Destination.ENGINE:
+        if not batch.is_for_journal:
             whole = pending.as_batch(batch)
             whole.extend(batch)
             pending.clear()
             return whole
-        hot, cold = split(batch)
-        pending.add(hot.operations)
-        self.cuts += any(end is not None for _, _, end in hot.operations)
-        if hot and cold:
-            self._check_restart(name, Batch())
-        return cold
+        pending.add(batch.operations)
+        self.cuts += any(end is not None for _, _, end in batch.operations)
+        self._check_restart(name, Batch())
+        return Batch()
 
     def _check_restart(self, name: NodeId, written: Batch) -> None:
-        """What a node would find now, the journal's half of a batch being on disk and of the rest what is `written`."""
+        """What a node would find now, with the journal and with these `written` rows."""
         found = MemoryEngine()
         rows = Batch()
         for key, value in self.engines[name].scan(b"", b"\xff"):
@@ -100,7 +98,7 @@ class Journaled(SteppedCluster):
         return [answer.versions for answer in answers if isinstance(answer, Found)]
 
 
-def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_batch() -> None:
+def test_a_node_never_misses_what_is_in_the_journal() -> None:
     """Covers all disk writes of a node: votes, entries, truncation, flushes, snapshots, drops, recovery, restarts."""
     cluster = Journaled(
         raft=RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),
@@ -140,8 +138,9 @@ def test_a_node_never_misses_what_is_in_the_journal_and_survives_with_half_a_bat
     assert cluster.slices > 50 and cluster.cuts
     ways = cluster.tables
     hot = ({HARD_STATE}, {LOG}, {HARD_STATE, LOG})
-    assert ways[Destination.JOURNAL] <= {frozenset({*tables, POSITION}) for tables in hot}
-    assert not [tables for tables in ways[Destination.BOTH] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]
+    assert ways["journal"] <= {frozenset({*tables, POSITION}) for tables in hot}
+    assert not [tables for tables in ways["data file"] if tables <= {HARD_STATE, LOG, POSITION}]
+    assert not [tables for tables in ways["rows"] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]
     everything = {table for kinds in ways.values() for tables in kinds for table in tables}
     states = {META, VALUE, HISTORY, OUTCOME, OUTCOME_RUNS, DELETING, EXPIRY, TRANSACTION}
     assert everything == {HARD_STATE, GROUP_METADATA, LOG, FLOOR, POSITION, PARTITION, ARCHIVE, *states}

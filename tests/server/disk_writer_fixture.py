@@ -12,7 +12,7 @@ from kvstore.server.fault_injection.disk import Failpoints, FaultyDisk
 from kvstore.server.storage.disk_writer import Completion, DiskWriter
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.engine import Batch, Operation
-from kvstore.storage.keys import JOURNAL_POSITION, log_key
+from kvstore.storage.keys import HARD_STATE, JOURNAL_POSITION, LOG, log_key
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -21,10 +21,12 @@ GROUP = GroupId(1)
 
 
 def batch_of(*operations: Operation, urgent: bool = False) -> Batch:
+    """Return a batch in which log entries and hard states are log writes."""
     batch = Batch()
     for key, value, end in operations:
         batch.operations.append((key, value, end))
         batch.size_bytes += len(key) + len(value or b"")
+        batch.log_writes += key[:1] in (HARD_STATE, LOG)
     batch.urgent = urgent
     return batch
 

@@ -10,7 +10,6 @@ import pytest
 
 from kvstore.core.ids import GroupId, Index
 from kvstore.storage.engine import Batch
-from kvstore.storage.journal import Destination, route_of
 from kvstore.storage.keys import (
     HARD_STATE,
     LOG,
@@ -28,10 +27,8 @@ from tests.server.disk_writer_fixture import (
     KIB,
     WriterHarness,
     copied,
-    entry,
     harness_on,
     journal_of,
-    put,
     rows_after_a_crash,
     rows_in,
 )
@@ -48,7 +45,7 @@ class BatchHistory:
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
         self.batches: list[Batch] = []
-        self.ways: list[Destination] = []
+        self.for_journal: list[bool] = []
         self.beside: list[bool] = []
         """Whether it goes beside the batches: rows that the log has already."""
         self._engine = MemoryEngine()
@@ -75,7 +72,7 @@ class BatchHistory:
             make(batch, GroupId(self.rng.randint(1, 2)), b"%d" % number)
         self.beside.append(beside)
         self.batches.append(batch)
-        self.ways.append(route_of(batch))
+        self.for_journal.append(batch.is_for_journal)
         self._engine.commit(batch)
         self.rows.append(rows_in(self._engine))
         return batch
@@ -83,10 +80,10 @@ class BatchHistory:
     def _append(self, batch: Batch, group: GroupId, mark: bytes) -> None:
         for _ in range(self.rng.randint(1, 3)):
             self._ends[group] += 1
-            batch.put(log_key(group, Index(self._ends[group])), mark * self.rng.randint(1, 40))
+            batch.put_log(log_key(group, Index(self._ends[group])), mark * self.rng.randint(1, 40))
 
     def _vote(self, batch: Batch, group: GroupId, mark: bytes) -> None:
-        batch.put(hard_state_key(group), mark)
+        batch.put_log(hard_state_key(group), mark)
 
     def _flush(self, batch: Batch, group: GroupId, mark: bytes) -> None:
         for _ in range(self.rng.randint(1, 4)):
@@ -96,7 +93,7 @@ class BatchHistory:
 
     def _cut(self, batch: Batch, group: GroupId, mark: bytes) -> None:
         self._ends[group] = max(0, self._ends[group] - self.rng.randint(0, 5))
-        batch.delete_range(log_key(group, Index(self._ends[group] + 1)), log_range(group)[1])
+        batch.delete_log(log_key(group, Index(self._ends[group] + 1)), log_range(group)[1])
         self._append(batch, group, mark)
 
     def _compact(self, batch: Batch, group: GroupId, mark: bytes) -> None:
@@ -157,8 +154,7 @@ def is_hot(key: bytes) -> bool:
 def explains(history: BatchHistory, found: Rows, reported: set[int], submitted: int) -> bool:
     """Return whether the journal's tables have the rows after this number of batches, and the others after that one.
 
-    Both have what was reported. A batch for both files is in the journal first, and any other that is not for the
-    journal alone is in both or in none.
+    Both have what was reported. A batch that is not for the journal is in both or in none.
     """
     hot_found = {key: value for key, value in found.items() if is_hot(key)}
     cold_found = {key: value for key, value in found.items() if not is_hot(key)}
@@ -178,13 +174,12 @@ def explains(history: BatchHistory, found: Rows, reported: set[int], submitted: 
 
 def _cold_least(history: BatchHistory, reported: set[int]) -> int:
     """The last one reported that changes anything in the data file."""
-    return max((ticket for ticket in reported if history.ways[ticket - 1] is not Destination.JOURNAL), default=0)
+    return max((ticket for ticket in reported if not history.for_journal[ticket - 1]), default=0)
 
 
 def _fit(history: BatchHistory, hot: int, cold: int) -> bool:
     between = range(min(hot, cold), max(hot, cold))
-    ways = [history.ways[data_folder] for data_folder in between if not history.beside[data_folder]]
-    return Destination.ENGINE not in ways and (hot >= cold or Destination.BOTH not in ways)
+    return all(history.for_journal[number] or history.beside[number] for number in between)
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -215,26 +210,7 @@ async def test_a_crash_at_any_moment_leaves_what_was_reported(
         found = rows_after_a_crash(copy, 2 * KIB)
         assert explains(history, found, reported, submitted), f"{copy.name}: {len(reported)} of {submitted} reported"
     assert rows_after_a_crash(tmp_path, 2 * KIB) == history.rows[-1]
-    assert set(history.ways) == set(Destination)
-
-
-async def test_halves_of_one_batch_reach_the_disk_journal_first(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    batch = entry(1)
-    batch.extend(put(meta_key(1), urgent=True))
-    copies: list[Path] = []
-    real = WriteTransaction.commit
-
-    def commit(transaction: WriteTransaction) -> None:
-        copies.append(copied(tmp_path, tmp_path / f"{len(copies)}"))
-        real(transaction)
-
-    async with harness_on(tmp_path, journal_bytes=64 * KIB) as harness:
-        monkeypatch.setattr(WriteTransaction, "commit", commit)
-        harness.writer.submit(batch, 1)
-        await harness.completed(1)
-    assert list(rows_after_a_crash(copies[0])) == [log_key(G, Index(1))]
+    assert set(history.for_journal) == {False, True}
 
 
 ACKNOWLEDGER = """
@@ -258,8 +234,8 @@ ACKNOWLEDGER = """
             number += 1
             batch = Batch()
             batch.urgent = True
-            batch.put(hard_state_key(1), b"%d" % number)
-            batch.put(log_key(1, number), b"v" * 50)
+            batch.put_log(hard_state_key(1), b"%d" % number)
+            batch.put_log(log_key(1, number), b"v" * 50)
             if number % 7 == 0:
                 batch.put(meta_key(1), b"%d" % number)
             writer.submit(batch, number)

@@ -132,13 +132,13 @@ def survivors(*batches: Batch) -> set[str]:
 def both(number: int) -> Batch:
     """A log entry and a row of a state."""
     batch = Batch()
-    batch.put(b"l%d" % number, b"entry")
+    batch.put_log(b"l%d" % number, b"entry")
     batch.put(b"v%d" % number, b"value")
     return batch
 
 
-def test_split_batches_can_lose_their_data_half_and_keep_their_journal_half() -> None:
-    assert survivors(both(1), both(2)) == {"", "l1", "l1 l2", "l1 l2 v1", "l1 l2 v1 v2"}
+def test_a_batch_with_an_entry_and_a_row_is_lost_whole() -> None:
+    assert survivors(both(1), both(2)) == {"", "l1 v1", "l1 l2 v1 v2"}
 
 
 def test_batches_that_go_to_the_data_file_with_all_that_the_journal_holds_are_lost_whole() -> None:

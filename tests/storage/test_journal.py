@@ -1,4 +1,6 @@
-"""The journal's format: the route of each batch, and that records are read back whole, in order, or not at all."""
+"""The journal's format: which batches it takes, and that records are read back whole, in order, or not at all."""
+
+from collections.abc import Callable
 
 import pytest
 from hypothesis import assume, given
@@ -6,37 +8,24 @@ from hypothesis import strategies as st
 
 from kvstore.core.checksummed import seal
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index
-from kvstore.storage import journal
+from kvstore.core.ids import GroupId, Index, Term
+from kvstore.core.log_entries import Entry, HardState
+from kvstore.storage import entry_log, journal
 from kvstore.storage.engine import Batch, Operation
+from kvstore.storage.hard_state import put_hard_state
 from kvstore.storage.journal import (
-    Destination,
     JournalPosition,
     encode_record,
     load_position,
     put_position,
     read_records,
-    route_of,
-    split,
 )
 from kvstore.storage.keys import (
-    DELETING,
-    FLOOR,
-    HARD_STATE,
-    HISTORY,
     JOURNAL_POSITION,
-    LOG,
-    META,
-    OUTCOME,
-    VALUE,
-    deletion_key,
-    group_metadata_key,
     hard_state_key,
     log_key,
     log_range,
     meta_key,
-    table_range,
-    value_prefix,
 )
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -68,61 +57,31 @@ VOTE, ENTRY, TRUNCATION = (
     put(log_key(G, Index(7))),
     (log_key(G, Index(5)), None, log_range(G)[1]),
 )
-COMPACTION = (log_range(G)[0], None, log_key(G, Index(3)))
-META_ROW, VALUE_ROW, PLACE_ROW = put(meta_key(1)), put(value_prefix(1) + b"key"), put(group_metadata_key(G))
+
+
+def test_votes_entries_and_truncations_are_for_the_journal() -> None:
+    batch, more = Batch(), Batch()
+    assert not batch.is_for_journal
+    put_hard_state(batch, G, HardState(Term(3), None))
+    entry_log.append(more, G, [Entry(Term(3), Index(5), b"")], truncate_from=Index(5))
+    batch.extend(more)
+    assert batch.is_for_journal and len(batch.operations) == 3
 
 
 @pytest.mark.parametrize(
-    ("operations", "way"),
+    "write",
     [
-        ([VOTE], Destination.JOURNAL),
-        ([ENTRY], Destination.JOURNAL),
-        ([VOTE, TRUNCATION, ENTRY], Destination.JOURNAL),
-        ([VALUE_ROW, META_ROW], Destination.BOTH),
-        ([ENTRY, VALUE_ROW], Destination.BOTH),
-        ([VALUE_ROW, VOTE], Destination.BOTH),
-        ([put(HISTORY + b"row"), put(OUTCOME + b"row"), ENTRY], Destination.BOTH),
-        (
-            [table_op for table in (META, VALUE, HISTORY, OUTCOME) for table_op in [(*table_range(table, 9),)]],
-            Destination.BOTH,
-        ),
-        ([delete(deletion_key(9)), ENTRY], Destination.BOTH),
-        ([], Destination.ENGINE),
-        ([PLACE_ROW], Destination.ENGINE),
-        ([ENTRY, PLACE_ROW], Destination.ENGINE),
-        ([COMPACTION, PLACE_ROW], Destination.ENGINE),
-        ([COMPACTION, VALUE_ROW], Destination.ENGINE),
-        ([TRUNCATION, META_ROW], Destination.ENGINE),
-        ([delete(hard_state_key(G)), delete(deletion_key(9))], Destination.ENGINE),
-        ([put(FLOOR)], Destination.ENGINE),
-        ([put(JOURNAL_POSITION), VOTE], Destination.ENGINE),
-        ([put(b"unknown"), VOTE], Destination.ENGINE),
-        ([put(b""), VOTE], Destination.ENGINE),
-        ([(b"\xff", None, b"\xff\xff")], Destination.ENGINE),
+        lambda batch: batch.put(meta_key(1), b""),
+        lambda batch: batch.put(log_key(G, Index(1)), b""),
+        lambda batch: entry_log.compact(batch, G, Index(3)),
+        lambda batch: entry_log.reset(batch, G),
     ],
 )
-def test_the_tables_decide_the_route(operations: list[tuple[bytes, ...]], way: Destination) -> None:
-    ranges = [each if len(each) == 3 else (each[0], None, each[1]) for each in operations]
-    assert route_of(batch_of(*ranges)) is way  # type: ignore[arg-type]
-    assert route_of(batch_of(*reversed(ranges))) is way  # type: ignore[arg-type]
-
-
-@pytest.mark.parametrize("start", [HARD_STATE, LOG, HISTORY, DELETING])
-def test_a_range_of_more_than_one_table_goes_to_the_data_file(start: bytes) -> None:
-    """Part of it would be another's: of the data file while the journal waits, or of the journal."""
-    following = bytes([start[0] + 1])
-    assert route_of(batch_of((start, None, following))) is not Destination.ENGINE
-    assert route_of(batch_of((start, None, following + b"\0"))) is Destination.ENGINE
-
-
-def test_halves_keep_order_urgency_and_size() -> None:
-    batch = batch_of(VALUE_ROW, VOTE, META_ROW, ENTRY)
-    batch.urgent = True
-    hot, cold = split(batch)
-    assert (hot.operations, cold.operations) == ([VOTE, ENTRY], [VALUE_ROW, META_ROW])
-    assert hot.urgent and cold.urgent
-    assert hot.size_bytes + cold.size_bytes == batch.size_bytes
-    assert hot.size_bytes == batch_of(VOTE, ENTRY).size_bytes
+def test_one_row_write_takes_a_batch_to_the_data_file(write: Callable[[Batch], None]) -> None:
+    batch = Batch()
+    put_hard_state(batch, G, HardState(Term(3), None))
+    write(batch)
+    assert not batch.is_for_journal
 
 
 # ── records ──────────────────────────────────────────────────────────────────────────────────────────────────────────

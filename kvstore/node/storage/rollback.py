@@ -220,7 +220,7 @@ class PeerDisks:
         states = self._encoded()
         if states != self._stored:
             self._stored, self._save_at = states, Millis(now + SAVE_INTERVAL_MS)
-            batch.put(PEER_DISKS, seal(states))
+            batch.put_log(PEER_DISKS, seal(states))
 
     def _encoded(self) -> bytes:
         return _ENCODER.encode(

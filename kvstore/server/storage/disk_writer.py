@@ -1,11 +1,11 @@
 """Disk writer: makes batches durable on two threads, with one fsync for all that are waiting (group commit).
 
-    submit       ─ log entries and hard states ──▶ journal ────────────┬─▶ on_done
-                 └ everything else ─▶ (journal, then) data file ───────┘
+    submit       ─ log writes ────────────────────▶ journal ───┬─────────▶ on_done
+                 └ batches with other writes ─────▶ data file ─┘
     submit_rows  ─ rows that the log contains ────▶ data file ───────────▶ on_rows_done
 
 A write to the journal takes a third of the time of one to the data file, so the writes that clients wait for go there
-(`storage/journal.py` describes the routes and why they are safe). Flushes, which write far more, go to the data file in
+(`storage/journal.py` describes why that is safe). Flushes, which write far more, go to the data file in
 parallel. Batches become durable in the order in which they were submitted: a batch for the data file waits until the
 journal is idle, and keeps its place among the rows. Rows in the journal cannot be read through the engine. This is
 never needed: a group reads its log and hard state when it is opened, before it writes any, and the conflict ledger
@@ -43,7 +43,6 @@ from kvstore.server.storage.write_jobs import (
     run_write,
 )
 from kvstore.storage.engine import Batch
-from kvstore.storage.journal import Destination, route_of
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 NO_ORDER = 1 << 62
@@ -74,7 +73,7 @@ class DiskWriter:
         self._job: Job | None = None
         """The batches that are being written. There is one such job at a time."""
         self._data_file_job: Job | None = None
-        """The same job, when its next step is the data file."""
+        """The same job, while it waits for the data file."""
         self._copy_job: Job | None = None
         """The job that copies rows of the journal to the data file."""
         self._is_closed = False
@@ -95,9 +94,7 @@ class DiskWriter:
 
         Raises Unavailable after `close`.
         """
-        self._batches.append(
-            self._enqueued(batch, ticket, Destination.ENGINE if self._journal is None else route_of(batch))
-        )
+        self._batches.append(self._enqueued(batch, ticket, self._journal is not None and batch.is_for_journal))
         self._waiting_bytes += batch.size_bytes
         self._start()
 
@@ -105,14 +102,14 @@ class DiskWriter:
         """Commit rows of states; `on_rows_done` reports their ticket. See
         `kvstore.node.environment.Environment.write_rows`.
         """
-        self._rows.append(self._enqueued(rows, ticket, Destination.ENGINE))
+        self._rows.append(self._enqueued(rows, ticket, for_journal=False))
         self._start()
 
-    def _enqueued(self, batch: Batch, ticket: int, way: Destination) -> Waiting:
+    def _enqueued(self, batch: Batch, ticket: int, for_journal: bool) -> Waiting:
         if self._is_closed:
             raise Unavailable("the disk writer is closed")
         self._order += 1
-        return Waiting(self._order, batch, ticket, way)
+        return Waiting(self._order, batch, ticket, for_journal)
 
     @property
     def waiting(self) -> int:
@@ -148,11 +145,7 @@ class DiskWriter:
                 return
             if self._job is None and self._data_file.is_idle:
                 self._copy_journal()
-            if (
-                self._job is None
-                and self._batches
-                and (self._batches[0].route is Destination.JOURNAL or self._data_file.is_idle)
-            ):
+            if self._job is None and self._batches and (self._batches[0].for_journal or self._data_file.is_idle):
                 self._begin_job()
             if self._data_file.is_idle and (self._rows or self._data_file_job is not None):
                 self._start_data_file()
@@ -171,9 +164,9 @@ class DiskWriter:
     def _begin_job(self) -> None:
         """Start the next batches. Batches for the data file wait for rows that were submitted before them."""
         rows_first = self._rows[0].order if self._rows else NO_ORDER
-        if self._batches[0].route is not Destination.JOURNAL and rows_first < self._batches[0].order:
+        for_journal = self._batches[0].for_journal
+        if not for_journal and rows_first < self._batches[0].order:
             return
-        for_journal = self._batches[0].route is Destination.JOURNAL
         job = self._job = next_job(self._batches, NO_ORDER if for_journal else rows_first)
         self._waiting_bytes -= job.size_bytes
         route(job, self._engine, self._journal)
@@ -197,17 +190,12 @@ class DiskWriter:
         """Return the order of the next batch for the data file."""
         if self._job is not None and self._job.rows is not None:
             return self._job.order
-        return next((write.order for write in self._batches if write.route is not Destination.JOURNAL), NO_ORDER)
+        return next((write.order for write in self._batches if not write.for_journal), NO_ORDER)
 
     # ── completion ──
 
     def _on_journal(self, job: Job, result: tuple[float, KvError | None]) -> None:
-        duration_s, error = result
-        if error is not None or job.rows is None:
-            self._end_job(job.completions(duration_s, error))
-        elif not self._is_closed:  # after `close` its second half is dropped without a completion
-            self._data_file_job = job
-            self._start()
+        self._end_job(job.completions(*result))
 
     def _on_data_file(self, job: Job, completions: list[Completion]) -> None:
         if not self._is_closed:

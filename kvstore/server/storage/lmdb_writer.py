@@ -33,7 +33,7 @@ from contextlib import suppress
 from threading import Event, Semaphore
 from typing import TypeGuard
 
-from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, Unavailable
+from kvstore.core.errors import KvError, StorageFull, Unavailable
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Completion, Job, Worker, dependent_error, run_write
 from kvstore.storage.engine import Batch
@@ -203,7 +203,7 @@ class DataFile:
         """Commit all batches in one transaction. If that is refused, commit each in its own, so that only the faulty
         ones fail.
         """
-        if len(job.batches) > 1 or job.includes_journal or job.record is not None:
+        if len(job.batches) > 1 or job.includes_journal:
             completions = self._commit_one(rows, job.tickets)
             error = completions[0].error
             if error is None:
@@ -212,10 +212,6 @@ class DataFile:
                 return completions
             if rows.urgent and _is_storage_full(completions):
                 return completions  # all of them wait for space
-            if job.record is not None:  # the other half is in the journal
-                self._engine.refuse_writes(f"a batch was written in part ({error})")
-                unknown = OutcomeUnknown(f"half of the batch was written: {error}")
-                return job.completions(0.0, unknown)
             if job.includes_journal and (refused := self._empty_journal(job)) is not None:
                 return refused
         completions = []

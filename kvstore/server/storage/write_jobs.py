@@ -16,7 +16,6 @@ from typing import Generic, NamedTuple, TypeVar
 from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.engine import ROW_KEY_BYTES_MAX, Batch, Operation
-from kvstore.storage.journal import Destination, route_of, split
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 R = TypeVar("R")
@@ -40,7 +39,7 @@ class Waiting(NamedTuple):
     order: int
     batch: Batch
     ticket: int
-    route: Destination
+    for_journal: bool
 
 
 class Job:
@@ -63,16 +62,16 @@ class Job:
         self.order = order
         """The order of the first batch."""
         self.for_journal = for_journal
-        """Whether each batch, and so the whole job, is for the journal only."""
+        """Whether its batches consist of log writes."""
         self.batches: list[Batch] = []
         self.tickets: list[int] = []
         self.size_bytes = 0
         self.record: bytes | None = None
-        """The record that is written to the journal first, if any."""
+        """The record that is written to the journal; None if the job is for the data file."""
         self.operations: list[Operation] = []
         """The operations in `record`."""
         self.rows: Batch | None = None
-        """The rows that are then written to the data file, if any."""
+        """The rows that are written to the data file otherwise."""
         self.includes_journal = False
         """Whether `rows` includes everything that the journal holds."""
         self.is_filled_on_loop = False
@@ -96,14 +95,13 @@ def next_job(waiting: deque[Waiting], before: int) -> Job:
     before the order `before`, and together within the size limits.
     """
     first = waiting[0]
-    for_journal = first.route is Destination.JOURNAL
-    job, operations = Job(first.order, for_journal), 0
+    job, operations = Job(first.order, first.for_journal), 0
     while waiting:
         write = waiting[0]
         operations += len(write.batch.operations)
         size_bytes = job.size_bytes + write.batch.size_bytes
         too_large = operations > MERGED_OPERATIONS_MAX or size_bytes > MERGED_BYTES_MAX
-        other = (write.route is Destination.JOURNAL) is not for_journal or write.order >= before
+        other = write.for_journal is not job.for_journal or write.order >= before
         if job.batches and (too_large or other):
             break
         waiting.popleft()
@@ -114,25 +112,19 @@ def next_job(waiting: deque[Waiting], before: int) -> Job:
 
 
 def route(job: Job, engine: LmdbEngine, journal: Journal | None) -> None:
-    """Decide what goes to the journal and what to the data file; see `storage/journal.py`.
+    """Prepare a job for the journal, or for the data file together with all that the journal holds.
 
-    A batch goes to the data file, together with all that the journal holds, in two cases: the journal has no room for
-    it, or the data file might have no space to take it over later. In the second case it is refused now, and not after
-    it was acknowledged.
+    Log writes go to the data file, too, if the journal has no room for them, or if the data file might have no space to
+    take them over later. In the second case they are refused now, and not after they were acknowledged.
     """
     batch = job.merge()
     if journal is None:
         job.rows = batch
         return
-    destination = Destination.JOURNAL if job.for_journal else route_of(batch)
-    if destination is not Destination.ENGINE and engine.can_defer(batch.size_bytes, batch.urgent):
-        hot, cold = split(batch) if destination is Destination.BOTH else (batch, None)
-        if cold is not None:
-            cold.urgent = True  # a refusal after the other half was written would leave a partial write
-        if hot:
-            job.record = _encode_record(journal, hot)
-        if job.record is not None or not hot:
-            job.operations, job.rows = hot.operations, cold
+    if job.for_journal and engine.can_defer(batch.size_bytes, batch.urgent):
+        job.record = _encode_record(journal, batch)
+        if job.record is not None:
+            job.operations = batch.operations
             return
     job.includes_journal = journal.used_bytes > 0
     job.rows = journal.take_over_batch(batch) if job.includes_journal else batch

@@ -14,13 +14,11 @@ from kvstore.core.ids import GroupId, Index
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Job, route
 from kvstore.storage.engine import Batch
-from kvstore.storage.journal import split
 from kvstore.storage.keys import (
     HARD_STATE,
     JOURNAL_POSITION,
     LOG,
     group_metadata_key,
-    hard_state_key,
     log_key,
     log_range,
     meta_key,
@@ -75,13 +73,13 @@ async def test_rows_of_a_state_go_to_the_data_file_without_a_journal_record(harn
     assert journal_of(harness).used_bytes == 0
 
 
-async def test_entries_beside_a_slice_of_a_flush_go_both_ways(harness: WriterHarness) -> None:
+async def test_entries_beside_other_writes_go_to_the_data_file_with_them(harness: WriterHarness) -> None:
     batch = entry(1)
     batch.extend(put(meta_key(1), urgent=True))
     harness.writer.submit(batch, 1)
     await harness.completed(1)
-    assert rows_in(harness.engine) == {meta_key(1): b"v"}
-    assert journal_of(harness).pending.as_batch().operations == entry(1).operations
+    assert rows_in(harness.engine) == {log_key(G, Index(1)): b"entry", meta_key(1): b"v"}
+    assert not journal_of(harness).pending
 
 
 async def test_everything_else_takes_the_journals_rows_along(harness: WriterHarness) -> None:
@@ -266,25 +264,24 @@ def some_batch(rng: Random) -> Batch:
         size = rng.choice((10, 1_000, 6_000)) if not batch.urgent else 10
         match rng.randint(0, 5):
             case 0 | 1:
-                batch.put(log_key(group, Index(index)), b"%d" % rng.randint(0, 9) * size)
+                batch.put_log(log_key(group, Index(index)), b"%d" % rng.randint(0, 9) * size)
             case 2 | 3:
                 batch.put(value_prefix(group) + b"%d" % rng.randint(0, 60), b"%d" % rng.randint(0, 9) * size)
             case 4:
                 batch.put(group_metadata_key(group), b"%d" % rng.randint(0, 9) * size)
             case _ if rng.random() < 0.5:
-                batch.delete_range(log_key(group, Index(index)), log_range(group)[1])
+                batch.delete_log(log_key(group, Index(index)), log_range(group)[1])
             case _:
-                batch.delete(log_key(group, Index(index)))
+                batch.delete_log(log_key(group, Index(index)))
     return batch
 
 
 # ── a failing disk, and the end ──────────────────────────────────────────────────────────────────────────────────────
 
 
-@pytest.mark.parametrize("with_rows", [False, True], ids=["journal", "both"])
 @pytest.mark.parametrize("call", ["pwrite", "fdatasync"])
 async def test_after_a_failed_append_nothing_is_written_any_more(
-    harness: WriterHarness, tmp_path: Path, call: str, with_rows: bool, monkeypatch: pytest.MonkeyPatch
+    harness: WriterHarness, tmp_path: Path, call: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Not through the transaction either that was open, and perhaps filled, when it failed."""
     harness.writer.submit(entry(1), 1)
@@ -294,8 +291,6 @@ async def test_after_a_failed_append_nothing_is_written_any_more(
         raise OSError(EIO, "Input/output error")
 
     batch = entry(2)
-    if with_rows:
-        batch.extend(put(meta_key(1), urgent=True))
     with monkeypatch.context() as patch:
         patch.setattr(f"kvstore.server.storage.journal.os.{call}", failing)
         harness.writer.submit(batch, 2)
@@ -332,7 +327,7 @@ async def test_a_slow_disk_shows_in_the_duration(harness: WriterHarness) -> None
     assert done.duration_s >= 0.03 and done.error is None
 
 
-async def test_half_a_batch_waits_for_room_when_the_other_half_is_in_the_journal(
+async def test_an_urgent_batch_with_entries_and_rows_waits_for_room(
     harness: WriterHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
 
@@ -388,18 +383,4 @@ def test_without_a_journal_everything_goes_to_the_data_file(tmp_path: Path) -> N
     job.batches = [entry(1), put(meta_key(1))]
     route(job, engine, None)
     assert job.record is None and job.rows is not None and len(job.rows.operations) == 2 and not job.includes_journal
-    engine.close()
-
-
-def test_the_halves_of_a_job_are_those_of_its_batches(tmp_path: Path) -> None:
-    engine = LmdbEngine.open(tmp_path / "data", map_bytes_start=MIB)
-    journal = Journal.open(tmp_path / "data" / "journal", engine, 64 * KIB)
-    assert journal is not None
-    job = Job()
-    job.batches = [put(meta_key(1)), entry(1), put(hard_state_key(G))]
-    route(job, engine, journal)
-    hot, cold = split(job.merge())
-    assert job.rows is not None and (job.operations, job.rows.operations) == (hot.operations, cold.operations)
-    assert job.rows.urgent, "what was admitted is not refused after its other half was written"
-    journal.close()
     engine.close()
