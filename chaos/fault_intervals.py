@@ -86,7 +86,7 @@ def _affected_nodes(fault: Fault) -> tuple[str, ...]:
     if isinstance(fault, Partition):
         ends = [node for link in fault.links for node in link]
         most = max(map(ends.count, ends), default=0)
-        struck = sorted({node for node in ends if ends.count(node) == most})
-        return tuple(struck) if len(struck) < len(set(ends)) else ()
+        affected = sorted({node for node in ends if ends.count(node) == most})
+        return tuple(affected) if len(affected) < len(set(ends)) else ()
     named = {part.name: getattr(fault, part.name) for part in fields(fault)}
     return (named["node"],) if "node" in named else tuple(named.get("nodes", ()))

@@ -30,7 +30,7 @@ from chaos.reporting.html import write_report
 from chaos.reporting.progress import Progress
 from chaos.reporting.statistics import statistics_of
 from chaos.runner.cluster_state import leaders
-from chaos.runner.live_cluster import LiveWorld
+from chaos.runner.live_cluster import LiveTestbed
 from chaos.runner.parallel_runs import recording_of, run_together
 from chaos.runner.progress_log import ProgressLog
 from chaos.runner.recording_client import RecordingClient
@@ -39,7 +39,7 @@ from chaos.schedules import counterpart
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
-from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadOptions, final_reads
+from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadConfig, final_reads
 from cluster.names import WELL_KNOWN, Names
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
@@ -79,7 +79,7 @@ class Demo:
 
     def __init__(self, cluster: LocalCluster, progress: Progress, seed: int) -> None:
         self.cluster, self.progress, self.seed = cluster, progress, seed
-        self.world = LiveWorld(cluster)
+        self.testbed = LiveTestbed(cluster)
         self.carts = Shoppers(self._terms(MULTILEADER))
         workloads: tuple[Workload, ...] = (
             Names(self._terms(LEADER)),
@@ -87,15 +87,15 @@ class Demo:
             CausalRegisters(self._terms(LEADERLESS)),
             self.carts,
         )
-        self.runs = [Run(self.world, workload, seed) for workload in workloads]
+        self.runs = [Run(self.testbed, workload, seed) for workload in workloads]
         for run in self.runs:
             run.calls.on_end = progress.count
         self.progress_log = ProgressLog(progress, self.runs)
         self.injector = self.runs[0].injector
         self.injector.on_fault = self.progress_log
 
-    def _terms(self, mode: str) -> WorkloadOptions:
-        return WorkloadOptions(mode, REPLICAS, Random(f"{self.seed} {mode}"))
+    def _terms(self, mode: str) -> WorkloadConfig:
+        return WorkloadConfig(mode, REPLICAS, Random(f"{self.seed} {mode}"))
 
     async def play(self, drawn: int) -> Recording:
         """Execute the run and return its recording with the verdict."""
@@ -109,7 +109,7 @@ class Demo:
                 say("clients are at work in all three modes until the end")
                 await asyncio.sleep(PAUSE_S)
                 victim = await self.kill_a_leader(store)
-                await self.inject_for_a_while(Pause(next(node for node in self.world.nodes if node != victim)))
+                await self.inject_for_a_while(Pause(next(node for node in self.testbed.nodes if node != victim)))
                 await self.wait_ready()
                 url, keyspace = self.cluster.url, self.carts.keyspace
                 joined = await open_database_async(folder, join=url, keyspace=keyspace, name="laptop")
@@ -119,7 +119,7 @@ class Demo:
                 say("a pause without faults; then everything is read back")
 
             for workload in (run.workload for run in self.runs):
-                mode, settings = workload.terms.mode, workload.settings
+                mode, settings = workload.config.mode, workload.settings
                 await store.create_keyspace(workload.keyspace, mode=mode, if_absent=True, **settings)
             played = await run_together(self.runs, disturb)
             say("checking the clients' histories")
@@ -163,14 +163,14 @@ class Demo:
         """Wait until all nodes are up: on a slow machine a restart takes time, and the demo never has two nodes
         down.
         """
-        await self.world.wait_ready()
+        await self.testbed.wait_ready()
         await asyncio.sleep(PAUSE_S)
 
     async def cut_the_network(self) -> None:
         """Separate one zone from the others, while a laptop with an offline leader has no connection at all."""
-        zone_of = {node: self.cluster.node(node).zone for node in self.world.nodes}
+        zone_of = {node: self.cluster.node(node).zone for node in self.testbed.nodes}
         alone = [node for node, zone in zone_of.items() if zone == min(zone_of.values())]
-        others = [node for node in self.world.nodes if node not in alone]
+        others = [node for node in self.testbed.nodes if node not in alone]
         is_back = asyncio.Event()
         async with self.laptop.offline(), asyncio.TaskGroup() as tasks:
             self.progress.print_line("a laptop with an offline leader of the carts disconnects and keeps writing")
@@ -197,7 +197,7 @@ class Demo:
         )
         for _ in range(count):
             await nemesis.run(DRAWN_FAULT_S)
-            await self.world.wait_ready()
+            await self.testbed.wait_ready()
 
     # --- verdicts
     # ---------------------------------------------------------------------------------------------------------

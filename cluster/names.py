@@ -10,7 +10,7 @@ from typing import Final
 
 from chaos.runner.recording_client import Answer, RecordingClient
 from chaos.workloads.unique_keys import UniqueKeys
-from chaos.workloads.workload import LEADER, WorkloadOptions
+from chaos.workloads.workload import LEADER, WorkloadConfig
 from kvstore.client.config import KEYSPACE_DEFAULT
 
 GENERATED_PREFIXES: Final = ("CJK UNIFIED IDEOGRAPH-", "CJK COMPATIBILITY IDEOGRAPH-", "HANGUL SYLLABLE ")
@@ -50,8 +50,8 @@ class Names(UniqueKeys):
     clients = 4
     pause_s = 0.25
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._rows = named_characters()
         self._failed: list[tuple[str, str]] = []
 

@@ -32,7 +32,7 @@ class _Tie:
 
 
 @dataclass(frozen=True, slots=True)
-class _Bond:
+class _Constraint:
     """A tie at one moment. While the bits match, the state must be `demands`, or `demands` must be reachable from
     it.
     """
@@ -60,7 +60,7 @@ class SearchPruner:
         self._reachable_until: dict[Hashable, int] = {}
         self._exact_until: dict[Hashable, int] = {}  # state with one producer -> likewise
         self._upcoming: list[tuple[_Tie, ...]] = []  # at each moment, the ties of calls not yet invoked
-        self._constraints: dict[int, tuple[_Bond, ...]] = {}
+        self._constraints: dict[int, tuple[_Constraint, ...]] = {}
         self._last_relevant: dict[int, int] = {}
         self._reachable: dict[tuple[int, Hashable], bool] = {}
         self._first_changes: dict[tuple[int, int], int] = {}
@@ -100,7 +100,7 @@ class SearchPruner:
                 return True
         return False
 
-    def _satisfies(self, state: int, constraint: _Bond) -> bool:
+    def _satisfies(self, state: int, constraint: _Constraint) -> bool:
         if constraint.exact:
             return self._timeline.states[state] == constraint.demands
         return self._is_reachable(state, constraint.demands)
@@ -219,14 +219,14 @@ class SearchPruner:
                 insort(waiting, entry)
             self._upcoming.append(tuple(tie for _, _, tie in waiting[:_UPCOMING_MAX]))
 
-    def _find_constraints(self, at: int) -> tuple[_Bond, ...]:
+    def _find_constraints(self, at: int) -> tuple[_Constraint, ...]:
         if not self._dependencies:
             return ()
         now = self._timeline.moments[at].open_calls
         ties = [tie for index in now for tie in self._dependencies.get(index, ()) if tie.active_from <= at]
         return tuple(self._constraint(tie, at) for tie in (*ties, *self._upcoming[at]))
 
-    def _constraint(self, tie: _Tie, at: int) -> _Bond:
+    def _constraint(self, tie: _Tie, at: int) -> _Constraint:
         timeline = self._timeline
         sources = pools = 0
         for first, source in tie.sources:
@@ -238,4 +238,4 @@ class SearchPruner:
                 sources |= timeline.bit_of[source]
         bit = timeline.bit_of[tie.call] if timeline.first_moment[tie.call] <= at else 0
         looks = timeline.calls[tie.call].effect is Effect.NOTHING
-        return _Bond(tie.demands, tie.exact, bit if looks else 0, 0 if looks else bit, sources, pools)
+        return _Constraint(tie.demands, tie.exact, bit if looks else 0, 0 if looks else bit, sources, pools)

@@ -180,9 +180,9 @@ class KeyHistory:
             self._add_maybe_covered(index, {quorum: self._begun_before(before.operation.returned_at)})
 
     def _add_maybe_covered(self, index: int, more: dict[int, int]) -> None:
-        vague = self.maybe_covered[index]
+        uncertain = self.maybe_covered[index]
         for quorum, writes in more.items():
-            vague[quorum] = vague.get(quorum, 0) | writes
+            uncertain[quorum] = uncertain.get(quorum, 0) | writes
 
     def _begun_before(self, end: Instant | None) -> int:
         begun = (number for number, write in enumerate(self.writes) if end is None or write.operation.invoked_at <= end)

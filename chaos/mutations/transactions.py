@@ -19,18 +19,18 @@ from kvstore.node.leader.transactions import OpenTransactions
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import PreparedLocks
 
-Judge = Callable[..., Any]
+Validation = Callable[..., Any]
 
 
-def _skip_read_check(fault_of: Judge) -> Judge:
+def _skip_read_check(fault_of: Validation) -> Validation:
     return lambda share, holds, rows: fault_of(replace(share, checks=share.checks[1:]), holds, rows)
 
 
-def _skip_range_checks(fault_of: Judge) -> Judge:
+def _skip_range_checks(fault_of: Validation) -> Validation:
     return lambda share, holds, rows: fault_of(replace(share, ranges=[]), holds, rows)
 
 
-def _skip_snapshot_check(fault_of: Judge) -> Judge:
+def _skip_snapshot_check(fault_of: Validation) -> Validation:
     return lambda share, holds, rows: fault_of(replace(share, snapshot=0), holds, rows)
 
 

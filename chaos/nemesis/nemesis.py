@@ -16,14 +16,14 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from chaos.nemesis.catalog import FAULTS, Choice, ClusterState
-from chaos.runner.cluster import World
+from chaos.runner.cluster import Testbed
 from chaos.schedules import Planned, Schedule
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.sim.faults import ClientWeather, Fault, WipeDisk
 
 Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]
-Breath = Callable[[], AbstractAsyncContextManager[bool]]
+PauseClients = Callable[[], AbstractAsyncContextManager[bool]]
 """Pauses the clients; yields whether all replicas have everything meanwhile."""
 Undo = Callable[[], Awaitable[None]]
 
@@ -32,7 +32,7 @@ Undo = Callable[[], Awaitable[None]]
 class FaultInjector:
     """Injects faults, and records each with its time."""
 
-    world: World
+    testbed: Testbed
     injected: list[Planned] = field(default_factory=list)
     refused: dict[str, Fault | None] = field(default_factory=dict)
     """Faults that could not be injected, by the reason. The value is None if the fault may be possible at another
@@ -48,9 +48,9 @@ class FaultInjector:
         """
         undelivered = []
         for fault in map(self.permitted, faults):
-            began = self.world.now()
+            began = self.testbed.now()
             try:
-                await self.world.inject(fault)
+                await self.testbed.inject(fault)
             except KvError as error:
                 self.refused[f"{type(fault).__name__}: {error}"] = fault
                 if isinstance(error, NotConnected):
@@ -73,7 +73,7 @@ class FaultInjector:
         """
         if undelivered := await self.inject(*faults):
             with suppress(NotReady):
-                await self.world.wait_ready()
+                await self.testbed.wait_ready()
             await self.inject(*undelivered)
 
 
@@ -128,7 +128,7 @@ class Nemesis:
         rng: Random,
         leaders: Leaders,
         timing: FaultTiming | None = None,
-        pause_clients: Breath | None = None,
+        pause_clients: PauseClients | None = None,
     ) -> None:
         """`pause_clients`: pauses the clients. Without it no disk is wiped."""
         self.injector, self.choices, self.rng, self._leaders = injector, choices, rng, leaders
@@ -137,26 +137,26 @@ class Nemesis:
 
     async def run(self, seconds: float) -> None:
         """Inject faults repeatedly, and undo all of them before the time is over."""
-        world = self.injector.world
-        until = world.now() + seconds
+        testbed = self.injector.testbed
+        until = testbed.now() + seconds
         timing = self._timing or Turns()
         if not self.choices:
             await asyncio.sleep(seconds)
         while self.choices:
             await asyncio.sleep(min(timing.draw_gap_s(self.rng), seconds / 4))
-            left = until - world.now()
+            left = until - testbed.now()
             if left < SHORTEST_S:
                 return
             if self._active >= timing.at_once or not self.may_inject():
                 continue
             count = timing.at_once if timing.takes_turns else 1
             names = sorted({self.rng.choice(self.rng.choice(self.choices)) for _ in range(count)})
-            strikes = [self.start(self._run_fault(name, min(timing.draw_duration_s(self.rng), left))) for name in names]
+            faults = [self.start(self._run_fault(name, min(timing.draw_duration_s(self.rng), left))) for name in names]
             if timing.takes_turns:
-                await asyncio.gather(*strikes)
+                await asyncio.gather(*faults)
                 with suppress(NotReady):  # the healing at the end of the run reports it
                     # on a slow machine restarts take time: the pause begins when all nodes are up
-                    await world.wait_ready()
+                    await testbed.wait_ready()
 
     def start(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         return asyncio.get_running_loop().create_task(work)
@@ -186,7 +186,7 @@ class Nemesis:
 
     async def observe(self) -> ClusterState:
         """Return the state of the cluster from which faults are drawn."""
-        return ClusterState(self.injector.world.nodes, await self._leaders(), self.rng)
+        return ClusterState(self.injector.testbed.nodes, await self._leaders(), self.rng)
 
     async def undo(self, *faults: Fault) -> None:
         await self.injector.undo(*faults)
@@ -205,8 +205,8 @@ class Nemesis:
 
 async def follow_schedule(injector: FaultInjector, schedule: Schedule) -> None:
     """Inject the faults of a schedule at their times."""
-    began, undelivered = injector.world.now(), list[Fault]()
+    began, undelivered = injector.testbed.now(), list[Fault]()
     for at, fault in schedule.faults:
-        await asyncio.sleep(max(0.0, began + at - injector.world.now()))
+        await asyncio.sleep(max(0.0, began + at - injector.testbed.now()))
         undelivered = await injector.inject(*undelivered, fault)
-    await asyncio.sleep(max(0.0, began + schedule.seconds - injector.world.now()))
+    await asyncio.sleep(max(0.0, began + schedule.seconds - injector.testbed.now()))

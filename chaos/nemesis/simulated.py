@@ -16,7 +16,7 @@ from chaos.nemesis.catalog import ClusterState, parse_choices
 from chaos.nemesis.limits import FaultLimits
 from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
-from chaos.runner.sim_cluster import SimWorld
+from chaos.runner.sim_cluster import SimTestbed
 from chaos.scenarios.raft import ScenarioRunner
 from chaos.schedules import Conditions, counterpart
 from chaos.simulation.invariants import Invariants
@@ -97,15 +97,15 @@ class Overlapping:
 class SimNemesis(Nemesis):
     """Injects faults between `begin` and `stop`. Faults that are active at the end are undone by Heal."""
 
-    def __init__(self, world: SimWorld, config: RunConfig, invariants: Invariants, traffic: Traffic) -> None:
-        self._world, self._cluster, self._config = world, world.cluster, config
+    def __init__(self, testbed: SimTestbed, config: RunConfig, invariants: Invariants, traffic: Traffic) -> None:
+        self._testbed, self._cluster, self._config = testbed, testbed.cluster, config
         self._events, self._traffic = invariants.events, traffic
         self._limits = FaultLimits(self._cluster)
         self.recorder = FaultRecorder(self._cluster, traffic, invariants.events)
         kinds = [kind for kind in config.fault_kinds if kind not in SIMULATED_FAULTS]
         choices = (*parse_choices(kinds), *((kind,) for kind in config.fault_kinds if kind in SIMULATED_FAULTS))
         super().__init__(
-            RecordingInjector(world, recorder=self.recorder, repeats_requests=not config.keyspace.merges),
+            RecordingInjector(testbed, recorder=self.recorder, repeats_requests=not config.keyspace.merges),
             choices,
             self._cluster.streams.stream("faults"),
             self._find_leaders,
@@ -134,7 +134,7 @@ class SimNemesis(Nemesis):
         self._scenario_runner.stop()
 
     def start(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
-        task = self._world.loop.spawn(work)
+        task = self._testbed.loop.spawn(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
@@ -210,14 +210,14 @@ class SimNemesis(Nemesis):
     async def _run_scenario(self) -> None:
         if self._config.is_leaderless and not self._traffic.is_set_up:
             return
-        over: asyncio.Future[None] = self._world.loop.create_future()
+        over: asyncio.Future[None] = self._testbed.loop.create_future()
 
         def end() -> None:
             with suppress(asyncio.InvalidStateError):
                 over.set_result(None)
 
         self._scenario_runner.begin(
-            self.rng.choice(self._config.scenarios), lambda: self._world.loop.call_from_simulation(end)
+            self.rng.choice(self._config.scenarios), lambda: self._testbed.loop.call_from_simulation(end)
         )
         await over
 

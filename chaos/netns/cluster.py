@@ -3,7 +3,7 @@
 import asyncio
 
 from chaos.netns.network import Network
-from chaos.runner.live_cluster import LiveWorld
+from chaos.runner.live_cluster import LiveTestbed
 from kvstore.local.cluster import LocalCluster
 from kvstore.sim.faults import Fault
 
@@ -12,7 +12,7 @@ WITH_NETEM = "delay, loss and limited bandwidth were simulated there, too"
 WITHOUT_NETEM = "delay and loss were simulated by the nodes, message by message: this kernel has no netem"
 
 
-class NetnsCluster(LiveWorld):
+class NetnsCluster(LiveTestbed):
     """A running cluster and its network."""
 
     def __init__(self, cluster: LocalCluster, network: Network) -> None:

@@ -12,7 +12,7 @@ _JSON_OBJECT = re.compile(r'[\s\[]*(\{\s*"[^"]*"\s*:)')
 def read_history(text: str) -> Reading:
     """Read a history in any known format. Raise MalformedHistory. A text without content is an empty history."""
     text = text.removeprefix("\ufeff")
-    number, line = _first_telling_line(text)
+    number, line = _first_significant_line(text)
     if not line:
         return Reading("empty file")
     if found := _JSON_OBJECT.match(text):
@@ -34,7 +34,7 @@ def _has_type(text: str, offset: int) -> bool:
         return False
 
 
-def _first_telling_line(text: str) -> tuple[int, str]:
+def _first_significant_line(text: str) -> tuple[int, str]:
     for number, line in enumerate(text.split("\n"), start=1):
         bare = line.strip()
         if bare and not bare.startswith(";"):

@@ -33,14 +33,14 @@ class Lane:
 
 def lanes_of(recording: Recording, axis: TimeAxis) -> tuple[Lane, ...]:
     """Return one lane for each node, and one for faults that affected all of them."""
-    struck_at = {name: list[Numbered]() for name in (ALL_NODES, *recording.nodes)}
+    by_node = {name: list[Numbered]() for name in (ALL_NODES, *recording.nodes)}
     for number, band in enumerate(recording.faults, start=1):
         for name in band.nodes or (ALL_NODES,):
-            struck_at.setdefault(name, []).append((number, band))
-    if not struck_at[ALL_NODES]:
-        del struck_at[ALL_NODES]
+            by_node.setdefault(name, []).append((number, band))
+    if not by_node[ALL_NODES]:
+        del by_node[ALL_NODES]
     lanes = []
-    for name, bands in struck_at.items():
+    for name, bands in by_node.items():
         ordered = sorted(bands, key=lambda numbered: numbered[1].began)
         edges = [_edges(band, axis) for _, band in ordered]
         lanes.append(Lane(name, tuple(ordered), tuple(pack_rows(edges, 1.0))))

@@ -16,7 +16,7 @@ _ADJECTIVES = re.compile(r"(\w+[ -])?(linearizable|serializable|consistent|conve
 """Names of checks that are adjectives for the history; other names are sentences."""
 _TIMED_GAP_S = 0.5
 """Seconds of waiting from which the time of the wait is shown, too."""
-_AFTERMATH_S = 5.0
+_RECOVERY_S = 5.0
 """Seconds after a fault in which its nodes may still catch up."""
 SIGNS = {Answer.VALID: "✓", Answer.INVALID: "✗", Answer.UNKNOWN: "?"}
 
@@ -150,7 +150,7 @@ def _cause(period: FaultFreePeriod) -> str:
     if fault is None or fault.ended is None:
         return " (before the first fault: clients connect, and partitions elect their first leaders)"
     since = period.outage_began - fault.ended
-    if since <= _AFTERMATH_S:
+    if since <= _RECOVERY_S:
         return f" ({duration(since)} after the end of {fault.what}: nodes catch up, and partitions elect leaders)"
     return f" ({duration(since)} after the last fault, so it was not the cause: the machine may have been busy)"
 

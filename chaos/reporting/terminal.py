@@ -119,8 +119,8 @@ def _format_check(result: CheckResult) -> str:
 
 def _print_faults(console: "Console", recoveries: Sequence[Recovery]) -> None:
     head = ("fault", "nodes", "at", "lasted", "answered", "longest wait", "healed, served after")
-    felt = heapq.nlargest(_FAULTS_MAX, recoveries, key=lambda recovery: recovery.longest_outage)
-    for line in _aligned([head, *(_fault_row(recovery) for recovery in recoveries if recovery in felt)]):
+    worst = heapq.nlargest(_FAULTS_MAX, recoveries, key=lambda recovery: recovery.longest_outage)
+    for line in _aligned([head, *(_fault_row(recovery) for recovery in recoveries if recovery in worst)]):
         _print(console, line)
     if len(recoveries) > _FAULTS_MAX:
         _print(console, f"… and {len(recoveries) - _FAULTS_MAX} more with shorter waits")

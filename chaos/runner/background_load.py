@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, WorkloadOptions
+from chaos.workloads.workload import LEADER, WorkloadConfig
 
 KEYS: Final = 1_000
 """Keys are drawn with a Zipf distribution: the nth key is used 1/n as often as the first."""
@@ -27,11 +27,11 @@ class Load:
     rate: float
     mix: str = "b"
 
-    async def begin(self, me: RecordingClient, terms: WorkloadOptions) -> None:
+    async def begin(self, me: RecordingClient, config: WorkloadConfig) -> None:
         """Create the keyspace of the load. Of two concurrent writes of a key the last one wins."""
-        conflicts = "" if terms.mode == LEADER else "lww"
+        conflicts = "" if config.mode == LEADER else "lww"
         await me.client.create_keyspace(
-            me.keyspace, mode=terms.mode, replicas=terms.replicas, conflicts=conflicts, if_absent=True
+            me.keyspace, mode=config.mode, replicas=config.replicas, conflicts=conflicts, if_absent=True
         )
 
     async def run(self, me: RecordingClient) -> None:

@@ -11,7 +11,7 @@ from kvstore.core.ids import NodeId
 from kvstore.sim.faults import Fault
 
 
-class World(Protocol):
+class Testbed(Protocol):
     """A running cluster."""
 
     name: str

@@ -13,7 +13,7 @@ TIMEOUT_S = 3.0
 LOG_BYTES = 600
 
 
-class LiveWorld:
+class LiveTestbed:
     """A local cluster that is running."""
 
     name = "live"

@@ -14,7 +14,7 @@ from chaos.netns.cluster import NetnsCluster
 from chaos.netns.network import Network
 from chaos.recording import Recording
 from chaos.reporting.progress import Progress
-from chaos.runner.live_cluster import LiveWorld
+from chaos.runner.live_cluster import LiveTestbed
 from chaos.runner.progress_log import ProgressLog
 from chaos.runner.run import Run, RunResult
 from chaos.runner.run_config import SETTINGS, Plan
@@ -48,30 +48,30 @@ def run_live(plan: Plan, history: Path, console: "Console", name: str = "") -> t
 
 
 def _run(plan: Plan, history: Path, console: "Console", name: str) -> tuple[Run, RunResult]:
-    def on(world: LiveWorld) -> tuple[Run, RunResult]:
+    def on(testbed: LiveTestbed) -> tuple[Run, RunResult]:
         seconds = plan.seconds if plan.schedule is None else plan.schedule.seconds
         with history.open("w", encoding="utf-8") as lines, Progress(seconds, console) as progress:
-            run = Run(world, plan.workload_on(world), plan.seed, lambda line: print(line, file=lines), plan.load)
+            run = Run(testbed, plan.workload_on(testbed), plan.seed, lambda line: print(line, file=lines), plan.load)
             run.calls.on_end = progress.count
             run.injector.on_fault = progress_log = ProgressLog(progress, [run])
             result = asyncio.run(run.execute(plan.inject_faults))
-            return run, replace(result, notes=(*world.notes, *result.notes, *progress_log.notes))
+            return run, replace(result, notes=(*testbed.notes, *result.notes, *progress_log.notes))
 
     if name:
-        return on(LiveWorld(attach(name)))
-    with _new_cluster(plan) as world:
-        return on(world)
+        return on(LiveTestbed(attach(name)))
+    with _new_cluster(plan) as testbed:
+        return on(testbed)
 
 
 @contextmanager
-def _new_cluster(plan: Plan) -> Iterator[LiveWorld]:
+def _new_cluster(plan: Plan) -> Iterator[LiveTestbed]:
     topology = Topology.plain(plan.nodes, "chaos", SETTINGS)
     if plan.below_tcp:
         with Network(topology) as network, _create_nodes(plan, topology, network.node_homes) as cluster:
             yield NetnsCluster(cluster, network)
     else:
         with _create_nodes(plan, topology) as cluster:
-            yield LiveWorld(cluster)
+            yield LiveTestbed(cluster)
 
 
 def _create_nodes(

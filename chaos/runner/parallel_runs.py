@@ -40,7 +40,7 @@ def recording_of(
     first = runs[0]
     return Recording(
         world=first.cluster.name,
-        mode=", ".join(dict.fromkeys(run.workload.terms.mode for run in runs)),
+        mode=", ".join(dict.fromkeys(run.workload.config.mode for run in runs)),
         workload=", ".join(dict.fromkeys(run.workload.name for run in runs)),
         seed=first.seed,
         again=again,

@@ -52,7 +52,7 @@ class ProgressLog:
         for run in self._runs:
             gap = longest_write_gap(run.calls.history.since(over.at - HISTORY_WINDOW_S), over.at, run.cluster.now())
             if gap is not None:
-                mode, found = run.workload.terms.mode, (gap, run.workload.keyspace)
+                mode, found = run.workload.config.mode, (gap, run.workload.keyspace)
                 longest[mode] = max(longest.get(mode, found), found, key=lambda each: each[0].seconds)
         if longest:
             text = ", ".join(_format_gap(mode, *found) for mode, found in longest.items())

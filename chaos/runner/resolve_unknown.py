@@ -49,6 +49,6 @@ def resolve_operation(workload: Workload, operation: Operation, verdict: Verdict
             output = workload.looked_up_output(operation, verdict is Verdict.WRITTEN)
             alone = f"{operation.process} at {operation.invoked_at:.6f}"
             return replace(operation, process=alone, output=output, returned_at=now, outcome=Outcome.OK)
-        case Verdict.NOT_SEEN if workload.terms.mode == LEADER:
+        case Verdict.NOT_SEEN if workload.config.mode == LEADER:
             return replace(operation, returned_at=now, outcome=Outcome.FAILED)
     return operation

@@ -12,7 +12,7 @@ from chaos.history import HistoryRecorder, Operation
 from chaos.nemesis.nemesis import FaultInjector
 from chaos.recording import CheckResult
 from chaos.runner.background_load import Load
-from chaos.runner.cluster import World
+from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
@@ -53,7 +53,7 @@ class RunResult:
 class Run:
     """A workload on a cluster."""
 
-    cluster: World
+    cluster: Testbed
     workload: Workload
     seed: int
     on_line: Callable[[str], None] | None = None
@@ -74,32 +74,34 @@ class Run:
 
     async def execute(self, disturb: Callable[["Run"], Awaitable[None]]) -> RunResult:
         """Execute the run up to the last reads. `disturb` injects the faults and returns after the last one."""
-        world, workload = self.cluster, self.workload
-        mode, keyspace = workload.terms.mode, workload.keyspace
+        testbed, workload = self.cluster, self.workload
+        mode, keyspace = workload.config.mode, workload.keyspace
         async with AsyncExitStack() as clients:
 
             async def caller(name: str, number: int = 0) -> RecordingClient:
-                client = world.client(world.nodes[number % len(world.nodes)])
+                client = testbed.client(testbed.nodes[number % len(testbed.nodes)])
                 clients.push_async_callback(client.close)
                 rng = Random(f"{self.seed} {name}")
                 return RecordingClient(name, client, keyspace, rng, self.calls)
 
-            self.observer = world.client()
+            self.observer = testbed.client()
             clients.push_async_callback(self.observer.close)
-            reader, *others = [await caller(READER, number) for number in range(workload.terms.readers)]
+            reader, *others = [await caller(READER, number) for number in range(workload.config.readers)]
             await self.observer.create_keyspace(keyspace, mode=mode, if_absent=True, **workload.settings)
             await workload.begin(reader)
-            attendants = [await caller(f"w{number}", number) for number in range(1, workload.background_clients + 1)]
+            background_clients = [
+                await caller(f"w{number}", number) for number in range(1, workload.background_clients + 1)
+            ]
             callers = [await caller(f"c{number}", number) for number in range(1, workload.clients + 1)]
             for reading in callers[: workload.read_only_clients]:
                 reading.is_read_only = True
-            loaded = Calls(world.now, on_end=self.calls.on_end)
-            async with _with_attendants(workload, attendants):
+            loaded = Calls(testbed.now, on_end=self.calls.on_end)
+            async with _with_background_clients(workload, background_clients):
                 async with self._with_background_load(
                     replace(await caller("load"), keyspace=f"load-{mode}", calls=loaded)
                 ):
                     await self._work(callers, disturb)
-                verdict = await wait_converged(self.observer, keyspace, mode, world.now)
+                verdict = await wait_converged(self.observer, keyspace, mode, testbed.now)
                 for each in (reader, *others):
                     await workload.finish(each)
             history = await resolve(workload, reader.db, self.calls)
@@ -109,8 +111,10 @@ class Run:
             *([CheckResult(check=CHECK_SAME_READS, verdict=check_leaders_agree(history))] if others else ()),
         )
         moved = [f"{self.hand_overs} hand-overs"] if self.hand_overs else []
-        notes = (*moved, *self.injector.refused, *world.crash_logs())
-        return RunResult(history, tuple(self.injector.injected), world.now(), seen, notes, loaded.history.operations())
+        notes = (*moved, *self.injector.refused, *testbed.crash_logs())
+        return RunResult(
+            history, tuple(self.injector.injected), testbed.now(), seen, notes, loaded.history.operations()
+        )
 
     def aborted(self, why: str) -> RunResult:
         """Return the results so far of a run that was aborted because a node failed."""
@@ -125,7 +129,7 @@ class Run:
         if self.load is None:
             yield
             return
-        await self.load.begin(me, self.workload.terms)
+        await self.load.begin(me, self.workload.config)
         async with asyncio.TaskGroup() as beside:
             task = beside.create_task(self.load.run(me))
             yield
@@ -161,21 +165,23 @@ class Run:
 
     async def hand_over_partitions(self, seconds: float) -> None:
         """Hand random partitions over to the groups of other nodes, during this time."""
-        world, rng = self.cluster, Random(f"{self.seed} hand-overs")
-        end = world.now() + seconds
-        while (left := end - world.now()) > 0:
+        testbed, rng = self.cluster, Random(f"{self.seed} hand-overs")
+        end = testbed.now() + seconds
+        while (left := end - testbed.now()) > 0:
             await self._clients_active.wait()
             with suppress(KvError):
                 partition = rng.choice(await self.observer.keyspace(self.workload.keyspace).partitions())
                 others = [node for node in partition.replicas if node != partition.leader]
-                await self.observer.hand_over(partition.group, rng.choice(others or world.nodes), timeout=min(left, 3))
+                await self.observer.hand_over(
+                    partition.group, rng.choice(others or testbed.nodes), timeout=min(left, 3)
+                )
                 self.hand_overs += 1
             await asyncio.sleep(rng.expovariate(1 / HAND_OVER_PAUSE_S))
 
     @asynccontextmanager
     async def pause_clients(self) -> AsyncIterator[bool]:
         """Pause the clients inside the context. Yield whether all replicas have everything."""
-        keyspace, mode = self.workload.keyspace, self.workload.terms.mode
+        keyspace, mode = self.workload.keyspace, self.workload.config.mode
         if not await is_healthy(self.observer, keyspace):
             yield False
             return
@@ -188,8 +194,8 @@ class Run:
 
 
 @asynccontextmanager
-async def _with_attendants(workload: Workload, clients: list[RecordingClient]) -> AsyncIterator[None]:
-    """Run all attendants inside the context, from before the first turn to after the last reads."""
+async def _with_background_clients(workload: Workload, clients: list[RecordingClient]) -> AsyncIterator[None]:
+    """Run the background clients inside the context, from before the first turn to after the last reads."""
     ready = [asyncio.Event() for _ in clients]
     async with asyncio.TaskGroup() as there:
         tasks = [

@@ -12,12 +12,12 @@ from chaos.nemesis.catalog import Choice, parse_choices
 from chaos.nemesis.nemesis import Nemesis, Turns, follow_schedule
 from chaos.recording import Recording
 from chaos.runner.background_load import Load
-from chaos.runner.cluster import World
+from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import leaders
 from chaos.runner.run import Run, RunResult
 from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
-from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
+from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
@@ -100,9 +100,9 @@ class Plan:
         load = "" if self.load is None else f" --rate {self.load.rate:g} --mix {self.load.mix}"
         return f"python -m chaos {self.command} {cluster_options} {fault_options}{load} --seed {self.seed}"
 
-    def workload_on(self, world: World) -> Workload:
-        replicas = min(REPLICAS_MAX, len(world.nodes))
-        return kind_for(self.workload, self.mode)(WorkloadOptions(self.mode, replicas, Random(f"{self.seed} workload")))
+    def workload_on(self, testbed: Testbed) -> Workload:
+        replicas = min(REPLICAS_MAX, len(testbed.nodes))
+        return kind_for(self.workload, self.mode)(WorkloadConfig(self.mode, replicas, Random(f"{self.seed} workload")))
 
     async def inject_faults(self, run: Run) -> None:
         """Inject faults, scheduled or drawn, for the duration of the run."""

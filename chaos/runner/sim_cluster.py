@@ -24,7 +24,7 @@ READY_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.1
 
 
-class SimWorld:
+class SimTestbed:
     """A simulated cluster, and the event loop of its clients."""
 
     name = "sim"
@@ -97,7 +97,7 @@ async def _all_ready(client: AsyncClient) -> bool:
         return False
 
 
-class HomeTransport(SimTransport):
+class PinnedTransport(SimTransport):
     """The transport of a client that reaches only its home node, as behind a firewall. The node forwards requests that
     it cannot serve.
     """

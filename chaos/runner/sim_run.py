@@ -24,7 +24,7 @@ from chaos.reporting.terminal import print_report
 from chaos.runner.output_files import Files
 from chaos.runner.run import Run, RunResult
 from chaos.runner.run_config import SETTINGS, Plan
-from chaos.runner.sim_cluster import SimWorld
+from chaos.runner.sim_cluster import SimTestbed
 from kvstore.node.config import LeaderlessConfig
 from kvstore.sim.cluster import SimCluster, SimSettings
 from kvstore.sim.machine import NodeFailed
@@ -47,23 +47,23 @@ def run_simulated(plan: Plan, previous: Package | None = None) -> tuple[Recordin
         leaderless = LeaderlessConfig(**SETTINGS["leaderless"])
         cluster = SimCluster(SimSettings(seed=str(plan.seed), nodes=plan.nodes, leaderless=leaderless))
         cluster.start()
-        world = SimWorld(cluster)
-        run = Run(world, plan.workload_on(world), plan.seed)
+        testbed = SimTestbed(cluster)
+        run = Run(testbed, plan.workload_on(testbed), plan.seed)
         seconds = plan.seconds if plan.schedule is None else plan.schedule.seconds
         try:
-            result = world.run(_execute(world, run, plan), seconds + EXTRA_TIME_S)
+            result = testbed.run(_execute(testbed, run, plan), seconds + EXTRA_TIME_S)
         except NodeFailed as broke:
             result = run.aborted(str(broke))
         finally:
-            world.close()
+            testbed.close()
     if previous is not None:
         counts = f"{versions['other']} times in revision {plan.previous}, {versions['ours']} times in the current one"
         result = replace(result, notes=(*result.notes, f"nodes started {counts}"))
     return plan.to_recording(run, result, began_at), result
 
 
-async def _execute(world: SimWorld, run: Run, plan: Plan) -> RunResult:
-    await world.wait_ready()
+async def _execute(testbed: SimTestbed, run: Run, plan: Plan) -> RunResult:
+    await testbed.wait_ready()
     return await run.execute(plan.inject_faults)
 
 

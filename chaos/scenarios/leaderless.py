@@ -117,7 +117,9 @@ def late_hint(context: KeyScenarioContext) -> ScenarioSteps:
     yield context.after(1, 3)  # until it is considered dead, and fallback nodes take its writes
     context.perform("write", writer, rng.choice((1, count - 1)))
     yield context.after_request()
-    deliver = context.one_way([(keeper, away) for keeper in (writer, *context.nodes_without_replica)], holds=True)
+    deliver = context.one_way(
+        [(hint_holder, away) for hint_holder in (writer, *context.nodes_without_replica)], holds=True
+    )
     recover()
     yield context.after_rounds(0.5, 3)
     yield from _deliver_after_delete(context, writer, others[0], away, deliver)

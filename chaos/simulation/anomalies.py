@@ -18,7 +18,7 @@ from msgspec import structs
 
 from chaos.models.scenarios import Number, Scenario, ScenarioResults, Step
 from chaos.nemesis.simulated import SimNemesis
-from chaos.runner.sim_cluster import SimWorld
+from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import KEYSPACE, RunConfig
@@ -230,9 +230,9 @@ class AnomalyRunner(Traffic):
     """Runs scenarios, and repeats inconclusive ones."""
 
     def __init__(
-        self, world: SimWorld, config: RunConfig, events: EventBus, scenarios: Iterable[Scenario], *, locks: bool
+        self, testbed: SimTestbed, config: RunConfig, events: EventBus, scenarios: Iterable[Scenario], *, locks: bool
     ) -> None:
-        super().__init__(world, config)
+        super().__init__(testbed, config)
         self.level, self.locks = config.transactions, locks
         self.finished_runs: list[AnomalyRun] = []
         self._events = events
@@ -294,25 +294,25 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     invariants = Invariants()
     cluster = SimCluster(config.cluster, invariants)
     invariants.set_cluster(cluster)
-    world, order = SimWorld(cluster), list(scenarios)
-    runner = AnomalyRunner(world, config, invariants.events, rng.sample(order, len(order)), locks=locks)
-    nemesis = SimNemesis(world, config, invariants, runner)
+    testbed, order = SimTestbed(cluster), list(scenarios)
+    runner = AnomalyRunner(testbed, config, invariants.events, rng.sample(order, len(order)), locks=locks)
+    nemesis = SimNemesis(testbed, config, invariants, runner)
     try:
         cluster.start()
         runner.begin()
         _expect(runner, lambda: runner.is_set_up, "the keyspace could not be created")
         nemesis.begin()
-        world.run_for(FAULTS_SECONDS * SECOND, lambda: runner.is_over)
+        testbed.run_for(FAULTS_SECONDS * SECOND, lambda: runner.is_over)
         nemesis.stop()
         cluster.inject(Heal())
         _expect(runner, lambda: runner.is_over, "some transactions never end")
-        world.run_for(4 * SECOND)  # delayed requests arrive or expire
+        testbed.run_for(4 * SECOND)  # delayed requests arrive or expire
         results: list[AnomalyResult] = []
         runner.start(_finish(runner, results))
         _expect(runner, lambda: runner.is_over, "the outcomes of transactions cannot be looked up")
         return results
     finally:
-        world.close()
+        testbed.close()
 
 
 async def _finish(runner: AnomalyRunner, results: list[AnomalyResult]) -> None:
@@ -321,5 +321,5 @@ async def _finish(runner: AnomalyRunner, results: list[AnomalyResult]) -> None:
 
 
 def _expect(runner: AnomalyRunner, holds: Callable[[], bool], otherwise: str) -> None:
-    if not runner.world.run_for(TIMEOUT_SECONDS * SECOND, holds):
+    if not runner.testbed.run_for(TIMEOUT_SECONDS * SECOND, holds):
         raise Violation("progress", otherwise)

@@ -35,7 +35,7 @@ class FinalChecks:
 
     def __init__(self, config: RunConfig, traffic: Traffic, invariants: Invariants) -> None:
         self._cluster, self._config, self._traffic, self._invariants = traffic.cluster, config, traffic, invariants
-        self._run_for = traffic.world.run_for
+        self._run_for = traffic.testbed.run_for
         election = config.cluster.raft.election_timeout_ms_max
         self.timeout = 30 * SECOND + 40 * election * MILLI
         """Timeout of each step, in microseconds. It leaves time for elections, slow snapshot chunks and a recovering

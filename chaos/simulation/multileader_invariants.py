@@ -262,12 +262,12 @@ class MultileaderInvariants(Invariants):
                     if change is left or is_overwritten or sibling.value is None or sibling.expires:
                         continue
                     name = operation_id_of(sibling)
-                    is_said_elsewhere = any(
+                    is_recorded_elsewhere = any(
                         other.sibling.value == sibling.value for other in found if other is not change
                     )
                     if (
                         writes[name] == 1
-                        and not is_said_elsewhere
+                        and not is_recorded_elsewhere
                         and not any(ledger.dropped.get(name) for ledger in ledgers)
                     ):
                         raise Violation(

@@ -7,7 +7,7 @@ invariants check each of its steps, as those of leaders in the cluster.
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from chaos.runner.sim_cluster import HomeTransport
+from chaos.runner.sim_cluster import PinnedTransport
 from chaos.simulation.multileader_invariants import MultileaderInvariants
 from chaos.simulation.run_config import KEYSPACE
 from chaos.workloads.causal_register import CausalRegisters
@@ -56,8 +56,8 @@ class OfflineLeader:
             return
         workload = traffic.workloads[0]
         assert isinstance(workload, CausalRegisters), "other workloads have no offline leader"
-        client = traffic.world.new_client(
-            NodeId(NAME), name=f"client on {NAME}", endpoints=(f"{NAME}:1",), transport=HomeTransport
+        client = traffic.testbed.new_client(
+            NodeId(NAME), name=f"client on {NAME}", endpoints=(f"{NAME}:1",), transport=PinnedTransport
         )
         me = traffic.recording_client(workload, NAME, client)
         while not traffic.closed:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from chaos.mutations.patching import replaced
 from chaos.nemesis.recorder import FaultReplayer, FaultSource, RecordedFault
 from chaos.nemesis.simulated import SimNemesis
-from chaos.runner.sim_cluster import SimWorld
+from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.final_checks import FinalChecks, LeaderFinalChecks, TransactionFinalChecks
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_config import draw_crdt_config, draw_leaderless_config
@@ -85,11 +85,11 @@ class Run:
         self.cluster = SimCluster(config.cluster, self.invariants, Trace(on_line))
         self.invariants.set_cluster(self.cluster)
         self.cluster.client_network.set_conditions(ClientWeather(config.load.behavior.network))
-        self.world = SimWorld(self.cluster)
-        self.traffic = Traffic(self.world, config)
+        self.testbed = SimTestbed(self.cluster)
+        self.traffic = Traffic(self.testbed, config)
         self.final_checks: FinalChecks = make_final_checks(config, self.traffic, self.invariants)
         self.nemesis: FaultSource = (
-            SimNemesis(self.world, config, self.invariants, self.traffic)
+            SimNemesis(self.testbed, config, self.invariants, self.traffic)
             if faults is None
             else FaultReplayer(self.cluster, self.traffic, self.invariants.events, faults)
         )
@@ -113,7 +113,7 @@ class Run:
             report.check = "no simulator error"
             report.message = f"{report.check}: {type(error).__name__}: {error}\n{_traceback_tail(error)}"
         finally:
-            self.world.close()
+            self.testbed.close()
         self._fill(report)
         return report
 
@@ -123,15 +123,15 @@ class Run:
         traffic.begin()
         if self.config.faults_from_start:
             nemesis.begin()
-        elif not self.world.run_for(SETUP_SECONDS * SECOND, lambda: traffic.is_set_up):
+        elif not self.testbed.run_for(SETUP_SECONDS * SECOND, lambda: traffic.is_set_up):
             raise Violation("progress", "the cluster did not form, or the keyspace could not be created")
         else:
             nemesis.begin()
         before_upgrade = min(self.config.upgrade_ms * MILLI, round(seconds * SECOND))
         if before_upgrade:
-            self.world.run_for(before_upgrade)
+            self.testbed.run_for(before_upgrade)
         format_levels.NEWEST_LEVEL = self.config.newest_level
-        self.world.run_for(round(seconds * SECOND) - before_upgrade)
+        self.testbed.run_for(round(seconds * SECOND) - before_upgrade)
         nemesis.stop()
         if not ending:
             return

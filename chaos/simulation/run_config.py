@@ -107,7 +107,7 @@ class ClientBehavior:
     timeout_ms: int = 3_000
     loss_per_mille: int = 0
     repeat_per_mille: int = 0
-    homebound_per_mille: int = 100
+    pinned_per_mille: int = 100
     """How many clients reach only one node, which forwards what it cannot serve."""
 
     @property
@@ -369,12 +369,12 @@ def _load(rng: Random) -> Load:
     )
 
 
-def draw_behavior(rng: Random, homebound_per_mille: tuple[int, ...]) -> ClientBehavior:
+def draw_behavior(rng: Random, pinned_per_mille: tuple[int, ...]) -> ClientBehavior:
     return ClientBehavior(
         timeout_ms=rng.choice((800, 3_000, 6_000)),
         loss_per_mille=rng.choice((0, 0, 10, 50)),
         repeat_per_mille=rng.choice((0, 0, 20, 100)),
-        homebound_per_mille=rng.choice(homebound_per_mille),
+        pinned_per_mille=rng.choice(pinned_per_mille),
     )
 
 

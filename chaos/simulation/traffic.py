@@ -13,7 +13,7 @@ from chaos.history import HistoryRecorder, Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
-from chaos.runner.sim_cluster import HomeTransport, SimWorld
+from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
 from chaos.simulation.offline_leader import OfflineLeader
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import KEYSPACE, RunConfig
@@ -24,7 +24,7 @@ from chaos.workloads.merge_function import Lists
 from chaos.workloads.register import EXPIRY_PROCESS, Registers
 from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends
-from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
+from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import Corruption, KvError
 from kvstore.core.ids import GroupId, NodeId
@@ -60,8 +60,8 @@ def workloads_of(config: RunConfig) -> tuple[type[Workload], ...]:
 class Traffic:
     """All clients of a run."""
 
-    def __init__(self, world: SimWorld, config: RunConfig) -> None:
-        self.world, self.config, self.cluster = world, config, world.cluster
+    def __init__(self, testbed: SimTestbed, config: RunConfig) -> None:
+        self.testbed, self.config, self.cluster = testbed, config, testbed.cluster
         self.closed = self.is_set_up = False
         self.groups: list[GroupId] = []
         """The groups of the keyspace."""
@@ -71,7 +71,7 @@ class Traffic:
         self._keyspace: Keyspace | None = None
         self._churned = self._working = 0
         self._scenario_clients: dict[NodeId, RecordingClient] = {}
-        terms = WorkloadOptions(
+        workload_config = WorkloadConfig(
             config.keyspace.mode,
             config.keyspace.replicas,
             self.cluster.streams.stream("workload"),
@@ -80,11 +80,11 @@ class Traffic:
             config.transactions or "serializable",
         )
         repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
-        self.workloads = [kind(terms) for kind in workloads_of(config)]
-        self._sessions, self._locks = Sessions(terms), Locks(terms)
+        self.workloads = [kind(workload_config) for kind in workloads_of(config)]
+        self._sessions, self._locks = Sessions(workload_config), Locks(workload_config)
         self._calls = {
             workload: Calls(
-                world.now, HistoryRecorder(), repeats_requests=repeats_requests, on_error=self._check_refusal
+                testbed.now, HistoryRecorder(), repeats_requests=repeats_requests, on_error=self._check_refusal
             )
             for workload in (*self.workloads, self._sessions, self._locks)
         }
@@ -92,7 +92,7 @@ class Traffic:
 
     def begin(self) -> None:
         """Create the keyspace, and let the clients work as soon as it exists."""
-        self.world.loop.spawn(self._set_up())
+        self.testbed.loop.spawn(self._set_up())
 
     # --- set-up -------------------------------------------------------------------------------------------------------
 
@@ -126,12 +126,12 @@ class Traffic:
     def _any_node(self) -> NodeId:
         return self._rng.choice(self.cluster.names)
 
-    def _client(self, name: str, home: NodeId, *, is_homebound: bool = False, timeout_s: float = 0.0) -> AsyncClient:
-        return self.world.new_client(
+    def _client(self, name: str, home: NodeId, *, is_pinned: bool = False, timeout_s: float = 0.0) -> AsyncClient:
+        return self.testbed.new_client(
             home,
             name=name,
             timeout_s=timeout_s or self.config.load.behavior.timeout_ms / 1000,
-            transport=HomeTransport if is_homebound else None,
+            transport=PinnedTransport if is_pinned else None,
         )
 
     def recording_client(
@@ -143,21 +143,21 @@ class Traffic:
     def _start_clients(self) -> None:
         load, nodes = self.config.load, self.cluster.names
         for number in range(1, load.clients + 1):
-            is_homebound = self._rng.random() * 1000 < load.behavior.homebound_per_mille
-            client = self._client(f"c{number}", self._any_node(), is_homebound=is_homebound)
+            is_pinned = self._rng.random() * 1000 < load.behavior.pinned_per_mille
+            client = self._client(f"c{number}", self._any_node(), is_pinned=is_pinned)
             for lane in range(load.lanes):
                 workload = self.workloads[(number + lane) % len(self.workloads)]
                 self._start_work(workload, f"c{number}.{lane}", client, load.pause_ms)
         for node in nodes if load.reader_pause_ms else ():
             # it reads from its own node only, so that stale reads from a former leader are noticed
-            client = self._client(f"reader at {node}", node, is_homebound=True, timeout_s=READER_TIMEOUT_S)
+            client = self._client(f"reader at {node}", node, is_pinned=True, timeout_s=READER_TIMEOUT_S)
             for workload in self.workloads:
                 self._start_work(
                     workload, f"{workload.name} reader at {node}", client, load.reader_pause_ms, is_read_only=True
                 )
         for number in range(load.sessions):
             home = nodes[number % len(nodes)]
-            client = self._client(f"s{number}", home, is_homebound=self.config.is_leaderless)
+            client = self._client(f"s{number}", home, is_pinned=self.config.is_leaderless)
             self._start_work(self._sessions, f"s{number}", client, load.pause_ms)
         for number in range(load.lockers):
             client = self._client(f"l{number}", nodes[number % len(nodes)])
@@ -178,7 +178,7 @@ class Traffic:
 
     def start(self, work: Awaitable[None]) -> None:
         """Start a task that must have ended before the outcomes are looked up."""
-        self.world.loop.spawn(self._count_working(work))
+        self.testbed.loop.spawn(self._count_working(work))
 
     async def _count_working(self, work: Awaitable[None]) -> None:
         self._working += 1
@@ -257,7 +257,7 @@ class Traffic:
         if not self.is_set_up or self.closed or not isinstance(workload, CausalRegisters):
             return
         if node not in self._scenario_clients:
-            client = self._client(f"scenario at {node}", node, is_homebound=True)
+            client = self._client(f"scenario at {node}", node, is_pinned=True)
             self._scenario_clients[node] = self.recording_client(workload, f"scenario at {node}", client)
         quorum = min(quorum, self.config.keyspace.replicas)
         self.start(_perform(workload, self._scenario_clients[node], kind, key, quorum))

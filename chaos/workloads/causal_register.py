@@ -21,7 +21,7 @@ from chaos.workloads.workload import (
     MULTILEADER,
     Quorum,
     Workload,
-    WorkloadOptions,
+    WorkloadConfig,
     check_readable,
     final_reads,
     read_back,
@@ -64,19 +64,19 @@ class CausalRegisters(Workload):
     modes = (LEADERLESS, MULTILEADER)
     mix = (("read", 5), ("write", 4), ("blind write", 1))
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._turns = self._written = 0
         self._seen: dict[tuple[str, str], ObservedReplica] = {}
         self._names: dict[OperationId, str] = {}
         """Names of writes by operation, since a tombstone has no value that names it."""
         self._wrong_scans: list[str] = []
-        self.is_lww = terms.keyspace is not None and terms.keyspace.conflicts == "lww"
+        self.is_lww = config.keyspace is not None and config.keyspace.conflicts == "lww"
 
     @property
     def keys(self) -> list[str]:
         """The keys in use."""
-        count = self.terms.profile.keys or KEYS
+        count = self.config.profile.keys or KEYS
         first = self._turns // (count * TURNS_MAX) * count
         return [f"{PREFIX}{number}" for number in range(first, first + count)]
 
@@ -107,7 +107,7 @@ class CausalRegisters(Workload):
             record = await me.db.read(key, read=quorum or None)
             return Answer(self._remember(me, key, record), record.receipt)
 
-        return await me.call("read", key, quorum or self.terms.read_quorum, read())
+        return await me.call("read", key, quorum or self.config.read_quorum, read())
 
     async def _read_many(self, me: RecordingClient, keys: Sequence[str]) -> None:
         quorum = self.draw_read_quorum(me)
@@ -116,7 +116,7 @@ class CausalRegisters(Workload):
             records = await me.db.read_many(keys, read=quorum or None)
             return [Answer(self._remember(me, key, records[key])) for key in keys]
 
-        await me.call_many([Request("read", key, quorum or self.terms.read_quorum) for key in keys], read())
+        await me.call_many([Request("read", key, quorum or self.config.read_quorum) for key in keys], read())
 
     async def _scan(self, me: RecordingClient) -> None:
         """Scan from some key on. The history has a read for each key that the scan covers."""
@@ -137,7 +137,7 @@ class CausalRegisters(Workload):
                 for key in keys
             ]
 
-        await me.call_many([Request("scan", key, quorum or self.terms.read_quorum) for key in keys], scan())
+        await me.call_many([Request("scan", key, quorum or self.config.read_quorum) for key in keys], scan())
 
     def _remember(self, me: RecordingClient, key: str, record: Record[bytes] | None) -> tuple[Version, ...]:
         """Return the versions in a record (None: a scan found none), and keep their context for the next write."""
@@ -243,7 +243,7 @@ class CausalRegisters(Workload):
     # --- checks -------------------------------------------------------------------------------------------------------
 
     async def finish(self, me: RecordingClient) -> None:
-        count = self.terms.profile.keys or KEYS
+        count = self.config.profile.keys or KEYS
         keys = (f"{PREFIX}{number}" for number in range((self._turns // (count * TURNS_MAX) + 1) * count))
         await read_back(me, keys, self.read_key)
 
@@ -253,7 +253,7 @@ class CausalRegisters(Workload):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
-        histories, copies = self.key_histories(history), self.terms.copies
+        histories, copies = self.key_histories(history), self.config.copies
         yield CheckResult(check="scans are in order", verdict=verdict_of(tuple(self._wrong_scans)))
         yield CheckResult(check="siblings are concurrent", verdict=siblings.check(histories, lww=self.is_lww))
         yield CheckResult(check="quorum reads are fresh", verdict=regular.check(histories, copies, lww=self.is_lww))

@@ -42,11 +42,11 @@ class MergedValues(Workload):
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        return super().settings if self.terms.mode == LEADER else {**super().settings, "conflicts": "crdt"}
+        return super().settings if self.config.mode == LEADER else {**super().settings, "conflicts": "crdt"}
 
     @property
     def key_count(self) -> int:
-        return self.terms.profile.keys or KEYS
+        return self.config.profile.keys or KEYS
 
     @abstractmethod
     def all_keys(self) -> Iterable[str]:
@@ -63,7 +63,7 @@ class MergedValues(Workload):
     async def read(self, me: RecordingClient, key: str) -> Answer | None:
         quorum = self.draw_read_quorum(me)
         db = me.db.with_options(read=quorum) if quorum else me.db
-        return await me.call("read", key, quorum or self.terms.read_quorum, self.value(me, db, key))
+        return await me.call("read", key, quorum or self.config.read_quorum, self.value(me, db, key))
 
     async def write(
         self,
@@ -87,12 +87,12 @@ class MergedValues(Workload):
         """Return the output of an update that was looked up afterwards: for an include, whether it may exist twice.
         Mode leader applies each update once.
         """
-        return self.terms.mode != LEADER if operation.kind == "include" else None
+        return self.config.mode != LEADER if operation.kind == "include" else None
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
         histories = key_histories(history)
-        verdict = crdt.check_reads(histories, self.terms.copies)
+        verdict = crdt.check_reads(histories, self.config.copies)
         yield CheckResult(check="reads match the updates", verdict=verdict)
         final: dict[str, Any] = {str(key): read.output for key, read in final_reads(history).items()}
         yield self.check_final([each for each in histories if str(each.key) in final], final)
@@ -119,7 +119,7 @@ class Counters(MergedValues):
         """Only with a leader. Otherwise the client takes a refused add to another replica, and the first replica would
         count a late copy of it, too.
         """
-        return self.terms.mode == LEADER
+        return self.config.mode == LEADER
 
     def all_keys(self) -> Iterable[str]:
         return (f"count{number}" for number in range(self.key_count))
@@ -152,8 +152,8 @@ class Sets(MergedValues):
     remove_share = 0.0
     """Share of the turns that remove an element."""
 
-    def __init__(self, *terms: Any) -> None:
-        super().__init__(*terms)
+    def __init__(self, *config: Any) -> None:
+        super().__init__(*config)
         self._added = 0
         self._seen: dict[tuple[str, str], tuple[str, ...]] = {}
 

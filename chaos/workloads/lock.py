@@ -18,7 +18,7 @@ from chaos.checkers.verdict import Verdict
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
+from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis
@@ -35,8 +35,8 @@ class Locks(Workload):
     modes = (LEADER,)
     clients = 3
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self.checker = LockChecker()
         self._resource = Resource()
 

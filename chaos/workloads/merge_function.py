@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from chaos.models.crdt import Value
 from chaos.runner.recording_client import Answer, RecordingClient
 from chaos.workloads.crdt import MergedValues
-from chaos.workloads.workload import LEADERLESS, MULTILEADER, WorkloadOptions
+from chaos.workloads.workload import LEADERLESS, MULTILEADER, WorkloadConfig
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Record, Written
 from kvstore.core.causality import Versions
@@ -36,8 +36,8 @@ class Lists(MergedValues):
     modes = (LEADERLESS, MULTILEADER)
     mix = (("read", 1), ("blind", 3), ("after reading", 1), ("after writing", 2))
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._added = 0
         self._read: dict[tuple[str, str], ObservedReplica] = {}
         self._written: dict[tuple[str, str], ObservedReplica] = {}

@@ -21,7 +21,7 @@ from chaos.history import Operation
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient, Request
-from chaos.workloads.workload import LEADER, Workload, WorkloadOptions, check_readable, read_back
+from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.records import Record
 from kvstore.core.errors import KvError, PreconditionFailed
 from kvstore.core.versions import Version
@@ -79,8 +79,8 @@ class Registers(Workload):
     read_only_clients = 2
     mix = (("get", 5), ("put", 4), ("cas", 3), ("delete", 1))
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._turns = self._written = 0
         self._all_keys: list[str] = []
         self._seen: dict[tuple[str, str], ObservedReplica] = {}
@@ -88,7 +88,7 @@ class Registers(Workload):
         self._draw_new_keys()
 
     def _draw_new_keys(self) -> None:
-        first, profile = len(self._all_keys), self.terms.profile
+        first, profile = len(self._all_keys), self.config.profile
         self.keys = [f"r{number}" for number in range(first, first + (profile.keys or KEYS))]
         self.pairs = [self._pair(f"p{first}.{number}") for number in range(profile.pairs)]
         self._all_keys += [*self.keys, *(key for pair in self.pairs for key in pair)]
@@ -104,7 +104,7 @@ class Registers(Workload):
 
     async def turn(self, me: RecordingClient) -> None:
         self._turns += 1
-        if self._turns % ((self.terms.profile.keys or KEYS) * TURNS_MAX) == 0:
+        if self._turns % ((self.config.profile.keys or KEYS) * TURNS_MAX) == 0:
             self._draw_new_keys()
         kind, key = self.draw_kind(me), me.rng.choice(self.keys)
         if me.is_read_only:
@@ -188,7 +188,7 @@ class Registers(Workload):
         return f"{me.name}.{self._written}"
 
     def _acks(self, me: RecordingClient) -> str | None:
-        return "all" if happens(me.rng, self.terms.profile.acks_all_per_mille) else None
+        return "all" if happens(me.rng, self.config.profile.acks_all_per_mille) else None
 
     async def _send(self, me: RecordingClient, change: Change) -> Answer:
         try:
@@ -257,6 +257,6 @@ class Registers(Workload):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
-        if self.terms.profile.pairs:
+        if self.config.profile.pairs:
             yield CheckResult(check="batches are atomic", verdict=verdict_of(tuple(self._torn_pairs)))
         yield CheckResult(check="linearizable", verdict=check(history, RegisterModel(), out_of_time=out_of_time))

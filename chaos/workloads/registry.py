@@ -9,7 +9,7 @@ from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends, Bank
 from chaos.workloads.unique_keys import Deletes, Hints
 from chaos.workloads.watch import Watches
-from chaos.workloads.workload import MODES, Workload, WorkloadOptions
+from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 
 WORKLOADS: tuple[type[Workload], ...] = (
     Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, Hints, Deletes,
@@ -30,6 +30,6 @@ def kind_for(name: str, mode: str) -> type[Workload]:
     raise ValueError(f"{name} is for mode {modes}; for mode {mode} there are: {fitting}")
 
 
-def workload_for(name: str, terms: WorkloadOptions) -> Workload:
+def workload_for(name: str, config: WorkloadConfig) -> Workload:
     """Create the workload. Raises ValueError, as `kind_for`."""
-    return kind_for(name, terms.mode)(terms)
+    return kind_for(name, config.mode)(config)

@@ -18,7 +18,7 @@ from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadOptions
+from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadConfig
 from kvstore.client.aio.session import AsyncSession
 from kvstore.core.errors import KvError
 from kvstore.core.session_token import UNKNOWN_WRITES
@@ -56,8 +56,8 @@ class Sessions(Workload):
     about = "reads of a session never go back, whichever node serves them"
     clients = 4
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._users: dict[str, User] = {}
         self._acknowledged: Counter[str] = Counter()
         """By key: the last acknowledged number."""
@@ -75,7 +75,7 @@ class Sessions(Workload):
     async def _write(self, me: RecordingClient, user: User) -> None:
         user.number += 1
         key, number = user.key, user.number
-        quorum = {"write": "quorum"} if self.terms.mode == LEADERLESS else {}
+        quorum = {"write": "quorum"} if self.config.mode == LEADERLESS else {}
 
         async def write() -> Answer:
             written = await user.session.write(key, b"%d" % number, **quorum)  # type: ignore[arg-type]
@@ -87,7 +87,7 @@ class Sessions(Workload):
             return
         user.smallest_allowed[key] = max(number, user.smallest_allowed.get(key, 0))
         self._acknowledged[key] = number
-        if answer.receipt is not None and answer.receipt.repeated and self.terms.mode != LEADER:
+        if answer.receipt is not None and answer.receipt.repeated and self.config.mode != LEADER:
             user.use_new_key()  # the other try may still arrive, and win over later writes where the last one does
 
     async def _read(self, me: RecordingClient, user: User, key: str) -> None:
@@ -101,7 +101,7 @@ class Sessions(Workload):
         if answer is None:
             return
         number: Any = answer.output
-        if self.terms.mode == LEADERLESS:  # a number on a single replica may never be acknowledged
+        if self.config.mode == LEADERLESS:  # a number on a single replica may never be acknowledged
             number = min(number, self._acknowledged[key])
         user.smallest_allowed[key] = max(number, user.smallest_allowed.get(key, 0))
 
@@ -114,9 +114,9 @@ class Sessions(Workload):
         except KvError as error:
             user.failures += 1
             is_lost = str(error) == UNKNOWN_WRITES
-            if is_lost and self.terms.mode == LEADER:
+            if is_lost and self.config.mode == LEADER:
                 self._lost.append(f"no node has what {me.name} has seen")
-            if is_lost or (user.failures >= FAILURES_MAX and self.terms.mode == MULTILEADER):
+            if is_lost or (user.failures >= FAILURES_MAX and self.config.mode == MULTILEADER):
                 user.begin_session(me)
             raise
         user.failures = 0

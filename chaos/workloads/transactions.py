@@ -15,7 +15,7 @@ from chaos.checkers.isolation.transactions import APPEND, READ, Part
 from chaos.history import Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, Workload, WorkloadOptions, check_readable, read_back
+from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
 
 PREFIX: Final = "l"
@@ -39,7 +39,7 @@ class Transactions(Workload):
         self, me: RecordingClient, work: Callable[[AsyncTransaction[bytes]], Awaitable[Hashable]]
     ) -> Answer:
         """Run `work` in a transaction and commit it."""
-        async with me.db.transaction(strategy=me.rng.choice(self.strategies), level=self.terms.isolation) as tx:
+        async with me.db.transaction(strategy=me.rng.choice(self.strategies), level=self.config.isolation) as tx:
             output = await work(tx)
         return Answer(output)
 
@@ -54,27 +54,27 @@ class Appends(Transactions):
     name = "append"
     about = "transactions of reads and appends to lists: strictly serializable"
     scan_share = 0.1
-    lone_share = 0.1
+    single_key_share = 0.1
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._appended = 0
 
     @property
     def lists(self) -> list[str]:
         """The lists in use."""
-        count = self.terms.profile.keys or LISTS
+        count = self.config.profile.keys or LISTS
         first = self._appended // (count * APPENDS_MAX) * count
         return [f"{PREFIX}{number}" for number in range(first, first + count)]
 
     async def turn(self, me: RecordingClient) -> None:
         draw, appends = me.rng.random(), me.rng.choice((0.0, 0.5, 0.7))
-        if draw < self.lone_share:
-            lone = self._part(me, 1.0)
-            await me.call("txn", None, (lone,), self._append_alone(me, lone))
+        if draw < self.single_key_share:
+            part = self._part(me, 1.0)
+            await me.call("txn", None, (part,), self._append_alone(me, part))
             return
         parts = tuple(self._part(me, appends) for _ in range(me.rng.randint(1, PARTS_MAX)))
-        scans = draw < self.lone_share + self.scan_share
+        scans = draw < self.single_key_share + self.scan_share
         await me.call("txn", None, parts, self._run(me, parts, self.lists if scans else ()))
 
     def _part(self, me: RecordingClient, appends: float) -> Part:
@@ -112,7 +112,7 @@ class Appends(Transactions):
         return Answer((part,), written.receipt)
 
     async def finish(self, me: RecordingClient) -> None:
-        count = self.terms.profile.keys or LISTS
+        count = self.config.profile.keys or LISTS
         lists = (f"{PREFIX}{number}" for number in range((self._appended // (count * APPENDS_MAX) + 1) * count))
 
         async def read(reader: RecordingClient, key: str) -> Answer | None:
@@ -128,9 +128,9 @@ class Appends(Transactions):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
-        level = LEVELS["strict-serializable" if self.terms.isolation == "serializable" else "snapshot-isolation"]
+        level = LEVELS["strict-serializable" if self.config.isolation == "serializable" else "snapshot-isolation"]
         yield CheckResult(
-            check="strictly serializable" if self.terms.isolation == "serializable" else level.name,
+            check="strictly serializable" if self.config.isolation == "serializable" else level.name,
             verdict=check_lists(history, level, complete=True),
         )
 

@@ -19,7 +19,7 @@ from chaos.workloads.workload import (
     LEADER,
     LEADERLESS,
     Workload,
-    WorkloadOptions,
+    WorkloadConfig,
     check_readable,
     final_reads,
     read_back,
@@ -33,8 +33,8 @@ REREAD_SHARE: Final = 0.3
 class UniqueKeys(Workload):
     """Puts a new key in each turn."""
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._keys: list[str] = []
 
     async def put(self, me: RecordingClient) -> tuple[str, Written] | None:
@@ -62,7 +62,7 @@ class UniqueKeys(Workload):
         await read_back(me, self._keys, self.get)
 
     def looked_up_output(self, operation: Operation, written: bool) -> Hashable:
-        return self.terms.mode != LEADER if operation.kind == "put" else None
+        return self.config.mode != LEADER if operation.kind == "put" else None
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
@@ -80,7 +80,7 @@ class Hints(UniqueKeys):
 
     @property
     def settings(self) -> Mapping[str, Any]:
-        return {**super().settings, "sloppy": self.terms.replicas > 1}
+        return {**super().settings, "sloppy": self.config.replicas > 1}
 
     async def turn(self, me: RecordingClient) -> None:
         await self.put(me)
@@ -92,8 +92,8 @@ class Deletes(UniqueKeys):
     name = "deletes"
     about = "deleted values never reappear"
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._deleted: list[str] = []
 
     async def turn(self, me: RecordingClient) -> None:
@@ -109,7 +109,7 @@ class Deletes(UniqueKeys):
             """Delete the key. Without a single leader, the version that was put is deleted, whether or not the
             replica has it.
             """
-            context = None if self.terms.mode == LEADER else written.version
+            context = None if self.config.mode == LEADER else written.version
             return Answer(None, (await me.db.erase(key, context=context)).receipt)
 
         if await me.call("delete", key, None, delete()) is not None:
@@ -117,8 +117,8 @@ class Deletes(UniqueKeys):
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
-        is_fresh = self.terms.read_quorum + self.terms.write_quorum > self.terms.copies
-        findings = tuple(find_returned(history, is_fresh, self.terms.mode == LEADER))
+        is_fresh = self.config.read_quorum + self.config.write_quorum > self.config.copies
+        findings = tuple(find_returned(history, is_fresh, self.config.mode == LEADER))
         yield CheckResult(check="nothing deleted returns", verdict=verdict_of(findings))
         yield CheckResult(check="nothing acknowledged is lost", verdict=verdict_of(tuple(find_lost(history))))
 

@@ -22,7 +22,7 @@ from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Answer, RecordingClient
-from chaos.workloads.workload import LEADER, Workload, WorkloadOptions
+from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.results import EventKind
 from kvstore.core.errors import FeedCompacted
 
@@ -39,8 +39,8 @@ class Watches(Workload):
     about = "watchers receive every write, in order, and nothing else"
     background_clients = 2
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        super().__init__(terms)
+    def __init__(self, config: WorkloadConfig) -> None:
+        super().__init__(config)
         self._written = 0
         self._tried: set[str] = set()
         self._acknowledged: set[str] = set()
@@ -51,7 +51,7 @@ class Watches(Workload):
 
     async def turn(self, me: RecordingClient) -> None:
         self._written += 1
-        key = f"w{me.rng.randrange(KEYS)}" if self.terms.mode == LEADER else f"w{self._written}"
+        key = f"w{me.rng.randrange(KEYS)}" if self.config.mode == LEADER else f"w{self._written}"
         value = f"{me.name}.{self._written}"
         self._tried.add(value)
         if await me.call("put", key, value, self._put(me, key, value)) is not None:
@@ -89,14 +89,14 @@ class Watches(Workload):
         if not any(each.kind == "put" and each.outcome is Outcome.OK for each in history):
             yield CheckResult(check="writes were made", verdict=Verdict(Judgement.UNKNOWN, ("nothing was written",)))
         gaps = Counter(each.process for each in history if each.kind == "gap")
-        if gaps and self.terms.mode == LEADER:
+        if gaps and self.config.mode == LEADER:
             findings = (
                 f"{watcher} missed events {count} times, although the log has all of them"
                 for watcher, count in gaps.items()
             )
             yield CheckResult(check="watchers miss nothing", verdict=Verdict(Judgement.UNKNOWN, tuple(findings)))
         yield CheckResult(
-            check="watchers receive every write in order", verdict=check(history, once=self.terms.mode == LEADER)
+            check="watchers receive every write in order", verdict=check(history, once=self.config.mode == LEADER)
         )
 
 

@@ -53,7 +53,7 @@ USUAL: Final = Profile()
 
 
 @dataclass(frozen=True, slots=True)
-class WorkloadOptions:
+class WorkloadConfig:
     """Parameters of a workload: mode, replicas and random generator."""
 
     mode: str
@@ -119,25 +119,25 @@ class Workload(ABC):
     mix: ClassVar[Mix] = ()
     """The usual mix of requests."""
 
-    def __init__(self, terms: WorkloadOptions) -> None:
-        self.terms = terms
+    def __init__(self, config: WorkloadConfig) -> None:
+        self.config = config
 
     @property
     def keyspace(self) -> str:
-        given = self.terms.keyspace
-        return f"{self.name}-{self.terms.mode}" if given is None else given.name
+        given = self.config.keyspace
+        return f"{self.name}-{self.config.mode}" if given is None else given.name
 
     @property
     def partitions(self) -> int:
-        return PARTITIONS if self.terms.keyspace is None else self.terms.keyspace.partitions
+        return PARTITIONS if self.config.keyspace is None else self.config.keyspace.partitions
 
     @property
     def settings(self) -> Mapping[str, Any]:
         """Settings with which the keyspace is created, except its mode."""
-        terms = self.terms
-        settings = {"partitions": PARTITIONS, "replicas": terms.replicas}
-        quorums = {"read_quorum": terms.read_quorum, "write_quorum": terms.write_quorum}
-        return settings | quorums if terms.mode == LEADERLESS else settings
+        config = self.config
+        settings = {"partitions": PARTITIONS, "replicas": config.replicas}
+        quorums = {"read_quorum": config.read_quorum, "write_quorum": config.write_quorum}
+        return settings | quorums if config.mode == LEADERLESS else settings
 
     @property
     def tolerates_repeats(self) -> bool:
@@ -171,35 +171,35 @@ class Workload(ABC):
 
     def draw_kind(self, me: RecordingClient) -> str:
         """Draw the kind of the next request."""
-        kinds, weights = zip(*(self.terms.profile.mix or self.mix), strict=True)
+        kinds, weights = zip(*(self.config.profile.mix or self.mix), strict=True)
         return str(me.rng.choices(kinds, weights)[0])
 
     def draw_ttl_ms(self, me: RecordingClient) -> int:
         """Draw the time to live of a value; mostly 0: it does not expire."""
-        profile = self.terms.profile
+        profile = self.config.profile
         return me.rng.choice(profile.ttls_ms) if happens(me.rng, profile.expiring_per_mille) else 0
 
     def draw_read_quorum(self, me: RecordingClient) -> int:
         """Return the number of replicas that must answer a read; 0: the setting of the keyspace."""
-        is_own = self.terms.mode == LEADERLESS and happens(me.rng, self.terms.profile.own_quorums_per_mille)
-        return me.rng.randint(1, self.terms.replicas) if is_own else 0
+        is_own = self.config.mode == LEADERLESS and happens(me.rng, self.config.profile.own_quorums_per_mille)
+        return me.rng.randint(1, self.config.replicas) if is_own else 0
 
     def draw_write_quorum(self, me: RecordingClient, quorum: int = 0) -> Quorum:
         """Return the quorum of a write. `quorum` 0: that of the keyspace, or a drawn one."""
-        terms = self.terms
-        is_sloppy = terms.keyspace is not None and terms.keyspace.sloppy
-        if not quorum and happens(me.rng, terms.profile.own_quorums_per_mille):
-            quorum = me.rng.randint(1, terms.replicas)
+        config = self.config
+        is_sloppy = config.keyspace is not None and config.keyspace.sloppy
+        if not quorum and happens(me.rng, config.profile.own_quorums_per_mille):
+            quorum = me.rng.randint(1, config.replicas)
         if not quorum:
-            return Quorum(terms.write_quorum, is_sloppy, {})
-        sloppy = me.rng.choice((None, True, False)) if terms.mode == LEADERLESS else None
+            return Quorum(config.write_quorum, is_sloppy, {})
+        sloppy = me.rng.choice((None, True, False)) if config.mode == LEADERLESS else None
         return Quorum(quorum, is_sloppy if sloppy is None else sloppy, {"write": quorum, "sloppy": sloppy})
 
     def encoded(self, text: str) -> bytes:
-        return text.encode() + b"." * self.terms.profile.value_bytes
+        return text.encode() + b"." * self.config.profile.value_bytes
 
     def decoded(self, value: bytes) -> str:
-        return value.rstrip(b".").decode() if self.terms.profile.value_bytes else value.decode()
+        return value.rstrip(b".").decode() if self.config.profile.value_bytes else value.decode()
 
 
 # --- final reads ------------------------------------------------------------------------------------------------------

@@ -202,10 +202,10 @@ class _Planner:
 
     def chain(self) -> None:
         """Move load through third nodes where there is no direct way, as long as that makes it fairer."""
-        while any(self._relieve_node(node) for node in self.numbers):
+        while any(self._move_from_node(node) for node in self.numbers):
             pass
 
-    def _relieve_node(self, node: int) -> bool:
+    def _move_from_node(self, node: int) -> bool:
         """Move one row away from an overfull node. A surplus replica stays: among equals one node has to hold it."""
         if self._excess(node) <= 0:
             return False

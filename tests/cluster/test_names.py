@@ -10,7 +10,7 @@ import pytest
 from chaos.checkers.verdict import Answer
 from chaos.runner import run as play
 from chaos.runner.run import Run
-from chaos.workloads.workload import LEADER, WorkloadOptions
+from chaos.workloads.workload import LEADER, WorkloadConfig
 from cluster.names import CHUNK, WELL_KNOWN, Names, encode_character, named_characters
 from tests.chaos.runner.one_node import OneNode
 
@@ -40,12 +40,14 @@ def test_values_match_unicodedata() -> None:
 
 async def test_they_are_imported_and_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(play, "QUIET_PHASE_S", 0.0)
-    world = OneNode(tmp_path)
-    async with world.database:
-        run = Run(world, Names(WorkloadOptions(LEADER, 1, Random(1))), seed=1)
+    testbed = OneNode(tmp_path)
+    async with testbed.database:
+        run = Run(testbed, Names(WorkloadConfig(LEADER, 1, Random(1))), seed=1)
 
         async def disturb(_: Run) -> None:
-            assert await world.database.get(WELL_KNOWN) == encode_character("☃").encode(), "it can be looked up at once"
+            assert await testbed.database.get(WELL_KNOWN) == encode_character("☃").encode(), (
+                "it can be looked up at once"
+            )
 
         history = (await run.execute(disturb)).history
     put, got = ([each.key for each in history if each.kind == kind] for kind in ("put", "get"))

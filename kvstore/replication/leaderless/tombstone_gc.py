@@ -175,7 +175,7 @@ class TombstoneCollector:
 
     def _known_objections(self, replica: "LeaderlessReplica") -> Iterator[tuple[NodeId, str]]:
         """Yield the nodes that cannot agree, as far as this replica knows without a vote, with their reasons."""
-        own = _objection(replica)
+        own = _reason_to_refuse(replica)
         if own:
             yield replica.me, own
         yield from ((peer, "is down") for peer in replica.peers if peer in replica.down)
@@ -299,7 +299,7 @@ class TombstoneCollector:
         is_new = replica.gc_epochs.vote(message.round)
         if not message.keys:
             return
-        why = _objection(replica) if is_new else "had already voted in that round"
+        why = _reason_to_refuse(replica) if is_new else "had already voted in that round"
         proposed = enumerate(zip(message.keys, message.digests, strict=True))
         agreed = [
             position for position, (key, digest) in proposed if _tombstone_digest(replica, key, now.wall) == digest
@@ -356,7 +356,7 @@ class TombstoneCollector:
         out.send_after_fsync.append((sender, GcFloorReply(message.id, number)))
 
 
-def _objection(replica: "LeaderlessReplica") -> str:
+def _reason_to_refuse(replica: "LeaderlessReplica") -> str:
     """Return why a replica can agree to nothing now; "" if it can."""
     if replica.is_recovering:
         return "has lost its disk and is being rebuilt"

@@ -152,9 +152,9 @@ class Link:
 
     def is_behind(self, replica: "MultileaderReplica") -> bool:
         """Return whether it is up and, as far as known, lacks something."""
-        return self.peer not in replica.down and self._lacks_something(replica)
+        return self.peer not in replica.down and self._is_behind(replica)
 
-    def _lacks_something(self, replica: "MultileaderReplica") -> bool:
+    def _is_behind(self, replica: "MultileaderReplica") -> bool:
         """Return whether it lacks commits, or needs this leader's vector to find a source while it is catching up."""
         return not self.has_sent_vector or self.catching_up or not descends(self.vector, replica.vector)
 
@@ -326,7 +326,7 @@ class Link:
         """Exchange vectors while it lacks something, and send again what has not arrived."""
         if self.peer in replica.down:
             return
-        if self._lacks_something(replica):
+        if self._is_behind(replica):
             self.request_vector(replica, out)
         stuck = self._find_stuck(replica, now.monotonic) if self.has_sent_vector else set()
         if stuck:

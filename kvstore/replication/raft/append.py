@@ -146,9 +146,9 @@ def _step_back(replica: "RaftReplica", progress: Progress, reply: AppendReply) -
         return
     progress.change_pace(ProgressEvent.REJECTED)
     log, hint = replica.log, reply.hint
-    meet = log.last_possible_match(hint).index if hint.index >= log.start.index else hint.index
+    possible_match = log.last_possible_match(hint).index if hint.index >= log.start.index else hint.index
     progress.probed_at = None
-    progress.next = Index(max(progress.match, meet) + 1)
+    progress.next = Index(max(progress.match, possible_match) + 1)
 
 
 # --- follower ---------------------------------------------------------------------------------------------------------

@@ -28,25 +28,25 @@ class Starting(OneNode):
 
 
 async def test_a_fault_is_undone_on_a_node_that_was_starting(tmp_path: Path) -> None:
-    world = Starting(tmp_path)
-    injector = FaultInjector(world)
-    assert await injector.inject(MENDED) == [MENDED] and not world.injected and injector.refused
+    testbed = Starting(tmp_path)
+    injector = FaultInjector(testbed)
+    assert await injector.inject(MENDED) == [MENDED] and not testbed.injected and injector.refused
     await injector.undo(MENDED)
-    assert world.injected == [MENDED] and [done.fault for done in injector.injected] == [MENDED]
+    assert testbed.injected == [MENDED] and [done.fault for done in injector.injected] == [MENDED]
     assert not injector.refused
 
 
 async def test_a_scheduled_fault_is_sent_again_to_a_node_that_missed_it(tmp_path: Path) -> None:
-    world = Starting(tmp_path)
-    injector = FaultInjector(world)
+    testbed = Starting(tmp_path)
+    injector = FaultInjector(testbed)
     heal = Heal()
     following = asyncio.create_task(
         follow_schedule(injector, Schedule((Planned(0.0, MENDED), Planned(0.1, heal)), 0.1))
     )
     await asyncio.sleep(0.05)
-    world.is_up = True
+    testbed.is_up = True
     await following
-    assert world.injected == [MENDED, heal]
+    assert testbed.injected == [MENDED, heal]
 
 
 def test_a_run_without_repeats_keeps_the_other_faults_of_clients(tmp_path: Path) -> None:

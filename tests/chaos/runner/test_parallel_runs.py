@@ -11,7 +11,7 @@ from chaos.runner.parallel_runs import recording_of, run_together
 from chaos.runner.run import Run
 from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
-from chaos.workloads.workload import LEADER, MULTILEADER, WorkloadOptions
+from chaos.workloads.workload import LEADER, MULTILEADER, WorkloadConfig
 from kvstore.core.ids import NodeId
 from kvstore.sim.faults import Pause
 from tests.chaos.runner.one_node import OneNode
@@ -19,17 +19,17 @@ from tests.chaos.runner.one_node import OneNode
 
 async def test_all_workloads_run_during_the_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(play, "QUIET_PHASE_S", 0.05)
-    world = OneNode(tmp_path)
-    async with world.database:
+    testbed = OneNode(tmp_path)
+    async with testbed.database:
         runs = [
-            Run(world, Registers(WorkloadOptions(LEADER, 1, Random(1))), seed=7),
-            Run(world, Carts(WorkloadOptions(MULTILEADER, 1, Random(1))), seed=7),
+            Run(testbed, Registers(WorkloadConfig(LEADER, 1, Random(1))), seed=7),
+            Run(testbed, Carts(WorkloadConfig(MULTILEADER, 1, Random(1))), seed=7),
         ]
         keyspaces: list[str] = []
 
         async def disturb() -> None:
             await runs[1].injector.inject(Pause(NodeId("n1")))
-            keyspaces.extend(info.name for info in await world.database.list_keyspaces())
+            keyspaces.extend(info.name for info in await testbed.database.list_keyspaces())
 
         played = await run_together(runs, disturb)
     assert {"register-leader", "carts-multileader"} <= set(keyspaces)
@@ -48,12 +48,12 @@ async def test_all_workloads_run_during_the_faults(tmp_path: Path, monkeypatch: 
 
 
 async def test_a_failing_nemesis_ends_all_runs(tmp_path: Path) -> None:
-    world = OneNode(tmp_path)
-    async with world.database:
+    testbed = OneNode(tmp_path)
+    async with testbed.database:
 
         async def disturb() -> None:
             raise ZeroDivisionError
 
         with pytest.raises(ExceptionGroup) as raised:
-            await run_together([Run(world, Registers(WorkloadOptions(LEADER, 1, Random(1))), seed=7)], disturb)
+            await run_together([Run(testbed, Registers(WorkloadConfig(LEADER, 1, Random(1))), seed=7)], disturb)
     assert raised.group_contains(ZeroDivisionError)

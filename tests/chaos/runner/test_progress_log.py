@@ -16,7 +16,7 @@ from chaos.runner.progress_log import ProgressLog, WriteGap, longest_write_gap
 from chaos.runner.run import Run
 from chaos.schedules import counterpart
 from chaos.workloads.register import Registers
-from chaos.workloads.workload import LEADER, WorkloadOptions
+from chaos.workloads.workload import LEADER, WorkloadConfig
 from kvstore.core.ids import NodeId
 from kvstore.sim.faults import Heal, Pause
 from tests.chaos.runner.one_node import OneNode
@@ -46,17 +46,17 @@ def test_a_partition_without_requests_has_no_outage() -> None:
 
 async def test_faults_are_logged_with_their_effect_on_clients(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(progress_log, "REPORT_DELAY_S", 0.0)
-    world, stream = OneNode(tmp_path), io.StringIO()
+    testbed, stream = OneNode(tmp_path), io.StringIO()
     with Progress(1.0, Console(file=stream, width=200), clock=lambda: 0.0) as progress:
-        run = Run(world, Registers(WorkloadOptions(LEADER, 1, Random(1))), seed=1)
+        run = Run(testbed, Registers(WorkloadConfig(LEADER, 1, Random(1))), seed=1)
         commentary = ProgressLog(progress, [run])
-        injector = FaultInjector(world, on_fault=commentary)
+        injector = FaultInjector(testbed, on_fault=commentary)
         pause = Pause(N1)
         undo = counterpart(pause)
         assert undo is not None
         await injector.inject(pause)
-        handle = run.calls.history.invoke("c1", "put", "k", "v", world.now())
-        run.calls.history.ok(handle, world.now(), None, (("node", "n1"), ("partition", 3)))
+        handle = run.calls.history.invoke("c1", "put", "k", "v", testbed.now())
+        run.calls.history.ok(handle, testbed.now(), None, (("node", "n1"), ("partition", 3)))
         await injector.inject(undo)
         await asyncio.sleep(0.01)
         await injector.inject(Heal())

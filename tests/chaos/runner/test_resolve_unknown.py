@@ -7,7 +7,7 @@ import pytest
 from chaos.history import Operation, Outcome
 from chaos.runner.resolve_unknown import resolve_operation
 from chaos.workloads.registry import workload_for
-from chaos.workloads.workload import WorkloadOptions
+from chaos.workloads.workload import WorkloadConfig
 from kvstore.client.records import Verdict
 
 
@@ -24,7 +24,7 @@ from kvstore.client.records import Verdict
 def test_a_verdict_settles_an_operation(
     mode: str, kind: str, verdict: Verdict, outcome: Outcome, output: object
 ) -> None:
-    workload = workload_for("register", WorkloadOptions(mode, 3, Random(1)))
+    workload = workload_for("register", WorkloadConfig(mode, 3, Random(1)))
     open_end = Operation("c1", kind, "k", ("a", "b"), None, 1.0, None, Outcome.UNKNOWN)
     operation = resolve_operation(workload, open_end, verdict, now=9.0)
     assert (operation.outcome, operation.output) == (outcome, output)

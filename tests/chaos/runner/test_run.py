@@ -15,7 +15,7 @@ from chaos.runner import run as play
 from chaos.runner.background_load import Load
 from chaos.runner.run import Run, RunResult
 from chaos.workloads.registry import workload_for
-from chaos.workloads.workload import WorkloadOptions
+from chaos.workloads.workload import WorkloadConfig
 from kvstore.core.errors import NotReady
 from kvstore.sim.faults import Heal, Pause, WipeDisk
 from tests.chaos.runner.one_node import OneNode, Shared
@@ -48,21 +48,21 @@ class LyingSpace(Shared):
 
 async def played(folder: Path, client: Callable[[Any], Any] = Shared) -> tuple[Run, RunResult]:
     """Some registers."""
-    world = OneNode(folder)
-    world.client = lambda near=None: client(world.database)  # type: ignore[method-assign]
+    testbed = OneNode(folder)
+    testbed.client = lambda near=None: client(testbed.database)  # type: ignore[method-assign]
     enough, lines = asyncio.Event(), count()
 
     def on_line(line: str) -> None:
         if next(lines) > 2 * OPERATIONS:
             enough.set()
 
-    run = Run(world, workload_for("register", WorkloadOptions("leader", 1, Random(1))), seed=1, on_line=on_line)
+    run = Run(testbed, workload_for("register", WorkloadConfig("leader", 1, Random(1))), seed=1, on_line=on_line)
 
     async def disturb(run: Run) -> None:
-        await run.injector.inject(Pause(world.nodes[0]), WipeDisk(world.nodes[0]))
+        await run.injector.inject(Pause(testbed.nodes[0]), WipeDisk(testbed.nodes[0]))
         await enough.wait()
 
-    async with world.database:
+    async with testbed.database:
         return run, await run.execute(disturb)
 
 
@@ -85,8 +85,8 @@ async def test_a_store_that_returns_a_wrong_value_is_invalid(tmp_path: Path) -> 
 
 
 async def test_background_load_comes_at_its_times_and_is_kept_apart(tmp_path: Path) -> None:
-    world, enough = OneNode(tmp_path), asyncio.Event()
-    run = Run(world, workload_for("counter", WorkloadOptions("leader", 1, Random(1))), seed=1, load=Load(500.0, "f"))
+    testbed, enough = OneNode(tmp_path), asyncio.Event()
+    run = Run(testbed, workload_for("counter", WorkloadConfig("leader", 1, Random(1))), seed=1, load=Load(500.0, "f"))
     outcomes = []
 
     def on_end(outcome: Outcome, error: str) -> None:
@@ -95,7 +95,7 @@ async def test_background_load_comes_at_its_times_and_is_kept_apart(tmp_path: Pa
             enough.set()
 
     run.calls.on_end = on_end
-    async with world.database:
+    async with testbed.database:
         what = await run.execute(lambda run: enough.wait())
     kinds = {operation.kind for operation in what.background}
     assert kinds == {"get", "rmw"} and not kinds & {operation.kind for operation in what.history}
@@ -104,14 +104,14 @@ async def test_background_load_comes_at_its_times_and_is_kept_apart(tmp_path: Pa
 
 
 async def test_a_node_that_does_not_restart_fails_a_check(tmp_path: Path) -> None:
-    world = OneNode(tmp_path)
+    testbed = OneNode(tmp_path)
 
     async def whole() -> None:
         raise NotReady("node n1 ended before it was ready")
 
-    world.wait_ready, world.crash_logs = whole, lambda: ["n1 ended by itself"]  # type: ignore[method-assign]
-    run = Run(world, workload_for("counter", WorkloadOptions("leader", 1, Random(1))), seed=1)
-    async with world.database:
+    testbed.wait_ready, testbed.crash_logs = whole, lambda: ["n1 ended by itself"]  # type: ignore[method-assign]
+    run = Run(testbed, workload_for("counter", WorkloadConfig("leader", 1, Random(1))), seed=1)
+    async with testbed.database:
         what = await run.execute(lambda run: asyncio.sleep(0))
     (returned,) = (each.verdict for each in what.checks if each.check == "every node serves again")
     assert returned.answer is Answer.INVALID and "ended before" in str(returned)

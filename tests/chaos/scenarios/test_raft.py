@@ -62,12 +62,12 @@ def test_a_scenario_undoes_its_faults(name: str) -> None:
     cluster, watch = run.cluster, run.invariants
     cluster.start()
     run.traffic.begin()
-    assert run.world.run_for(60 * SECOND, lambda: run.traffic.is_set_up)
+    assert run.testbed.run_for(60 * SECOND, lambda: run.traffic.is_set_up)
     over: list[bool] = []
     runner = ScenarioRunner(cluster, config, watch.events, FaultLimits(cluster), run.traffic, run.nemesis.recorder)
     runner.begin(name, lambda: over.append(True))
-    assert run.world.run_for(120 * SECOND, lambda: bool(over)), "it never ended"
+    assert run.testbed.run_for(120 * SECOND, lambda: bool(over)), "it never ended"
     assert not watch.events.subscriptions
     assert all(machine.is_up and not machine.paused for machine in cluster.machines.values())
     assert not any(cluster.network.is_cut(a, b) for a in cluster.names for b in cluster.names)
-    run.world.close()
+    run.testbed.close()

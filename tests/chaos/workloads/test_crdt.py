@@ -6,7 +6,7 @@ from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.workloads.crdt import Carts
-from chaos.workloads.workload import LEADERLESS, WorkloadOptions
+from chaos.workloads.workload import LEADERLESS, WorkloadConfig
 from kvstore.client.aio.client import AsyncClient
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_leaderless import LeaderlessCluster
@@ -33,7 +33,7 @@ def shopped(*, forgets: bool) -> list[Operation]:
     return list(calls.history.operations())
 
 
-CARTS = Carts(WorkloadOptions(LEADERLESS, 3, Random(1)))
+CARTS = Carts(WorkloadConfig(LEADERLESS, 3, Random(1)))
 
 
 def test_a_removed_element_does_not_reappear() -> None:

@@ -11,7 +11,7 @@ from chaos.checkers.verdict import Answer
 from chaos.runner import run as play
 from chaos.runner.run import Run
 from chaos.workloads.registry import WORKLOADS, kind_for, workload_for
-from chaos.workloads.workload import WorkloadOptions
+from chaos.workloads.workload import WorkloadConfig
 from tests.chaos.runner.one_node import OneNode
 
 LINES = 400
@@ -22,14 +22,14 @@ FEW_LINES = 40
 @pytest.mark.parametrize("name, mode", [(kind.name, mode) for kind in WORKLOADS for mode in kind.modes])
 async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(play, "QUIET_PHASE_S", 0.0)
-    world, enough, lines = OneNode(tmp_path), asyncio.Event(), count()
+    testbed, enough, lines = OneNode(tmp_path), asyncio.Event(), count()
 
     def on_line(line: str) -> None:
         if next(lines) > (FEW_LINES if name == "lock" else LINES):
             enough.set()
 
-    run = Run(world, workload_for(name, WorkloadOptions(mode, 1, Random(1))), 1, on_line)
-    async with world.database:
+    run = Run(testbed, workload_for(name, WorkloadConfig(mode, 1, Random(1))), 1, on_line)
+    async with testbed.database:
         played = await run.execute(lambda run: enough.wait())
     judgements = [*run.workload.check_history(played.history, lambda: False), *played.checks]
     assert len(judgements) > 1

@@ -13,7 +13,7 @@ from chaos.checkers.verdict import Answer
 from chaos.history import Instant, Operation, Outcome
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.workloads.watch import Watches, check
-from chaos.workloads.workload import LEADER, LEADERLESS, WorkloadOptions
+from chaos.workloads.workload import LEADER, LEADERLESS, WorkloadConfig
 from kvstore.core.errors import FeedCompacted
 
 
@@ -58,7 +58,7 @@ def test_a_watcher_receives_every_write_in_order(history: tuple[Operation, ...],
 @pytest.mark.parametrize("mode, answers", [(LEADER, {Answer.VALID, Answer.UNKNOWN}), (LEADERLESS, {Answer.VALID})])
 def test_a_watcher_with_only_gaps_is_inconclusive_in_mode_leader(mode: str, answers: set[Answer]) -> None:
     history = (A, seen(None, 2.5), B, seen(None, 5))
-    judgements = list(Watches(WorkloadOptions(mode, 3, Random(1))).check_history(history, lambda: False))
+    judgements = list(Watches(WorkloadConfig(mode, 3, Random(1))).check_history(history, lambda: False))
     assert {each.verdict.answer for each in judgements} == answers
     assert ("w1 missed events 2 times" in str(judgements[0].verdict)) == (mode == LEADER)
 
@@ -89,7 +89,7 @@ class Forgetful:
 async def test_writes_before_a_gap_are_not_awaited() -> None:
     """A watcher need not receive writes from before its restart: each reader waited half a minute for that."""
     store: Any = Forgetful()
-    watching, ready = Watches(WorkloadOptions(LEADERLESS, 3, Random(1))), asyncio.Event()
+    watching, ready = Watches(WorkloadConfig(LEADERLESS, 3, Random(1))), asyncio.Event()
     watcher, writer = (RecordingClient(name, store, "default", Random(1), Calls(lambda: 0.0)) for name in ("w1", "c1"))
     attending = asyncio.create_task(watching.run_in_background(watcher, ready.set))
     await ready.wait()
