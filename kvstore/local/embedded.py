@@ -36,7 +36,9 @@ URL = f"kv://{EMBEDDED_ADDRESS}/"
 
 
 class EmbeddedTransport(InProcessAdmin):
-    """Transport to a node that runs on the client's event loop. See `kvstore.client.rpc.transport.Transport`."""
+    """Transport to a node that runs on the client's event loop. See `Transport` and `DirectNode` in
+    `kvstore.client.rpc.transport`.
+    """
 
     def __init__(self, path: str | Path, merge_functions: Sequence[str] = ()) -> None:
         config = NodeConfig.single(str(Path(path).absolute()))
@@ -207,7 +209,7 @@ class EmbeddedTransport(InProcessAdmin):
 
 
 class EmbeddedTransportFactory:
-    """Creates the transport for a client and keeps a reference to it. It is the client's `DirectNode`."""
+    """Creates the transport for a client and keeps a reference to it."""
 
     def __init__(self, path: str | Path, merge_functions: Sequence[str]) -> None:
         if "://" in str(path):
@@ -232,16 +234,6 @@ class EmbeddedTransportFactory:
             raise Unavailable("the database is not open")
         return self._transport
 
-    def read_key(self, group: GroupId, key: bytes) -> bytes | None:
-        """See `kvstore.client.rpc.transport.DirectNode`."""
-        return self.transport.read_key(group, key)
-
-    def write(
-        self, group: GroupId, commands: bytes, acks: int, left_ms: int, on_answer: DirectAnswer, alone: bool
-    ) -> None:
-        """See `kvstore.client.rpc.transport.DirectNode`."""
-        self.transport.write(group, commands, acks, left_ms, on_answer, alone)
-
     def _check_process(self) -> None:
         if getpid() != self._process:
             raise ClientClosed(
@@ -260,7 +252,6 @@ class AsyncDatabase(AsyncClient):
     def __init__(self, path: str | Path, keyspace: str | None = None, merge_functions: Sequence[str] = ()) -> None:
         self.embedded = EmbeddedTransportFactory(path, merge_functions)
         super().__init__(URL, keyspace=keyspace, link=self.embedded)
-        self._use_direct_node(self.embedded)
 
     async def sync(self, keyspace: str = "", *, timeout: float = SYNC_S_DEFAULT) -> None:
         """Wait until this database and the cluster that it has joined have each other's writes.
@@ -293,7 +284,6 @@ class Database(Client):
         self.embedded = EmbeddedTransportFactory(path, merge_functions)
         self._default_keyspace = keyspace or KEYSPACE_DEFAULT
         super().__init__(URL, keyspace=keyspace, link=self.embedded)
-        self._inner._use_direct_node(self.embedded)
 
     def sync(self, keyspace: str = "", *, timeout: float = SYNC_S_DEFAULT) -> None:
         """Wait until the cluster that this database has joined has all that was written here, and the other way round.

@@ -24,7 +24,7 @@ from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
 from kvstore.client.rpc.admin_requests import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.rpc.transport import DirectNode, Transport
+from kvstore.client.rpc.transport import Transport
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.placement.nodes import NodeInfo
 from kvstore.v1 import admin_pb2
@@ -315,10 +315,6 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         request = admin_pb2.HoldLevelRequest(held=held)
         return list((await self._request(request, timeout, repeatable=True)).silent)
-
-    def _use_direct_node(self, node: DirectNode) -> None:
-        """Read and write single keys through this node where possible."""
-        self._runtime.direct_node = node
 
     async def _request(self, request: Message, timeout: float | str | None, *, repeatable: bool) -> Any:
         return await call_admin(self._runtime, request, self._deadline(timeout), repeatable=repeatable)

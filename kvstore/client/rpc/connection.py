@@ -20,7 +20,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
-from kvstore.client.rpc.transport import Transport, decode_error
+from kvstore.client.rpc.transport import DirectNode, Transport, decode_error
 from kvstore.core.errors import KvError, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
 
@@ -103,6 +103,8 @@ class NodeConnection:
         if self.state in (ConnectionState.CONNECTING, ConnectionState.OPEN):
             return
         self.transport = self._runtime.connect(self.address)
+        if isinstance(self.transport, DirectNode):
+            self._runtime.direct_node = self.transport
         self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
         self.transport.open(hello, self)
 

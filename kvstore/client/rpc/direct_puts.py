@@ -81,7 +81,8 @@ class DirectPut:
             self._resume(error or OutcomeUnknown("the result of the write needs another request"))
             return
         self._result = Version(self._route.timeline, self._group, Stamp(answers.first))
-        self._runtime.latest_stamp = max(self._runtime.latest_stamp, stamp)
+        if stamp > self._runtime.latest_stamp:
+            self._runtime.latest_stamp = stamp
         self._finish()
 
     def _resume(self, error: KvError) -> None:

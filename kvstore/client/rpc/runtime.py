@@ -98,7 +98,7 @@ class ClientRuntime:
         self.cluster_map.zone, self.cluster_map.local = before.zone, before.local
         self.in_flight_limit.clear()
         self.before_close, self.cleanup_tasks = {}, set()
-        self._tasks, self._running = set(), False
+        self.direct_node, self._tasks, self._running = None, set(), False
 
     def check_not_forked(self, client: ClientId, what: str) -> None:
         """Raise InvalidRequest if an object was created under another client id, that is, before this process was

@@ -17,7 +17,7 @@ calls of `admin.proto`. This module is all that another implementation must know
 """
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, Protocol, runtime_checkable
 
 import msgspec
 from google.protobuf.message import Message
@@ -76,8 +76,9 @@ class Transport(Protocol):
         ...
 
 
+@runtime_checkable
 class DirectNode(Protocol):
-    """A node in this process, which serves requests for single keys without messages."""
+    """The transport to a node in this process, which also serves requests for single keys without messages."""
 
     def read_key(self, group: GroupId, key: bytes) -> bytes | None:
         """Return the value that a linearizable read returns; None if the key does not exist. Raises KvError if a
