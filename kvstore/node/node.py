@@ -11,7 +11,6 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
-from kvstore.core.transaction_messages import check_client_batch
 from kvstore.node.config import NodeConfig
 from kvstore.node.conflict_ledger import ClockRefusals, ConflictLedger
 from kvstore.node.effects import (
@@ -53,7 +52,6 @@ from kvstore.node.requests import (
     Answer,
     Failure,
     HandOverReport,
-    Request,
     UsageReport,
     WriteRequest,
 )
@@ -279,7 +277,7 @@ class Node:
     def _start_internal_request(self, out: StepOutput, request: WriteRequest, deadline: Millis) -> int:
         handle = self.forwards.new_handle()
         self.open_requests.admit_internal(handle, deadline)
-        self._try_to_serve(out, handle, request, forwarded=False)
+        route_request(self, out, handle, request, forwarded=False)
         return handle
 
     def _report(self, out: StepOutput, report: HandOverReport | UsageReport) -> None:
@@ -368,7 +366,7 @@ class Node:
         elif leader != self.me:
             self.forwards.forward(out, forwarded.handle, forwarded.request, NodeId(leader), hops=forwarded.hops + 1)
         else:
-            self._try_to_serve(out, forwarded.handle, forwarded.request, forwarded=True)
+            route_request(self, out, forwarded.handle, forwarded.request, forwarded=True)
 
     # ── time ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -452,19 +450,13 @@ class Node:
 
     def _on_client_request(self, out: StepOutput, event: ClientRequest, *, forwarded: bool = False) -> None:
         try:
-            if not forwarded and isinstance(event.request, WriteRequest):
-                check_client_batch(event.request.commands)
-            self.open_requests.admit(event.handle, event.request, event.deadline, out.now.monotonic)
+            self.open_requests.admit(
+                event.handle, event.request, event.deadline, out.now.monotonic, forwarded=forwarded
+            )
         except KvError as error:
             self._answer_unadmitted(out, event.handle, Failure.of(error))
-            return
-        self._try_to_serve(out, event.handle, event.request, forwarded)
-
-    def _try_to_serve(self, out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
-        try:
-            route_request(self, out, handle, request, forwarded)
-        except KvError as error:
-            out.reply(handle, Failure.of(error))
+        else:
+            route_request(self, out, event.handle, event.request, forwarded)
 
     def _answer(self, out: StepOutput) -> None:
         """Answer each open request once. Answers to requests of peers are sent to them as messages."""

@@ -1,5 +1,8 @@
 """Admission control: checks requests, limits how many are open, and tracks their deadlines.
 
+All checks of a request's form, size and keys, and against the settings of its keyspace, are here. A replica checks only
+what depends on its mode or state: the consistency levels that it offers, the age of a retry, and locks.
+
 On a full disk, requests of clients are refused at admission, except those that free space. Peers still send what other
 nodes have accepted, and it is stored in the disk's reserve. Half of the reserve is kept for what frees space (deletes,
 compaction) and for votes: when the other half is used up, messages with more data (`brings_data`) are dropped, like
@@ -9,9 +12,12 @@ group continues if it has a majority without this replica.
 
 from collections.abc import Callable
 
-from kvstore.core.commands import check_client, check_key
+from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key
+from kvstore.core.crdt import updates
+from kvstore.core.crdt.state import decode
 from kvstore.core.errors import (
     ClockTooFarAhead,
+    Corruption,
     DeadlineExceeded,
     InvalidRequest,
     KeyTooLarge,
@@ -22,6 +28,7 @@ from kvstore.core.errors import (
     StorageFull,
     WrongMode,
     WrongPartition,
+    WrongType,
 )
 from kvstore.core.ids import CLIENT_ID_MAX, Millis
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -33,6 +40,7 @@ from kvstore.core.transaction_messages import (
     CommitBatch,
     DecisionForgotten,
     PrepareRequest,
+    check_client_batch,
     check_operation,
     decode_any,
     decode_lock_request,
@@ -55,6 +63,7 @@ from kvstore.node.requests import (
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hashing import first_key_outside, partitions_of
 from kvstore.placement.keyspace_table import Place
+from kvstore.placement.keyspaces import Settings
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest, SnapshotChunk
@@ -101,10 +110,14 @@ class OpenRequests:
     def requests_open(self) -> int:
         return len(self._open)
 
-    def admit(self, handle: int, request: Request, deadline: Millis, now: Millis) -> None:
-        """Accept a request, or raise why not: NotReady, Overloaded, DeadlineExceeded, RequestTooLarge or
-        InvalidRequest.
+    def admit(self, handle: int, request: Request, deadline: Millis, now: Millis, *, forwarded: bool = False) -> None:
+        """Accept a request, or raise why not: NotReady, Overloaded, DeadlineExceeded, RequestTooLarge, MalformedFrame
+        or InvalidRequest. `forwarded`: it comes from a peer, which may send more than a client.
         """
+        if isinstance(request, WriteRequest):
+            size = len(request.commands)
+        else:
+            size = sum(map(len, request.keys)) if isinstance(request, ReadRequest) else 64
         if self.stopping:
             raise NotReady("the node is stopping")
         if deadline <= now:
@@ -116,11 +129,12 @@ class OpenRequests:
             return
         if isinstance(request, OutcomeRequest) and request.client > CLIENT_ID_MAX:
             check_client(request.client)
-        size = _size(request)
         if size > self._limits.request_bytes_max:
             raise RequestTooLarge(f"the request has {size} bytes, at most {self._limits.request_bytes_max} are allowed")
         if len(self._open) >= self._limits.queue_requests_max or self.bytes_open + size > self._limits.queue_bytes_max:
             raise Overloaded(f"{len(self._open)} requests are waiting", retry_after_ms=50)
+        if not forwarded and isinstance(request, WriteRequest):
+            check_client_batch(request.commands)
         self._open[handle] = (deadline, size)
         self.bytes_open += size
 
@@ -131,8 +145,8 @@ class OpenRequests:
     def check_write(self, request: WriteRequest, place: Place) -> AnyBatch:
         """Decode a batch for the log and check all of it.
 
-        Raises MalformedFrame, EmptyKey, KeyTooLarge, ValueTooLarge, WrongPartition, WrongMode, InvalidRequest,
-        StorageFull or Overloaded.
+        Raises MalformedFrame, EmptyKey, KeyTooLarge, ValueTooLarge, WrongPartition, WrongMode, WrongType,
+        InvalidRequest, StorageFull or Overloaded.
         """
         batch = decode_any(request.commands)
         if request.spans:
@@ -147,6 +161,8 @@ class OpenRequests:
         batch.check(place.keyspace.settings.value_bytes_max)
         if not request.spans:
             check_partition(batch.keys, place)
+        if place.keyspace.settings.mode != "leader":
+            _check_kinds(batch, place.keyspace.settings)
         self._check_space(len(request.commands), batch.frees_space)
         return batch
 
@@ -289,6 +305,51 @@ def _check_may_span(place: Place, *, is_plain: bool) -> None:
         )
 
 
+def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
+    """Check a batch for a keyspace without a leader. Raises WrongMode for conditions, WrongType for puts of plain
+    values where values are CRDTs, and for updates where they are not.
+    """
+    if batch.is_unconditional_write and not settings.merges:
+        return  # the usual case
+    types = settings.types
+    for command in batch.commands:
+        if command.condition != Condition.NONE:
+            raise WrongMode(
+                f"a {settings.mode} keyspace has no conditional puts: replicas accept writes independently. "
+                "Read the key, and put with the context that the read returned"
+            )
+        if command.kind == Kind.PUT and types and not _is_crdt_state(command, types):
+            raise WrongType(
+                f"keyspace {settings.name!r} holds CRDTs ({settings.conflicts}): update them, as "
+                "counter(key).add(1) or set(key).add(element) do, or put into another keyspace",
+                key=command.key,
+            )
+        if command.kind == Kind.UPDATE:
+            update = updates.decode(command.value)
+            if update.is_bounded:
+                raise WrongMode(
+                    "a counter with bounds needs a keyspace in leader mode: here replicas count independently",
+                    key=command.key,
+                )
+            wanted = updates.Type(update.at_key)
+            if wanted not in types:
+                raise WrongType(
+                    f"keyspace {settings.name!r} (conflicts={settings.conflicts}) holds no {wanted.word}: create one "
+                    f"with conflicts=crdt for all types, or crdt:{wanted.word}",
+                    key=command.key,
+                )
+
+
+def _is_crdt_state(command: Command, types: tuple[updates.Type, ...]) -> bool:
+    """Whether the command puts the whole state of a CRDT, as an import does. It is merged with the existing value."""
+    if command.ttl_ms:
+        raise InvalidRequest("CRDTs do not expire", key=command.key)
+    try:
+        return all(kind in types for kind in decode(command.value).types)
+    except Corruption:
+        return False
+
+
 def check_history_read(request: ReadRequest | PageRequest | HistoryRequest, place: Place) -> None:
     """Check a read of old versions. Raises WrongMode where writes of a key have no single order, or InvalidRequest."""
     keyspace = place.keyspace.settings
@@ -305,12 +366,6 @@ def check_bound(bound: bytes) -> None:
     """Check the start or end of a range: a key, or the first one after the longest key. Raises KeyTooLarge."""
     if len(bound) > KEY_BYTES_MAX + 1:
         raise KeyTooLarge(key=bound, size=len(bound), limit=KEY_BYTES_MAX)
-
-
-def _size(request: Request) -> int:
-    if isinstance(request, WriteRequest):
-        return len(request.commands)
-    return sum(map(len, request.keys)) if isinstance(request, ReadRequest) else 64
 
 
 # ── messages of peers on a full disk ──────────────────────────────────────────────────────────────────────────────────

@@ -13,6 +13,7 @@ import msgspec
 from kvstore.core.errors import (
     ClockTooFarAhead,
     InvalidRequest,
+    KvError,
     NoLeader,
     NotLeader,
     NotReady,
@@ -195,12 +196,21 @@ class Forwards:
 
 
 def route_request(node: "Node", out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
-    """Route an admitted request to the component that answers it. Raises KvError: then nothing was done."""
-    match request:
-        case WriteRequest():
+    """Route an admitted request to the component that answers it. If that raises KvError, nothing was done."""
+    try:
+        if type(request) is WriteRequest:
             _write(node, out, handle, request, forwarded)
-        case ReadRequest():
+        elif type(request) is ReadRequest:
             _read(node, out, handle, request, forwarded)
+        else:
+            _route_other(node, out, handle, request, forwarded)
+    except KvError as error:
+        out.reply(handle, Failure.of(error))
+
+
+def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
+    assert not isinstance(request, WriteRequest | ReadRequest), "these have a shorter way"
+    match request:
         case (
             StatusRequest(node=target)
             | OutcomeRequest(node=target)
@@ -256,7 +266,7 @@ def _check_founded(node: "Node") -> None:
 def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
     place = node.groups.place_of(request.group)
     host = node.groups.partition(request.group)
-    if host is None or (isinstance(host, LeaderPartition) and not host.raft.is_leader):
+    if host is None or (isinstance(host, LeaderPartition) and not host.carrier.raft.is_leader):
         leader = host.raft.leader if host is not None else None
         _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
         return
@@ -275,21 +285,19 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         if not place.keyspace.settings.merges and isinstance(batch, PLAIN_BATCHES):
             node.clock_rejections.add(out.now, place.partition.group, batch)
         raise
-    if not forwarded and _forward_if_recovering(node, out, handle, request, host):
+    if isinstance(host, LeaderPartition):
+        host.write(out, handle, request, batch)
+        node.groups.touch(host.carrier.group)
+    elif not forwarded and _forward_if_recovering(node, out, handle, request, host):
         return
-    if isinstance(host, CausalHost):
+    else:
         assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
         host.write(out, handle, request, batch, node.open_requests.deadline_of(handle))
-    elif request.spans:
-        assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
-        host.write_spanning(handle, request.commands, batch, request.acks)
-    else:
-        host.write(out, handle, request.commands, batch, request.acks)
+        node.groups.touch(host.group)
     count = len(batch)
     node.groups.gathering.commands += count
     node.operations["write"] += count
     node.usage.operations[place.keyspace.id] += count
-    node.groups.touch_partition(request.group)
 
 
 def _on_transaction(
@@ -361,9 +369,10 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
     if host is None:
         _forward(node, out, handle, request, _find_replica(node, out, place), forwarded)
         return
-    if not forwarded and _forward_if_recovering(node, out, handle, request, host):
+    if not (isinstance(host, LeaderPartition) or forwarded) and _forward_if_recovering(
+        node, out, handle, request, host
+    ):
         return
-    node.groups.touch_partition(request.group)
     match request:
         case ReadRequest():
             node.operations["read"] += len(request.keys)
@@ -372,11 +381,13 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
             node.operations["page"] += 1
         case OutcomeRequest():
             node.operations["outcome"] += 1
-    if isinstance(host, CausalHost):
-        assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
-        host.read(out, handle, request, node.open_requests.deadline_of(handle))
-    else:
+    if isinstance(host, LeaderPartition):
+        node.groups.touch(host.carrier.group)
         host.read(out, handle, request, forwarded=forwarded)
+    else:
+        assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
+        node.groups.touch(host.group)
+        host.read(out, handle, request, node.open_requests.deadline_of(handle))
 
 
 def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
@@ -389,9 +400,7 @@ def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forw
         node.feeds.on_request(out, handle, request, host, place)
 
 
-def _forward_if_recovering(
-    node: "Node", out: StepOutput, handle: int, request: Request, host: LeaderPartition | CausalHost
-) -> bool:
+def _forward_if_recovering(node: "Node", out: StepOutput, handle: int, request: Request, host: CausalHost) -> bool:
     """Forward a request if this node's multileader replica is still recovering and another leader is up."""
     if not (isinstance(host, MultileaderPartition) and host.replica.is_recovering):
         return False

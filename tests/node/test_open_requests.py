@@ -65,7 +65,7 @@ def put(sequence: int = 1, key: bytes = MINE, value: bytes = b"v") -> Command:
 
 
 def test_requests_are_counted_until_they_are_answered_once(open_requests: OpenRequests) -> None:
-    open_requests.admit(1, WriteRequest(GROUP, b"x" * 100), LATER, NOW)
+    open_requests.admit(1, WriteRequest(GROUP, b"x" * 100), LATER, NOW, forwarded=True)
     open_requests.admit(2, ReadRequest(GROUP, [b"key", b"another"]), LATER, NOW)
     open_requests.admit(3, PageRequest(GROUP, b""), LATER, NOW)
     assert (open_requests.requests_open, open_requests.bytes_open) == (3, 100 + 10 + 64)
@@ -104,13 +104,13 @@ def test_too_many_requests_or_bytes_are_refused_as_overloaded_with_a_retry_time(
     open_requests: OpenRequests,
 ) -> None:
     for handle in (1, 2):
-        open_requests.admit(handle, WriteRequest(GROUP, b"x" * (MIB // 2)), LATER, NOW)
+        open_requests.admit(handle, WriteRequest(GROUP, b"x" * (MIB // 2)), LATER, NOW, forwarded=True)
     with pytest.raises(Overloaded) as caught:
-        open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW)
+        open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW, forwarded=True)
     assert caught.value.retry_after_ms > 0 and caught.value.definite
     open_requests.close(1)
-    open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW)
-    open_requests.admit(4, WriteRequest(GROUP, b"x"), LATER, NOW)
+    open_requests.admit(3, WriteRequest(GROUP, b"x"), LATER, NOW, forwarded=True)
+    open_requests.admit(4, WriteRequest(GROUP, b"x"), LATER, NOW, forwarded=True)
     with pytest.raises(Overloaded, match="3 requests are waiting"):
         open_requests.admit(5, ReadRequest(GROUP, []), LATER, NOW)
 

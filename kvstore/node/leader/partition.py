@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
 from kvstore.core.ids import GroupId, Index, NodeId
@@ -30,7 +29,7 @@ from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.spanning import check_spanning_write, runs_of
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
-from kvstore.node.requests import Acks, Receipt
+from kvstore.node.requests import Acks, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
@@ -112,11 +111,18 @@ class LeaderPartition(LeaderPartitionReads):
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def write(self, out: StepOutput, handle: int, data: bytes, batch: LogBatch, acks: int) -> None:
+    def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: LogBatch) -> None:
         """Queue a checked write for the next log entry of the group.
 
         Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
         """
+        data, acks = request.commands, request.acks or self._default_acks
+        if request.spans:  # its result is known only when it is applied
+            assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
+            runs, acks = runs_of(self._partition_place.keyspace, batch.keys), max(acks, Acks.MAJORITY)
+            self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
+            self.carrier.writing[self.group] = self.carrier.active[self.group] = self
+            return
         state = self.carrier.state_of(self.group)
         if self.carrier.is_single_replica and state is not None:
             try:
@@ -125,7 +131,6 @@ class LeaderPartition(LeaderPartitionReads):
                 self.fail(out, [handle], error)
                 self.carrier.on_damage(out, error)
                 return
-        acks = acks or self._default_acks
         if not isinstance(batch, PLAIN_BATCHES):
             self.admit_transaction(out, batch)
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
@@ -136,12 +141,6 @@ class LeaderPartition(LeaderPartitionReads):
         else:
             self._collected_writes.append(write)
             self.carrier.writing[self.group] = self.carrier.active[self.group] = self
-
-    def write_spanning(self, handle: int, data: bytes, batch: WriteBatch, acks: int) -> None:
-        """Queue a checked write for several partitions. Its result is known only when it is applied."""
-        runs, acks = runs_of(self._partition_place.keyspace, batch.keys), max(acks or self._default_acks, Acks.MAJORITY)
-        self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
-        self.carrier.writing[self.group] = self.carrier.active[self.group] = self
 
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
         """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older

@@ -123,16 +123,19 @@ class LeaderPartitionReads:
     def read(self, out: StepOutput, handle: int, request: AnyRead, *, forwarded: bool) -> None:
         """Serve a read at its level, or forward it to the leader."""
         level = ReadLevel.LINEARIZABLE if isinstance(request, OutcomeRequest) else request.level
-        state = self.state
+        state, raft = self.state, self.carrier.raft
         if level == _FOLLOWER and not isinstance(request, OutcomeRequest):
             staleness = self._staleness_ms(out)
             fresh_enough = not request.max_staleness_ms or staleness <= request.max_staleness_ms
             if state is not None and state.is_consistent and fresh_enough and self._has_applied(request):
-                self._serve(out, handle, request, staleness_ms=staleness, by_lease=False)
+                self._serve(out, handle, state, request, staleness_ms=staleness, by_lease=False)
                 return
-        if self.raft.is_leader and state is not None:
+        if raft.is_leader and state is not None:
+            is_plain = isinstance(request, ReadRequest) and level != _SNAPSHOT and not request.lock
             if level == _LEADER and state.is_consistent and self._has_applied(request):
-                self._serve(out, handle, request, staleness_ms=0, by_lease=False)
+                self._serve(out, handle, state, request, staleness_ms=0, by_lease=False)
+            elif is_plain and self.carrier.lease_reads and raft.has_lease(out.now.monotonic):
+                self.serve_latest(out, handle, state, request, by_lease=True)
             else:
                 self._queue_read(handle, request)
             return
@@ -170,15 +173,16 @@ class LeaderPartitionReads:
         the answer (the process may have been stopped for a while): a read that exceeds it needs another round.
         """
         if isinstance(request, OutcomeRequest) or request.level != ReadLevel.FOLLOWER:
-            self.serve_latest(out, handle, request, by_lease=False)
+            self.serve_latest(out, handle, self.state, request, by_lease=False)
         elif request.max_staleness_ms and age_ms > request.max_staleness_ms:
             self._queue_read(handle, request)
         else:
-            self._serve(out, handle, request, staleness_ms=age_ms, by_lease=False)
+            self._serve(out, handle, self.state, request, staleness_ms=age_ms, by_lease=False)
 
-    def serve_latest(self, out: StepOutput, handle: int, request: AnyRead, *, by_lease: bool) -> None:
+    def serve_latest(
+        self, out: StepOutput, handle: int, state: PartitionState | None, request: AnyRead, *, by_lease: bool
+    ) -> None:
         """Serve a read that needs the leader, unless it has to wait (see the module docstring)."""
-        state = self.state
         try:
             if state is not None and isinstance(request, ReadRequest) and request.spans:
                 self._serve_spanning(out, handle, state, request, by_lease=by_lease)
@@ -201,7 +205,7 @@ class LeaderPartitionReads:
         if is_late:
             self._block_read(handle, request)
         else:
-            self._serve(out, handle, request, staleness_ms=0, by_lease=by_lease)
+            self._serve(out, handle, state, request, staleness_ms=0, by_lease=by_lease)
 
     def _serve_spanning(
         self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest, *, by_lease: bool
@@ -265,8 +269,16 @@ class LeaderPartitionReads:
             return True
         return self.is_writing(request.keys, STAMP_MAX) or finds_undecided(state, request)
 
-    def _serve(self, out: StepOutput, handle: int, request: AnyRead, *, staleness_ms: int, by_lease: bool) -> None:
-        state = self.state
+    def _serve(
+        self,
+        out: StepOutput,
+        handle: int,
+        state: PartitionState | None,
+        request: AnyRead,
+        *,
+        staleness_ms: int,
+        by_lease: bool,
+    ) -> None:
         if state is None:
             self.fail(out, [handle], self.not_leader())
             return
@@ -286,7 +298,7 @@ class LeaderPartitionReads:
             mode="leader",
             group=self.group,
             partition=self._partition_place.number,
-            term=self.raft.term,
+            term=self.carrier.raft.term,
             node=self._me,
             index=state.applied.index,
             stamp=_stamp_of(request) or state.stamp,
@@ -320,7 +332,7 @@ class ReadConfirmation:
         reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
         if group.lease_reads and group.raft.has_lease(out.now.monotonic):
             for partition, handle, request in reads:
-                partition.serve_latest(out, handle, request, by_lease=True)
+                partition.serve_latest(out, handle, partition.state, request, by_lease=True)
             return
         self._last_round += 1
         self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, reads)

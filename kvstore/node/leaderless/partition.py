@@ -21,7 +21,7 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.text_format import quoted
-from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition, check_kinds
+from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
 from kvstore.node.leaderless.merkle_tree import QuorumTree
@@ -177,10 +177,9 @@ class LeaderlessPartition(CausalPartition):
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
         """Accept a checked batch.
 
-        Raises WrongMode, WrongType, InvalidRequest, OperationExpired, ConsistencyNotSupported or MergeFunctionMissing.
+        Raises InvalidRequest, OperationExpired, ConsistencyNotSupported or MergeFunctionMissing.
         """
         self.check_can_serve()
-        check_kinds(batch, self._partition_place.keyspace.settings)
         needed = self._write_quorum(request)
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands

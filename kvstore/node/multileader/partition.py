@@ -33,7 +33,7 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.session_token import UNKNOWN_WRITES, decode_position
 from kvstore.core.text_format import quoted
-from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition, check_kinds
+from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.multileader.state import MultileaderState, open_log
 from kvstore.node.requests import (
@@ -307,10 +307,9 @@ class MultileaderPartition(CausalPartition):
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
         """Accept a checked batch.
 
-        Raises WrongMode, WrongType, InvalidRequest, OutsidePrefix, ConsistencyNotSupported or MergeFunctionMissing.
+        Raises InvalidRequest, OutsidePrefix, ConsistencyNotSupported or MergeFunctionMissing.
         """
         self.check_can_serve()
-        check_kinds(batch, self._partition_place.keyspace.settings)
         if self._defer_if_early(
             out, handle, request, deadline, lambda later: self.write(later, handle, request, batch, deadline)
         ):

@@ -74,7 +74,10 @@ def from_node(cluster, batch, key):
     node, cluster.handles = cluster.nodes[cluster.leader], cluster.handles + 1
     node.open_requests.admit_internal(cluster.handles, cluster.now + 5_000)
     node.groups.partition(cluster.group_of(key)).write(
-        type("Out", (), {"now": cluster.instant()}), cluster.handles, encode(batch), batch, Acks.MAJORITY
+        type("Out", (), {"now": cluster.instant()}),
+        cluster.handles,
+        WriteRequest(0, encode(batch), Acks.MAJORITY),
+        batch,
     )
     node.groups.touch_partition(cluster.group_of(key))
 
