@@ -49,6 +49,8 @@ class FinalChecks:
         self._check_with_minority_down()
         cluster.inject(Heal())
         self._check_progress("after the last fault")
+        if self._config.is_leaderless:  # the history names a tombstone only when the call of its delete has ended
+            self._await_clients()
         self._check_convergence("after the last fault")
         self._await_pending()
         self._check_disks()
@@ -175,11 +177,14 @@ class FinalChecks:
 
     # --- durability ---------------------------------------------------------------------------------------------------
 
+    def _await_clients(self) -> None:
+        if not self._run_for(self.timeout, lambda: self._traffic.is_idle):
+            raise Violation("progress", "some requests never end")
+
     def _await_pending(self) -> None:
         """Wait until delayed messages have arrived or expired, and look up the outcome of every unknown write."""
         self._run_for(4 * SECOND)
-        if not self._run_for(self.timeout, lambda: self._traffic.is_idle):
-            raise Violation("progress", "some requests never end")
+        self._await_clients()
         self._traffic.start(self._traffic.look_up_unknown())
         if not self._run_for(self.timeout, lambda: self._traffic.is_idle):
             raise Violation("progress", "the outcomes of unknown writes cannot be looked up")
