@@ -27,6 +27,7 @@ from kvstore.v1 import kv_pb2 as pb
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
 
+SOFTWARE: Final = "kvstore-python"
 _REQUEST_BYTES_SENT_MAX: Final = 4 << 20
 """No more batches are added to a request of this size. A single batch may be larger, up to the message limit."""
 
@@ -98,7 +99,7 @@ class NodeConnection:
         """Whether batches can be queued here: connected, or due for another attempt to connect."""
         return self.state is not ConnectionState.DOWN or now >= self.retry_at
 
-    def open(self, hello: pb.SessionHello) -> None:
+    def open(self) -> None:
         """Connect, unless that is done or in progress. Raises the errors of `connect`, such as ClientClosed."""
         if self.state in (ConnectionState.CONNECTING, ConnectionState.OPEN):
             return
@@ -106,7 +107,17 @@ class NodeConnection:
         if isinstance(self.transport, DirectNode):
             self._runtime.direct_node = self.transport
         self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
-        self.transport.open(hello, self)
+        self.transport.open(self._hello(), self)
+
+    def _hello(self) -> pb.SessionHello:
+        known = self._runtime.cluster_map
+        return pb.SessionHello(
+            client=self._runtime.operation_ids.client,
+            cluster=known.cluster,
+            timeline=known.timeline,
+            software=SOFTWARE,
+            wants_ring_deltas=True,
+        )
 
     def put(self, batch: RequestBatch) -> None:
         """Queue a batch; it is sent as soon as the transport is writable."""

@@ -26,7 +26,6 @@ FIRST_STEPS: Final = (
 )
 """What to do if the client has never reached a node."""
 
-SOFTWARE: Final = "kvstore-python"
 _CONNECTING_MAX: Final = 3
 """Number of endpoints that are tried at the same time until the ring is known."""
 _REFUSED_WAIT_S: Final = 5.0
@@ -71,16 +70,6 @@ class ConnectionPool:
         if info is None or not info.client_address:
             return known
         return self._connection_at(info.client_address)  # first contact, or the node has a new address
-
-    def _hello(self) -> pb.SessionHello:
-        known = self._cluster_map
-        return pb.SessionHello(
-            client=self._runtime.operation_ids.client,
-            cluster=known.cluster,
-            timeline=known.timeline,
-            software=SOFTWARE,
-            wants_ring_deltas=True,
-        )
 
     def on_welcome(self, connection: NodeConnection, welcome: pb.SessionWelcome) -> None:
         """Handle a node's welcome. The connection is closed if the node belongs to another cluster or timeline."""
@@ -127,10 +116,10 @@ class ConnectionPool:
             if connection.is_silent:
                 silent = silent or connection
             elif connection.state is ConnectionState.OPEN or not connection.failures:
-                connection.open(self._hello())
+                connection.open()
                 return connection
             elif failed is None:
-                connection.open(self._hello())
+                connection.open()
                 failed = connection
         return failed or silent  # a doubtful node is better than none
 
@@ -142,7 +131,7 @@ class ConnectionPool:
             if connecting >= _CONNECTING_MAX:
                 break
             if seed.state in (ConnectionState.IDLE, ConnectionState.DOWN) and seed.is_usable(now):
-                seed.open(self._hello())
+                seed.open()
                 connecting += 1
         retries = [seed.retry_at - now for seed in self._seeds if seed.state is ConnectionState.DOWN]
         return max(DELAY_S_FIRST, min(retries, default=DELAY_S_MAX))

@@ -86,6 +86,8 @@ class TimeoutMonitor:
         """Send overdue requests to other nodes. Returns the time of the next check, or None if no response is due."""
         nearest = inf
         for connection in self._pool.connections:
+            if not connection.in_flight and not connection.has_queued:
+                continue
             was_silent = connection.is_silent
             late, check_at = self._overdue(connection, now)
             nearest = min(nearest, check_at)
