@@ -17,8 +17,9 @@ from array import array
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import count, islice, repeat
-from typing import Final
+from itertools import chain, count, repeat, starmap
+from operator import add, itemgetter
+from typing import Any, Final, NamedTuple
 
 from kvstore.core.commands import PutBatch
 from kvstore.core.ids import GroupId, Index, Millis
@@ -32,6 +33,7 @@ ROW_OVERHEAD_BYTES = 120
 BUFFERED_PUTS_MAX = 512
 BUFFERING_CLIENTS_MAX = 1_000
 _NO_PLACE: Final = -1
+_PARTITION_OF = itemgetter(0)
 
 
 def size_of(keys: Sequence[bytes], values: Sequence[bytes]) -> int:
@@ -125,10 +127,34 @@ class MemoryTable:
             deferred_free.add(column)
 
 
+NO_WRITES: Final = MemoryTable()
+"""The table that is being flushed while there is no flush. It must stay empty."""
+
+
 # ── buffered puts ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-BufferedPut = tuple[bytes, bytes, int, int, int, Index]
-"""Key, value, stamp, sequence, client, and the index of the log entry."""
+BufferedPuts = list[Any]
+"""Four items for each put: key, value, the header of its batch, and its place in the batch.
+
+So a put needs no new object. The header is (first stamp, first sequence, client, index of the log entry).
+"""
+
+
+class PutColumns(NamedTuple):
+    keys: list[bytes]
+    values: list[bytes]
+    stamps: list[int]
+    sequences: list[int]
+    clients: tuple[int, ...]
+    last_index: Index
+
+
+def columns_of(puts: BufferedPuts) -> PutColumns:
+    stamps, sequences, clients, indexes = zip(*puts[2::4], strict=True)
+    places = puts[3::4]
+    return PutColumns(
+        puts[::4], puts[1::4], list(map(add, stamps, places)), list(map(add, sequences, places)), clients, indexes[-1]
+    )
 
 
 class PutBuffer:
@@ -138,25 +164,31 @@ class PutBuffer:
     the client has in all such partitions. The group has to `uncheck` a partition when it applies anything else to it.
     """
 
-    __slots__ = ("_checked", "_sequence_max", "puts")
+    __slots__ = ("_checked", "_clients_of", "_sequence_max", "puts")
 
     def __init__(self) -> None:
-        self.puts: defaultdict[GroupId, list[BufferedPut]] = defaultdict(list)
-        self._checked: defaultdict[GroupId, set[int]] = defaultdict(set)
-        """The clients for which each partition was checked."""
+        self.puts: defaultdict[GroupId, BufferedPuts] = defaultdict(list)
+        self._checked: defaultdict[int, set[GroupId]] = defaultdict(set)
+        """The partitions that were checked for each client."""
+        self._clients_of: defaultdict[GroupId, list[int]] = defaultdict(list)
+        """The same, by partition."""
         self._sequence_max: dict[int, int] = {}
 
+    def count(self, partition: GroupId) -> int:
+        return len(self.puts.get(partition, ())) // 4
+
     def unchecked(self, client: int, runs: Iterable[Run]) -> list[GroupId]:
-        checked = self._checked
-        return [partition for partition, _ in runs if client not in checked[partition]]
+        return sorted(set(map(_PARTITION_OF, runs)) - self._checked[client])
 
     def set_checked(self, partition: GroupId, client: int, sequence_max: int) -> None:
         """Record that a partition writes all puts of a client after this sequence."""
-        self._checked[partition].add(client)
+        self._checked[client].add(partition)
+        self._clients_of[partition].append(client)
         self._sequence_max[client] = max(sequence_max, self._sequence_max.get(client, 0))
 
     def uncheck(self, partition: GroupId) -> None:
-        self._checked.pop(partition, None)
+        for client in self._clients_of.pop(partition, ()):
+            self._checked[client].remove(partition)
 
     def is_new(self, batch: PutBatch) -> bool:
         """Whether no checked partition has an operation of the batch."""
@@ -164,20 +196,22 @@ class PutBuffer:
 
     def add(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[Run]) -> None:
         """Add a new batch, whose partitions are checked."""
-        puts = zip(batch.keys, batch.values, count(stamp), count(batch.first), repeat(batch.client), repeat(index))
-        for partition, length in runs:
-            own = self.puts[partition]
-            own.append(next(puts))
-            if length > 1:
-                own += islice(puts, length - 1)
-            if len(own) >= BUFFERED_PUTS_MAX:
+        puts, header = self.puts, (stamp, batch.first, batch.client, index)
+        partitions: Iterable[GroupId] = map(_PARTITION_OF, runs)
+        if len(runs) < len(batch):
+            partitions = chain.from_iterable(starmap(repeat, runs))
+        for partition, put in zip(partitions, zip(batch.keys, batch.values, repeat(header), count()), strict=True):
+            own = puts[partition]
+            own += put
+            if len(own) >= 4 * BUFFERED_PUTS_MAX:
                 self.uncheck(partition)  # the next check uses its state, which then takes the puts
         self._sequence_max[batch.client] = batch.last
 
-    def take_all(self) -> dict[GroupId, list[BufferedPut]]:
+    def take_all(self) -> dict[GroupId, BufferedPuts]:
         """Remove and return all puts."""
-        if len(self._sequence_max) > BUFFERING_CLIENTS_MAX:
+        if len(self._checked) > BUFFERING_CLIENTS_MAX:
             self._checked.clear()
+            self._clients_of.clear()
             self._sequence_max.clear()
         puts, self.puts = self.puts, defaultdict(list)
         return puts

@@ -14,7 +14,7 @@ from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.flush import load_meta
-from kvstore.node.leader.memtable import MemoryTable, TtlIndex, expiry_of_row, key_of_row
+from kvstore.node.leader.memtable import NO_WRITES, MemoryTable, TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.row_format import (
     BY_VALUE,
     DROPPED,
@@ -87,7 +87,7 @@ class PartitionRows:
         self.expired_rows = 0
         """Rows of expired values that were removed since this was opened."""
         self._prefix = value_prefix(data)
-        self._dirty, self._flushing = MemoryTable(), MemoryTable()
+        self._dirty, self._flushing = MemoryTable(), NO_WRITES
 
     # ── the present ───────────────────────────────────────────────────────────────────────────────────────────────────
 

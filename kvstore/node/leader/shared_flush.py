@@ -19,11 +19,13 @@ from typing import NamedTuple
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.node.leader.memtable import BufferedPut
+from kvstore.node.leader.memtable import BufferedPuts
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.storage.engine import Batch, Reader
 from kvstore.storage.keys import meta_key
 
+UNDIVIDED_ROWS = 100
+"""A slice may get this many rows too many, so that a partition with few writes is flushed in one call."""
 _META = Struct(">QQQQQQ")
 
 
@@ -64,7 +66,7 @@ class GroupFlush:
         before: GroupMeta,
         after: GroupMeta,
         states: dict[GroupId, PartitionState],
-        puts: dict[GroupId, list[BufferedPut]],
+        puts: dict[GroupId, BufferedPuts],
         size_bytes: int,
     ) -> None:
         self._data, self._before, self.after, self._puts = data, before, after, puts
@@ -92,7 +94,7 @@ class GroupFlush:
             partition, state = self._unfinished[0]
             if partition in self.waiting:
                 self.begin_partition(partition)
-            rows += state.flush_slice(batch, rows_max - rows, free_bytes)
+            rows += state.flush_slice(batch, max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS)), free_bytes)
             if not self._in_slice or self._in_slice[-1] is not state:
                 self._in_slice.append(state)
             if not state.has_slices:

@@ -177,7 +177,7 @@ class SharedState:
         """Return the number of a partition's writes that are in no flush yet."""
         state, flush = self._states.get(partition), self._flush
         is_waiting = flush is not None and partition in flush.waiting
-        return len(self._buffer.puts.get(partition, ())) + (0 if state is None or is_waiting else state.dirty_rows)
+        return self._buffer.count(partition) + (0 if state is None or is_waiting else state.dirty_rows)
 
     def opened_state(self, partition: GroupId) -> PartitionState | None:
         """Return the state of a partition if it is in use. It may lack the latest entries."""

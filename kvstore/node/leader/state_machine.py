@@ -61,7 +61,7 @@ from kvstore.node.leader.client_table import (
 )
 from kvstore.node.leader.crdt_values import value_after
 from kvstore.node.leader.flush import Flush, PartitionMeta
-from kvstore.node.leader.memtable import BufferedPut, MemoryTable
+from kvstore.node.leader.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
 from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
 from kvstore.node.leader.row_format import read_current
 from kvstore.node.leader.transactions import (
@@ -72,7 +72,7 @@ from kvstore.node.leader.transactions import (
     apply_prepare,
     redo_prepare,
 )
-from kvstore.node.storage.amortized import DeferredFree, SortedRuns
+from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree, SortedRuns
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.partition_rows import load_seal, put_seal
 
@@ -194,12 +194,12 @@ class PartitionState(PartitionRows):
             return None
         return self._client_table.window(client).sequence_max
 
-    def apply_buffered(self, puts: list[BufferedPut]) -> None:
+    def apply_buffered(self, puts: BufferedPuts) -> None:
         """Take over puts that the group has applied. The caller has to `advance` the state before it is used."""
-        keys, values, stamps, sequences, clients, indexes = zip(*puts, strict=True)
+        keys, values, stamps, sequences, clients, last_index = columns_of(puts)
         self._dirty.put_all(keys, values, stamps)
         self._client_table.add_written(clients, sequences, stamps)
-        self.last_change = indexes[-1] + self.offset
+        self.last_change = Index(last_index + self.offset)
         self._sort_keys(RUN_WRITES)
 
     def _sort_keys(self, keys_min: int) -> None:
@@ -608,9 +608,10 @@ class PartitionState(PartitionRows):
             return False
         flush = self._flush
         self._meta, self._flush, self._stored_seal = flush.after, None, self._flushing_seal
-        self._flushing = MemoryTable()
-        self.deferred_free.add(flush.keys)
-        flush.table.free_memory(self.deferred_free)
+        self._flushing = NO_WRITES
+        if len(flush.keys) >= DEFERRED_ENTRIES_MIN:
+            self.deferred_free.add(flush.keys)
+            flush.table.free_memory(self.deferred_free)
         self._client_table.end_flush(self.deferred_free)
         self._expiries.end_flush()
         return True
