@@ -73,12 +73,12 @@ class Calls(Tally):
 
 
 def batches(db: Database, numbers: range, plan: Fill) -> Iterator[Call]:
-    """Yield the calls that write the keys with these numbers."""
-    values = [os.urandom(plan.value_bytes) for _ in range(BATCH_PUTS)]
-    factor = 1 if plan.in_order else SCATTER
+    """Yield the calls that write the keys with these numbers. No value repeats, so none can be compressed."""
+    factor, size = 1 if plan.in_order else SCATTER, plan.value_bytes
     for start in range(0, len(numbers), BATCH_PUTS):
         keys = [key_of(number * factor % KEY_NUMBERS) for number in numbers[start : start + BATCH_PUTS]]
-        yield put_all(db, dict(zip(keys, values, strict=False)))
+        values = os.urandom(size * len(keys))
+        yield put_all(db, {key: values[place * size : (place + 1) * size] for place, key in enumerate(keys)})
 
 
 async def wait_for_flushes(pids: tuple[int, ...], seconds: float) -> None:
