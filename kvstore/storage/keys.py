@@ -4,7 +4,7 @@ are adjacent.
     b group                      the group's hard state: term and vote
     g group                      the group's metadata: data id, log start, voter status (see `group_metadata.py`)
     l group index                one log entry
-    s partition group            a partition that its group carries together with others (see `partition_rows.py`)
+    s group partition            a partition that its group carries together with others (see `partition_rows.py`)
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m data                       a state's applied index, and the data that must change with it
     m data r                     the log rounds of a leaderless state (see `node/leaderless/log.py`)
@@ -67,8 +67,8 @@ def group_metadata_key(group: GroupId) -> bytes:
     return _U32.pack(GROUP_METADATA, group)
 
 
-def partition_key(partition: GroupId, group: GroupId) -> bytes:
-    return _U32_U32.pack(PARTITION, partition, group)
+def partition_key(group: GroupId, partition: GroupId) -> bytes:
+    return _U32_U32.pack(PARTITION, group, partition)
 
 
 def archive_key(partition: GroupId, position: int = 0) -> bytes:

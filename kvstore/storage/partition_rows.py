@@ -1,6 +1,6 @@
 """Rows of the partitions that a Raft group carries on this node, and of their seals.
 
-    row s(partition, group) := record(msgpack [group, data, settings, dropped_at, adopted_at, offset, hand_over])
+    row s(group, partition) := record(msgpack [group, data, settings, dropped_at, adopted_at, offset, hand_over])
     row m(data) s           := record(msgpack Seal)
 
 A group with a single partition has no row `s`: its metadata names the partition's data. A row is written when the entry
@@ -19,7 +19,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import PartitionSettings, Seal
 from kvstore.storage.engine import Batch, Reader
-from kvstore.storage.keys import PARTITION, partition_key, seal_key
+from kvstore.storage.keys import PARTITION, partition_key, seal_key, table_range
 
 NO_DATA = 0
 """In place of a data id: another group has taken over the rows."""
@@ -53,11 +53,11 @@ _SEALS = msgspec.msgpack.Decoder(Seal)
 
 
 def put_partition(batch: Batch, partition: GroupId, row: PartitionRow) -> None:
-    batch.put(partition_key(partition, row.group), encode_row(row))
+    batch.put(partition_key(row.group, partition), encode_row(row))
 
 
 def delete_partition(batch: Batch, partition: GroupId, row: PartitionRow) -> None:
-    batch.delete(partition_key(partition, row.group))
+    batch.delete(partition_key(row.group, partition))
 
 
 def encode_row(row: PartitionRow) -> bytes:
@@ -74,12 +74,14 @@ def decode_row(partition: GroupId, row: bytes) -> PartitionRow:
 
 
 def load_partitions(reader: Reader, group: GroupId | None = None) -> Iterator[tuple[GroupId, PartitionRow]]:
-    """Yield all partitions with such a row, or those of one group, by number. Raises Corruption."""
-    suffix = b"" if group is None else group.to_bytes(4, "big")
-    for key, row in reader.scan(PARTITION, bytes((PARTITION[0] + 1,))):
-        if key.endswith(suffix):
-            partition = GroupId(int.from_bytes(key[1:5], "big"))
-            yield partition, decode_row(partition, row)
+    """Yield the partitions of one group, or those of one group after the other, by number. Raises Corruption."""
+    rows = (PARTITION, bytes((PARTITION[0] + 1,))) if group is None else table_range(PARTITION, group)
+    for key, row in reader.scan(*rows):
+        yield partition_of(key), decode_row(partition_of(key), row)
+
+
+def partition_of(key: bytes) -> GroupId:
+    return GroupId(int.from_bytes(key[-4:], "big"))
 
 
 def put_seal(batch: Batch, data: int, sealed: Seal | None) -> None:

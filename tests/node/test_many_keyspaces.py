@@ -56,7 +56,7 @@ def calls_of(action):
 def assert_rows_follow_the_metadata(stepped):
     for name, node in stepped.nodes.items():
         wanted = [(each.group, each.carrier) for keyspace in node.ring.keyspaces for each in keyspace.partitions]
-        assert [(number, row.group) for number, row in load_partitions(stepped.engines[name])] == wanted
+        assert sorted((number, row.group) for number, row in load_partitions(stepped.engines[name])) == wanted
 
 
 def test_the_work_for_a_change_and_for_idling_does_not_grow_with_the_keyspaces():

@@ -141,7 +141,7 @@ class SnapshotStore:
         outgoing = self._open[group, wanted.peer] = outgoing._replace(
             snapshot=self._engine.snapshot(), number=self._number()
         )
-        if not set(load_partitions(outgoing.snapshot)).issuperset(outgoing.partitions):
+        if not set(load_partitions(outgoing.snapshot, group)).issuperset(outgoing.partitions):
             raise Unavailable("a partition has left the group")
         if load_meta(outgoing.snapshot, outgoing.data).stamp - outgoing.stamp > WINDOW_STAMPS // 2:
             # The receiver repeats transactions over several partitions by the outcomes that the newer ones recorded.

@@ -286,7 +286,7 @@ _CHECKS: dict[bytes, Callable[[bytes, bytes], object]] = {
     HARD_STATE: lambda key, value: hard_state.decode_row(_group_of(key), value),
     GROUP_METADATA: lambda key, value: group_metadata.decode_row(_group_of(key), value),
     LOG: entry_log.decode_row,
-    PARTITION: lambda key, value: partition_rows.decode_row(_group_of(key), value),
+    PARTITION: lambda key, value: partition_rows.decode_row(partition_rows.partition_of(key), value),
     DELETING: _check_deletion,
     EXPIRY: lambda key, value: check_row(EXPIRY, value),
 }
