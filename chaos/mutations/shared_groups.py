@@ -6,7 +6,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
-from kvstore.node.leader import shared_state, transactions
+from kvstore.node.leader import shared_entry, transactions
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
@@ -107,7 +107,7 @@ RULES = (
     Rule(
         "all-shares-or-none",
         "A transaction over several partitions of a group is written in all of them or in none.",
-        wrap_with(shared_state, "apply_together", _decide_separately),
+        wrap_with(shared_entry, "apply_together", _decide_separately),
         mode="transactions",
     ),
 )

@@ -6,7 +6,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
-from kvstore.node.leader import reads
+from kvstore.node.leader import reads, write_batches
 from kvstore.node.leader.client_table import ClientTable, Window
 from kvstore.node.leader.flush import Flush, PartitionMeta
 from kvstore.node.leader.memtable import NEVER, TtlIndex
@@ -22,10 +22,10 @@ from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch
 
 
-def _apply_separately(self: PartitionState, batch: WriteBatch, window: Window, first_stamp: int) -> list[Any]:
+def _apply_separately(state: PartitionState, batch: WriteBatch, window: Window, first_stamp: int) -> list[Any]:
     answers = []
     for stamp, command in enumerate(batch.commands, first_stamp):
-        answers.append(self._apply_command(command, stamp))
+        answers.append(write_batches._apply_command(state, command, stamp))
         window.record_answer(command.sequence, answers[-1])
     return answers
 
@@ -103,7 +103,7 @@ RULES = (
     Rule(
         "batches-are-atomic",
         "All commands of an atomic batch are applied, or none.",
-        replace_with(PartitionState, "_apply_atomic", _apply_separately),
+        replace_with(write_batches, "_apply_atomic", _apply_separately),
     ),
     Rule(
         "operations-once",

@@ -64,6 +64,8 @@ adds.
 WINDOW_STAMPS = OUTCOME_WINDOW_MS << COUNTER_BITS
 SWEEP_STAMPS = WINDOW_STAMPS // 64
 """Pause between two rounds over the rows, since hardly anything becomes outdated in between."""
+AGE_MARGIN_STAMPS = WINDOW_STAMPS // 15
+"""A minute. A retry that is accepted must still find its first answer when it gets its stamp, a little later."""
 CLIENT_WINDOW_STAMPS = 7 * 86_400_000 << COUNTER_BITS
 """A client is known for this long after its last operation: a week."""
 _PART = Struct(">BBBQQ")
@@ -212,6 +214,15 @@ class ClientTable:
             return None  # forgotten; or from an interrupted flush, and about to be decided again
         return answer
 
+    def find_or_ignore(self, client: int, sequence: int, stamp: int) -> Answer | None:
+        """Return the same. Without other replicas, a damaged answer counts as forgotten."""
+        try:
+            return self.find(client, sequence, stamp)
+        except Corruption:
+            if not self._is_single_replica:
+                raise
+            return None
+
     def recorded(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation, of any age. Raises Corruption."""
         window, flushing = self._windows.get(client), self._flushing.get(client)
@@ -219,6 +230,23 @@ class ClientTable:
         if answer is None and flushing is not None:
             answer = flushing.get(sequence)
         return answer or self._row(client, sequence - sequence % ROW_SEQUENCES).get(sequence)
+
+    def check_retry(self, client: int, sequence: int, stamp: int) -> None:
+        """Refuse a retry whose first answer may be forgotten at that stamp: it could be executed twice.
+
+        The operations of a batch are as old as its first one. Raises OperationExpired.
+        """
+        if sequence > self.window(client).sequence_max:
+            return  # the usual case
+        horizon = stamp - WINDOW_STAMPS + AGE_MARGIN_STAMPS
+        try:
+            answer = self.recorded(client, sequence)
+            if answer is None:
+                self.check_age(client, sequence, horizon)
+        except Corruption:
+            return  # found again when the batch is applied
+        if answer is not None and answer[-1] < horizon:
+            raise expired(client, sequence)
 
     def check_age(self, client: int, sequence: int, horizon: int) -> None:
         """Refuse an operation without a known answer that may have been decided before `horizon`.

@@ -17,6 +17,7 @@ from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import KEY_IS_LOCKED
+from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import Acks, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.txn.locks import TransactionId
@@ -145,7 +146,7 @@ def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bo
             if state is None:
                 return False
             if partitions[number].carrier.is_single_replica:
-                state.check_rows(share)
+                check_rows(state, share)
         _admit(out, shares, partitions)
     except KvError:
         return False

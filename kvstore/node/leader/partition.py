@@ -29,6 +29,7 @@ from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.spanning import check_spanning_write, runs_of
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
+from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import Acks, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import partition_settings
@@ -126,7 +127,7 @@ class LeaderPartition(LeaderPartitionReads):
         state = self.carrier.state_of(self.group)
         if self.carrier.is_single_replica and state is not None:
             try:
-                state.check_rows(batch)
+                check_rows(state, batch)
             except Corruption as error:
                 self.fail(out, [handle], error)
                 self.carrier.on_damage(out, error)
@@ -162,7 +163,7 @@ class LeaderPartition(LeaderPartitionReads):
                 elif write.runs:
                     check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
                 elif state is not None and not state.is_new(batch):  # None: the entry that opens it is not applied yet
-                    state.check_age(batch, max(stamp_at(out.now.wall), state.stamp))
+                    state.client_table.check_retry(batch.client, batch.first, max(stamp_at(out.now.wall), state.stamp))
             except (OperationExpired, WrongPartition) as error:
                 self.fail(out, [write.handle], error)
             else:
@@ -191,7 +192,7 @@ class LeaderPartition(LeaderPartitionReads):
         before = Stamp(latest_earlier_stamp(batch))
         if isinstance(batch, PrepareRequest):
             if (state := self.state) is not None:
-                state.check_age(batch, max(stamp_at(out.now.wall), state.stamp))
+                state.client_table.check_retry(batch.client, batch.first, max(stamp_at(out.now.wall), state.stamp))
             self._clock.check(out.now.wall, before)
             self.admission.admit(batch)
         self._clock.observe(before)

@@ -8,11 +8,9 @@ After a crash, partitions may be ahead of the group (`shared_flush.py`).
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import groupby, islice
-from operator import attrgetter
+from collections.abc import Callable, Sequence
 
-from kvstore.core.commands import PutBatch, StampRun, WriteBatch
+from kvstore.core.commands import PutBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis
@@ -27,18 +25,17 @@ from kvstore.core.log_entries import (
     Run,
     Seal,
     SealPartition,
-    Share,
     UnsealPartition,
     decode_entry,
 )
-from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
-from kvstore.node.leader.client_table import Answer, Answers
+from kvstore.core.transaction_messages import LogBatch
+from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.flush import load_meta
 from kvstore.node.leader.memtable import NEVER, PutBuffer, size_of
 from kvstore.node.leader.mvcc_store import History
+from kvstore.node.leader.shared_entry import SharedEntry
 from kvstore.node.leader.shared_flush import GroupFlush, GroupMeta, load_group_meta
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.leader.transactions import JointShare, apply_together
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Batch, Engine
@@ -50,11 +47,6 @@ RECLAIMED_AT_ONCE = 8
 SPARSE_PARTITIONS_MIN = 256
 SPARSE_ROWS_MAX = 32
 """The flush of a partition takes as long as that of this many rows, before it has written any."""
-_JOINT_OF = attrgetter("joint")
-
-
-def _batches_in(entry: GroupEntry) -> list[bytes]:
-    return [data for share in entry.shares for data in share.batches]
 
 
 def rows_missing(partition: GroupId) -> Corruption:
@@ -168,10 +160,17 @@ class SharedState:
             state = self._dirty[partition] = self._states[partition]
             state.apply_buffered(self._buffer.puts.pop(partition))
 
-    def _to_change(self, partition: GroupId) -> PartitionState | None:
+    def to_change(self, partition: GroupId) -> PartitionState | None:
         """Return the state of a partition, to apply something to it. Raises Corruption."""
         self._buffer.uncheck(partition)
         return self._partition(partition)
+
+    def to_append(self, partition: GroupId) -> PartitionState | None:
+        """Return the same if it is in use, without advancing it."""
+        self._buffer.uncheck(partition)
+        if self._flush is not None or partition in self._buffer.puts:
+            self._catch_up(partition)
+        return self._states.get(partition)
 
     def unflushed_rows(self, partition: GroupId) -> int:
         """Return the number of a partition's writes that are in no flush yet."""
@@ -262,15 +261,11 @@ class SharedState:
         position = LogPosition(entry.term, entry.index)
         if entry.payload:
             content = decode_entry(entry.payload)
-            touched: dict[GroupId, PartitionState] = {}
+            application = SharedEntry(self, entry.index)
+            touched = application.touched
             for change in content.changes:
                 self._apply_change(position, content, change, touched)
-            known = iter(batches) if batches is not None else map(decode_logged, _batches_in(content))
-            for is_joint, shares in groupby(content.shares, key=lambda share: share.joint > 0):
-                if is_joint:
-                    self._apply_joints(entry.index, list(shares), known, touched, answers)
-                else:
-                    self._apply_shares(entry.index, shares, known, touched, answers)
+            answers = application.apply_shares(content.shares, batches)
             self.stamp, self.log_time = content.next_stamp, wall_of(Stamp(content.next_stamp))
             self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
             for partition, state in touched.items():
@@ -279,31 +274,6 @@ class SharedState:
                     self._register(partition, state)
         self.applied = position
         return answers
-
-    def _apply_shares(
-        self,
-        index: Index,
-        shares: Iterable[Share],
-        known: Iterator[LogBatch],
-        touched: dict[GroupId, PartitionState],
-        answers: list[Answers | None],
-    ) -> None:
-        for share in shares:
-            batches = list(islice(known, len(share.batches)))
-            self._count(share)
-            if share.runs or (len(batches) == 1 and isinstance(batches[0], PutBatch)):
-                batch = batches[0]
-                assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
-                runs = share.runs or [(share.partition, len(batch))]
-                if type(batch) is PutBatch and self.can_buffer(batch, runs):
-                    self._buffer.add(index, share.first_stamp, batch, runs)
-                    self.dirty_rows += len(batch)
-                    self.dirty_bytes += size_of(batch.keys, batch.values)
-                    answers.append(StampRun(share.first_stamp, len(batch)))
-                else:
-                    answers.append(self._apply_runs(index, share.first_stamp, batch, runs, touched))
-            else:
-                answers += self._apply_batches(index, share.partition, share.first_stamp, batches, touched)
 
     def can_buffer(self, batch: PutBatch, runs: Sequence[Run]) -> bool:
         """Whether the puts are scattered over partitions, and the next entry would write them all.
@@ -320,101 +290,17 @@ class SharedState:
             self._buffer.set_checked(partition, batch.client, sequence_max)
         return self._buffer.is_new(batch)
 
-    def _apply_runs(
-        self, index: Index, stamp: int, batch: WriteBatch, runs: Iterable[Run], touched: dict[GroupId, PartitionState]
-    ) -> Answers | None:
-        """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
-        states, dirty, buffer, end = self._states, self._dirty, self._buffer, 0
-        others: list[tuple[int, int, Answers | None]] = []
-        for partition, count in runs:
-            start, end, state = end, end + count, states.get(partition)
-            buffer.uncheck(partition)
-            if self._flush is not None or partition in buffer.puts:
-                self._catch_up(partition)
-            if (
-                state is not None
-                and type(batch) is PutBatch
-                and state.applied.index < index + state.offset
-                and (size_bytes := state.apply_new_puts(index, stamp + start, batch, start, end))
-            ):
-                dirty[partition] = state
-                self.dirty_rows += count
-                self.dirty_bytes += size_bytes
-            else:
-                (found,) = self._apply_batches(index, partition, stamp + start, [batch.part(start, end)], touched)
-                others.append((start, end, found))
-        run = StampRun(stamp, end)
-        if not others:
-            return run
-        written: list[Answer] = list(run)  # type: ignore[arg-type]  # it has no contexts
-        answers = written.copy()
-        for start, end, found in others:
-            if found is None:
-                return None
-            answers[start:end] = found  # type: ignore[assignment]
-        return run if answers == written else answers
+    def buffer(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[Run]) -> None:
+        """Apply a batch for which `can_buffer` holds."""
+        self._buffer.add(index, stamp, batch, runs)
+        self.dirty_rows += len(batch)
+        self.dirty_bytes += size_of(batch.keys, batch.values)
 
-    def _apply_batches(
-        self,
-        index: Index,
-        partition: GroupId,
-        stamp: int,
-        batches: list[LogBatch],
-        touched: dict[GroupId, PartitionState],
-    ) -> list[Answers | None]:
-        state = self._to_change(partition)
-        if state is None or state.has_applied(index):
-            return [None] * len(batches)
-        before = state.dirty_size
-        answers = state.apply_batches(index, stamp, batches)
-        self._add_dirty(partition, state, before)
-        touched[partition] = state
-        return answers
-
-    def _add_dirty(self, partition: GroupId, state: PartitionState, before: tuple[int, int]) -> None:
-        """Count what a partition has applied since its `dirty_size` was `before`."""
-        rows, size_bytes = state.dirty_size
+    def add_dirty(self, partition: GroupId, state: PartitionState, rows: int, size_bytes: int) -> None:
+        """Count writes that a partition has applied."""
         self._dirty[partition] = state
-        self.dirty_rows += rows - before[0]
-        self.dirty_bytes += size_bytes - before[1]
-
-    def _count(self, share: Share) -> None:
-        """Count a share for its keyspace."""
-        row = self.rows.get(share.partition)
-        if row is not None:
-            logged = self.logged[row.settings.keyspace]
-            logged[0] += len(share.runs) or 1
-            for data in share.batches:
-                logged[1] += len(data)
-
-    def _apply_joints(
-        self,
-        index: Index,
-        shares: list[Share],
-        known: Iterator[LogBatch],
-        touched: dict[GroupId, PartitionState],
-        answers: list[Answers | None],
-    ) -> None:
-        """Apply transactions, each with all its shares or none."""
-        states = {each: self._to_change(each) for each in {share.partition: None for share in shares}}
-        behind = {each: state for each, state in states.items() if state is not None and not state.has_applied(index)}
-        sizes = [state.dirty_size for state in behind.values()]
-        for state in behind.values():
-            state.begin_entry(index, shares[0].first_stamp)
-        for _, own in groupby(shares, key=_JOINT_OF):
-            parts, count = [], 0
-            for share in own:
-                self._count(share)
-                found, batch, count = states[share.partition], next(known), count + 1
-                assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
-                if found is not None:  # else the group was never sent the partition, because it was dropped before
-                    parts.append(JointShare(found, batch, share.first_stamp, share.partition not in behind))
-            for answer in apply_together(parts) if len(parts) == count else [None] * count:
-                answers.append(None if answer is None else [answer])
-        for (partition, state), before in zip(behind.items(), sizes, strict=True):
-            state.end_entry()
-            self._add_dirty(partition, state, before)
-        touched.update(behind)
+        self.dirty_rows += rows
+        self.dirty_bytes += size_bytes
 
     def _apply_change(
         self, position: LogPosition, entry: GroupEntry, change: PartitionChange, touched: dict[GroupId, PartitionState]
@@ -426,7 +312,7 @@ class SharedState:
                 for partition in map(GroupId, range(change.first, change.first + change.count)):
                     self._drop(position.index, partition)
             case SealPartition() | UnsealPartition():
-                state = self._to_change(change.partition)
+                state = self.to_change(change.partition)
                 if state is None or (state.has_applied(position.index) and change.partition not in touched):
                     return
                 if state.apply_seal(position.index, entry.first_stamp, change):

@@ -23,6 +23,7 @@ from kvstore.core.log_entries import Run, parts_of
 from kvstore.node.leader.read_results import finds_undecided
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import ReadLevel, ReadRequest
 from kvstore.placement.hashing import partitions_of
 from kvstore.placement.keyspaces import Keyspace
@@ -78,10 +79,10 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
             partition in locking and locking[partition].must_wait(part)
         ):
             raise refusal("a transaction has locked one of the keys")
-        state.check_age(part, max(stamp, state.stamp))
+        state.client_table.check_retry(part.client, part.first, max(stamp, state.stamp))
         try:
             if group.is_single_replica:
-                state.check_rows(part)
+                check_rows(state, part)
         except Corruption as error:
             raise refusal("a row is damaged") from error
 

@@ -17,10 +17,8 @@ from collections.abc import Iterable, Sequence
 
 from kvstore.core.commands import (
     Command,
-    Condition,
     Kind,
     PutBatch,
-    StampRun,
     Status,
     WriteBatch,
     decode_payload,
@@ -56,8 +54,6 @@ from kvstore.node.leader.client_table import (
     Answer,
     Answers,
     ClientTable,
-    Window,
-    expired,
 )
 from kvstore.node.leader.crdt_values import value_after
 from kvstore.node.leader.flush import Flush, PartitionMeta
@@ -72,18 +68,16 @@ from kvstore.node.leader.transactions import (
     apply_prepare,
     redo_prepare,
 )
+from kvstore.node.leader.write_batches import apply_batch, redo_batch
 from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree, SortedRuns
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.partition_rows import load_seal, put_seal
 
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
-AGE_MARGIN_STAMPS = WINDOW_STAMPS // 15
-"""A minute. A retry that is accepted must still find its first answer when it gets its stamp, a little later."""
 RUN_WRITES = 2_048
 """Keys are sorted for the flush in runs of this length, as they come."""
-_PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
-_ABSENT = int(Condition.ABSENT)
+_PUT = int(Kind.PUT)  # members of an enum are slow to look up
 
 
 class PartitionState(PartitionRows):
@@ -110,7 +104,7 @@ class PartitionState(PartitionRows):
         self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
         """Set while the partition is being handed over. It then serves no requests."""
         self._is_single_replica, self._value_bytes_max = alone, value_bytes_max
-        self._client_table = ClientTable(engine, data, alone=alone, has_run_table=is_shared)
+        self.client_table = ClientTable(engine, data, alone=alone, has_run_table=is_shared)
         self.open = OpenTransactions(engine, data)
         self.is_redoing = False
         """Whether the rows may already have what is being applied."""
@@ -160,7 +154,7 @@ class PartitionState(PartitionRows):
         self.begin_entry(index, stamp)
         for batch in batches:
             if isinstance(batch, PLAIN_BATCHES):
-                answers.append(self._redo_batch(batch, stamp) if self.is_redoing else self._apply_batch(batch, stamp))
+                answers.append((redo_batch if self.is_redoing else apply_batch)(self, batch, stamp))
             else:
                 answer = self._apply_transaction(batch, stamp)
                 answers.append(None if answer is None else [answer])
@@ -174,7 +168,7 @@ class PartitionState(PartitionRows):
         Return the bytes that this adds to `dirty_bytes`; 0, without any effect, for other puts. The caller has to
         `advance` the state before it is used.
         """
-        position, window, first = index + self.offset, self._client_table.window(batch.client), batch.first + start
+        position, window, first = index + self.offset, self.client_table.window(batch.client), batch.first + start
         if first <= window.sequence_max or position <= self._meta.redo_until or self.open.locks.prepared:
             return 0
         table = self._dirty
@@ -192,13 +186,13 @@ class PartitionState(PartitionRows):
         """Return the sequence after which the entry at `index` writes all puts of a client; None if there is none."""
         if self.has_applied(index) or not self.is_consistent or self.open.locks.prepared or self.seal is not None:
             return None
-        return self._client_table.window(client).sequence_max
+        return self.client_table.window(client).sequence_max
 
     def apply_buffered(self, puts: BufferedPuts) -> None:
         """Take over puts that the group has applied. The caller has to `advance` the state before it is used."""
         keys, values, stamps, sequences, clients, last_index = columns_of(puts)
         self._dirty.put_all(keys, values, stamps)
-        self._client_table.add_written(clients, sequences, stamps)
+        self.client_table.add_written(clients, sequences, stamps)
         self.last_change = Index(last_index + self.offset)
         self._sort_keys(RUN_WRITES)
 
@@ -273,24 +267,6 @@ class PartitionState(PartitionRows):
             case DecisionForgotten():
                 return apply_decision_forgotten(self, batch, stamp)
 
-    def _redo_batch(self, batch: WriteBatch, stamp: int) -> list[Answer] | None:
-        """Repeat what an interrupted flush may have written already: see `flush.py`.
-
-        If a prepared transaction delayed the batch, it has no answer, or that of a later attempt.
-        """
-        answers = []
-        for own, command in enumerate(batch.commands, stamp):
-            answer = self._client_table.recorded(batch.client, command.sequence)
-            if answer is None:
-                return None
-            if answer[0] == Status.WRITTEN and answer[1] == own and self.row_stamp(command.key) < own:
-                if command.kind == Kind.UPDATE:
-                    self._update(command, own)
-                else:
-                    self.put(command, own, stamp if batch.atomic else 0)
-            answers.append(answer)
-        return answers
-
     def row_stamp(self, key: bytes) -> int:
         """Return the stamp of the key's row, also of a tombstone; 0 if there is none."""
         version = self._dirty.get(key)
@@ -298,83 +274,6 @@ class PartitionState(PartitionRows):
             return version[0]
         record = self._engine.get(self._prefix + key)
         return 0 if record is None else read_current(record)[0]
-
-    def _apply_batch(self, batch: WriteBatch, stamp: int) -> Answers | None:
-        if self.open.locks.prepared and self.open.locks.blocks_any_write(batch.keys):
-            return None
-        window = self._client_table.window(batch.client)
-        if isinstance(batch, PutBatch) and batch.first > window.sequence_max:  # the usual case
-            self._dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
-            window.written(batch.first, len(batch), stamp)
-            return StampRun(stamp, len(batch))
-        if batch.atomic:
-            return self._apply_atomic(batch, window, stamp)
-        answers: list[Answer] = []
-        for command in batch.commands:
-            is_new = command.sequence > window.sequence_max
-            answer = None if is_new else self._find_answer(batch.client, command.sequence, stamp)
-            if answer is None:
-                answer = self._apply_command(command, stamp)
-                if is_new and not answer[0]:
-                    window.written(command.sequence, 1, stamp)
-                else:
-                    window.record_answer(command.sequence, answer)
-            answers.append(answer)
-            stamp += 1
-        return answers
-
-    def _apply_atomic(self, batch: WriteBatch, window: Window, first_stamp: int) -> list[Answer]:
-        """Apply all commands or none. All conditions are checked first, on the state before the batch.
-
-        If some of its operations were decided earlier, in another batch, the others cannot be executed together with
-        them any more.
-        """
-        sequences = [command.sequence for command in batch.commands]
-        refusals = [self._find_answer(batch.client, sequence, first_stamp) for sequence in sequences]
-        stamps = range(first_stamp, first_stamp + len(sequences))
-        if not any(refusals):
-            refusals = [self._refusal(command, stamp) for command, stamp in zip(batch.commands, stamps, strict=True)]
-        if any(refusal is not None for refusal in refusals):
-            answers = [
-                refusal if refusal is not None else (Status.NOT_EXECUTED.value, 0, stamp)
-                for refusal, stamp in zip(refusals, stamps, strict=True)
-            ]
-        else:
-            answers = [
-                self._write(command, stamp, first_stamp) for command, stamp in zip(batch.commands, stamps, strict=True)
-            ]
-        for sequence, answer in zip(sequences, answers, strict=True):
-            window.record_answer(sequence, answer)
-        return answers
-
-    def _apply_command(self, command: Command, stamp: int) -> Answer:
-        if command.condition:
-            refusal = self._refusal(command, stamp)
-            if refusal is not None:
-                return refusal
-        return self._write(command, stamp)
-
-    def _refusal(self, command: Command, stamp: int) -> Answer | None:
-        if not command.condition:
-            return None
-        found = self.stamp_of(command.key)
-        held = found == 0 if command.condition == _ABSENT else found == command.stamp != 0
-        return None if held else (Status.FAILED_CONDITION.value, found, stamp)
-
-    def _write(self, command: Command, stamp: int, committed: int = 0) -> Answer:
-        if command.kind == _UPDATE:
-            return self._update(command, stamp)
-        if command.kind == _DELETE and not self.stamp_of(command.key):
-            return (Status.NOT_FOUND.value, 0, stamp)
-        self.put(command, stamp, committed)
-        return (0, stamp)
-
-    def _update(self, command: Command, stamp: int) -> Answer:
-        value = self.value_after(command.key, command.value, stamp)
-        if isinstance(value, Refusal):
-            return (value.status, value.detail, stamp)
-        self._dirty.put(command.key, stamp, value)
-        return (0, stamp)
 
     def value_after(self, key: bytes, update: bytes, stamp: int) -> bytes | Refusal | None:
         """Return a CRDT after an update. If no other replica can repair it, a damaged value counts as a plain one."""
@@ -403,45 +302,22 @@ class PartitionState(PartitionRows):
             self.is_expiring = True
         self._dirty.put(command.key, stamp, command.value, expires, committed)
 
+    def put_all(self, batch: PutBatch, stamp: int) -> None:
+        self._dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
+
     def known_answer(self, client: int, sequence: int, stamp: int) -> Answer | None:
         """Return the answer that an operation got before `stamp`, if it still counts."""
-        if sequence > self._client_table.window(client).sequence_max:
+        if sequence > self.client_table.window(client).sequence_max:
             return None
-        return self._find_answer(client, sequence, stamp)
+        return self.client_table.find_or_ignore(client, sequence, stamp)
 
     def recorded_answer(self, client: int, sequence: int) -> Answer | None:
         """Return the last answer to an operation, for entries that are redone and for change feeds."""
-        return self._client_table.recorded(client, sequence)
-
-    def check_age(self, batch: WriteBatch | PrepareRequest, stamp: int) -> None:
-        """Refuse a retry whose first answer may be forgotten at that stamp: it could be executed twice.
-
-        Operations of a batch are as old as the first one. Raises OperationExpired.
-        """
-        if self.is_new(batch):
-            return  # the usual case
-        horizon = stamp - WINDOW_STAMPS + AGE_MARGIN_STAMPS
-        try:
-            answer = self._client_table.recorded(batch.client, batch.first)
-            if answer is None:
-                self._client_table.check_age(batch.client, batch.first, horizon)
-        except Corruption:
-            return  # found again when the batch is applied
-        if answer is not None and answer[-1] < horizon:
-            raise expired(batch.client, batch.first)
+        return self.client_table.recorded(client, sequence)
 
     def record_answer(self, client: int, sequence: int, answer: Answer) -> None:
         """Record the answer to an operation."""
-        self._client_table.window(client).record_answer(sequence, answer)
-
-    def _find_answer(self, client: int, sequence: int, stamp: int) -> Answer | None:
-        """Return an earlier answer, if it still counts. Without other replicas, a damaged one counts as forgotten."""
-        try:
-            return self._client_table.find(client, sequence, stamp)
-        except Corruption:
-            if not self._is_single_replica:
-                raise
-            return None
+        self.client_table.window(client).record_answer(sequence, answer)
 
     def stamp_of(self, key: bytes) -> int:
         """Return the stamp of the value that a reader would get; 0 if there is none."""
@@ -453,23 +329,6 @@ class PartitionState(PartitionRows):
             return DAMAGED_ROW_STAMP
         return current[0] if current is not None else 0
 
-    def check_rows(self, batch: LogBatch) -> None:
-        """Read the rows that the batch depends on, so that it can be refused before it is logged. Raises Corruption."""
-        if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
-            return
-        known = self._client_table.window(batch.client).sequence_max
-        if batch.is_unconditional_write and batch.first > known:
-            return
-        if isinstance(batch, PrepareRequest):
-            for key in batch.keys:
-                self.read(key)
-            return
-        for command in batch.commands:
-            if command.sequence <= known:
-                self._client_table.find(batch.client, command.sequence, self.stamp)
-            if command.condition or command.kind == Kind.UPDATE:
-                self.read(command.key)
-
     # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
@@ -479,21 +338,21 @@ class PartitionState(PartitionRows):
 
     def is_new(self, batch: WriteBatch | PrepareRequest) -> bool:
         """Whether the batch certainly has no operation that was applied before."""
-        return batch.first > self._client_table.window(batch.client).sequence_max
+        return batch.first > self.client_table.window(batch.client).sequence_max
 
     def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
         """Whether the batch is new, and no prepared transaction can delay it."""
-        return batch.first > self._client_table.window(batch.client).sequence_max and not self.open.locks.prepared
+        return batch.first > self.client_table.window(batch.client).sequence_max and not self.open.locks.prepared
 
     def outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation; None if it is unknown or forgotten. Raises Corruption."""
-        return self._client_table.find(client, sequence, self.stamp)
+        return self.client_table.find(client, sequence, self.stamp)
 
     def known_outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the same for a client; None if it was not executed. Raises OperationExpired if that is unknown."""
         answer = self.outcome(client, sequence)
         if answer is None:
-            self._client_table.check_age(client, sequence, self.stamp - WINDOW_STAMPS)
+            self.client_table.check_age(client, sequence, self.stamp - WINDOW_STAMPS)
         return answer
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -558,7 +417,7 @@ class PartitionState(PartitionRows):
         self._flushing_seal = self.seal
         self._flushing = self._dirty
         self._dirty, self._sorted_keys = MemoryTable(), SortedRuns()
-        self._client_table.freeze()
+        self.client_table.freeze()
         self.open.freeze()
 
     @property
@@ -582,10 +441,10 @@ class PartitionState(PartitionRows):
         self.remove_expired(batch, rows_max)
         # The stamp is that of the last complete flush: until this one is complete, a crash leaves entries to be redone,
         # which need their answers, and a clock that has jumped since would make these look forgotten.
-        self._client_table.sweep(batch, self._meta.stamp, SWEEP_ROWS_MIN + rows_max // 8)
-        if self._client_table.has_slices:
-            rows = self._client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
-            if self._client_table.has_slices:
+        self.client_table.sweep(batch, self._meta.stamp, SWEEP_ROWS_MIN + rows_max // 8)
+        if self.client_table.has_slices:
+            rows = self.client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
+            if self.client_table.has_slices:
                 return max(1, rows)
         else:
             rows = 0
@@ -602,7 +461,7 @@ class PartitionState(PartitionRows):
     def end_slice(self) -> bool:
         """Handle that a slice is on disk. Return whether it was the last one."""
         assert self._flush is not None, "no flush is in progress"
-        self._client_table.end_slice()
+        self.client_table.end_slice()
         self._collect_from = b""
         if not self._flush.is_done:
             return False
@@ -612,6 +471,6 @@ class PartitionState(PartitionRows):
         if len(flush.keys) >= DEFERRED_ENTRIES_MIN:
             self.deferred_free.add(flush.keys)
             flush.table.free_memory(self.deferred_free)
-        self._client_table.end_flush(self.deferred_free)
+        self.client_table.end_flush(self.deferred_free)
         self._expiries.end_flush()
         return True
