@@ -135,7 +135,7 @@ def assert_no_leftovers(cluster):
     for name, engine in cluster.engines.items():
         groups = dict(load_all_metadata(engine))
         assert set(groups) == {host.group for host in cluster.nodes[name].groups.all()}
-        rows = list(load_partitions(engine))
+        rows = sorted(load_partitions(engine), key=lambda each: each[0])
         assert [number for number, _ in rows] == [
             p.group for each in metadata(cluster).keyspaces for p in each.partitions
         ]
