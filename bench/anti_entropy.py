@@ -24,7 +24,7 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.node.leaderless.merkle_tree import QuorumTree
 from kvstore.node.leaderless.state import QuorumState
 from kvstore.placement.hashing import key_hash, record_digest
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome, Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.messages import Exchange, Record
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
@@ -90,7 +90,7 @@ class BenchReplica:
         """Always true: no tombstones are collected here."""
         return True
 
-    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> Page:
+    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         return self._counted.page(leaves, start, limit)
 
     def record(self, key: bytes) -> bytes:
@@ -158,11 +158,11 @@ class Pair:
             for name, side in sides.items()
         }
         self._wire: list[tuple[NodeId, NodeId, bytes]] = []
-        self._finished: list[Outcome] = []
+        self._finished: list[ExchangeResult] = []
         self.bytes = self.messages = 0
 
     @property
-    def outcome(self) -> Outcome:
+    def outcome(self) -> ExchangeResult:
         """The outcome of the latest exchange."""
         return self._finished[-1]
 

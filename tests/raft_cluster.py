@@ -20,7 +20,7 @@ from kvstore.replication.raft.effects import (
     Effects,
     Event,
     Persisted,
-    Propose,
+    ProposalRequested,
     ReadRequested,
     Received,
     SnapshotChunkRequest,
@@ -368,7 +368,7 @@ class RaftCluster:
         raise AssertionError(f"{name} was not elected: {self.describe()}")
 
     def propose(self, name: str, *payloads: str) -> Effects:
-        return self.step(name, Propose(tuple(payload.encode() for payload in payloads)))
+        return self.step(name, ProposalRequested(tuple(payload.encode() for payload in payloads)))
 
     def read(self, name: str, context: int) -> None:
         self.step(name, ReadRequested(context))

@@ -6,13 +6,13 @@ from pathlib import Path
 from typing import Self
 
 from chaos.mixed_versions.revisions import checkout, node_command
-from kvstore.local.cluster import NODE_COMMAND, Home, LocalCluster, Node
+from kvstore.local.cluster import NODE_COMMAND, LocalCluster, Node, NodeLocation
 from kvstore.local.topology import Topology
 
 
 @contextmanager
 def mixed_cluster(
-    revision: str, topology: Topology, homes: Mapping[str, Home] | None = None
+    revision: str, topology: Topology, homes: Mapping[str, NodeLocation] | None = None
 ) -> Iterator["MixedCluster"]:
     """Yield a cluster that was created by that revision. Raise ConfigError if git does not have it."""
     with checkout(revision) as tree, MixedCluster.create_with(tree, topology, homes) as cluster:
@@ -23,7 +23,7 @@ class MixedCluster(LocalCluster):
     """A cluster created by another version. A node that is restarted changes its version."""
 
     @classmethod
-    def create_with(cls, tree: Path, topology: Topology, homes: Mapping[str, Home] | None = None) -> Self:
+    def create_with(cls, tree: Path, topology: Topology, homes: Mapping[str, NodeLocation] | None = None) -> Self:
         """Create the cluster with the version in `tree`, and upgrade half of its nodes."""
         cluster = cls.create(topology, command=node_command(tree), homes=homes)
         try:

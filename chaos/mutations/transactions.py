@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.client.transactions import attempt
 from kvstore.client.transactions.requests import Commits, TransactionEnd
-from kvstore.core.commands import Result, Status, Stored
+from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.transaction_messages import DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.leader import joint_commit, partition, reads, state_machine, transactions
 from kvstore.node.leader.client_table import Answer
@@ -77,7 +77,7 @@ def _ignore_applied_stamp(now: Callable[..., int]) -> Callable[..., int]:
     return lambda self, wall, applied: now(self, wall, 0)
 
 
-def _ignore_own_writes(key: bytes, row: Stored | None, own: Any) -> Stored | None:
+def _ignore_own_writes(key: bytes, row: StoredValue | None, own: Any) -> StoredValue | None:
     return row
 
 

@@ -12,7 +12,7 @@ from chaos.netns.namespaces import Namespace, run
 from chaos.netns.traffic_control import cut_links, queue_commands, remaining_faults, rule_commands
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster import Home
+from kvstore.local.cluster import NodeLocation
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.local.topology import Topology
 from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, Partition, Weather
@@ -49,8 +49,8 @@ class Network:
         run([*self._router.enter_command, *_FORWARD])
         for node, space in spaces.items():
             self._run("ip", layout.node_commands(node), at=space.enter_command)
-        self.node_homes: Mapping[str, Home] = {
-            node: Home(layout.address(node), space.enter_command) for node, space in spaces.items()
+        self.node_homes: Mapping[str, NodeLocation] = {
+            node: NodeLocation(layout.address(node), space.enter_command) for node, space in spaces.items()
         }
         """Address and command prefix of each node of the cluster."""
         self.has_netem = self._has_netem()

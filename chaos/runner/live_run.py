@@ -19,7 +19,7 @@ from chaos.runner.progress_log import ProgressLog
 from chaos.runner.run import Run, RunResult
 from chaos.runner.run_config import SETTINGS, Plan
 from kvstore.core.errors import KvError
-from kvstore.local.cluster import NODE_COMMAND, Home, LocalCluster
+from kvstore.local.cluster import NODE_COMMAND, LocalCluster, NodeLocation
 from kvstore.local.clusters import attach
 from kvstore.local.topology import Topology
 
@@ -75,7 +75,7 @@ def _new_cluster(plan: Plan) -> Iterator[LiveTestbed]:
 
 
 def _create_nodes(
-    plan: Plan, topology: Topology, homes: Mapping[str, Home] | None = None
+    plan: Plan, topology: Topology, homes: Mapping[str, NodeLocation] | None = None
 ) -> AbstractContextManager[LocalCluster]:
     if plan.previous:
         return mixed_cluster(plan.previous, topology, homes)

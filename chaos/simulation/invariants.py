@@ -33,8 +33,8 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import (
-    Commit,
     CommitBatch,
+    CommitRequest,
     Decision,
     DecisionForgotten,
     DecisionQuery,
@@ -332,10 +332,10 @@ class Invariants:
                 self._check_written(machine, part, its_answer)
             return
         results = decode_results(answer.results)
-        if isinstance(batch, Release) or (isinstance(batch, Commit) and results[0].status != Status.WRITTEN):
+        if isinstance(batch, Release) or (isinstance(batch, CommitRequest) and results[0].status != Status.WRITTEN):
             return  # locks are not logged, and a refused commit is in the log of a participant
         assert not isinstance(batch, Decision | DecisionQuery | DecisionForgotten), "clients do not send these"
-        is_one = isinstance(batch, PrepareRequest | Commit)
+        is_one = isinstance(batch, PrepareRequest | CommitRequest)
         sequences = [batch.sequence] if is_one else [command.sequence for command in batch.commands]  # type: ignore[union-attr]
         for sequence, result in zip(sequences, results, strict=True):
             expected = oracle.answers.get((batch.client, sequence))

@@ -34,7 +34,7 @@ from kvstore.replication.multileader.conflict_policies import (
     build_versions,
     encode_record,
 )
-from kvstore.replication.multileader.log import Step
+from kvstore.replication.multileader.log import LoggedStep
 from kvstore.sim.cluster import SimCluster
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Micros
@@ -180,7 +180,7 @@ class MultileaderInvariants(Invariants):
                 f"group {host.group}: {machine.name} has other versions of {sorted(keys)[:3]} than it has applied",
             )
 
-    def _check_step(self, machine: Machine, leader: Leader, index: Index, step: Step) -> None:
+    def _check_step(self, machine: Machine, leader: Leader, index: Index, step: LoggedStep) -> None:
         host = leader.host
         commits = self._commits[host.group]
         if step.whole_from == index:  # it received the state of another leader, and then these commits

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from chaos.simulation.oracle import Oracle
 from kvstore.core.commands import CommandBatch, decode_batch, decode_results
 from kvstore.core.ids import GroupId
-from kvstore.core.transaction_messages import Commit, CommitBatch, decode_any, decode_commit_results
+from kvstore.core.transaction_messages import CommitBatch, CommitRequest, decode_any, decode_commit_results
 from kvstore.node.requests import Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspace_table import Place
 
@@ -50,5 +50,7 @@ def by_transaction(oracle: Oracle, request: WriteRequest, answer: Written) -> It
             anchor, first = next(iter(shares.items()))
             log, index = oracle.group(GroupId(answer.receipt.group)).locate(answer.receipt.index)
             receipt = replace(answer.receipt, group=anchor, index=oracle.group(anchor).position_of(log, index))
-            commit = Commit(first.client, 0, first.sequence, [(each, encode(share)) for each, share in shares.items()])
+            commit = CommitRequest(
+                first.client, 0, first.sequence, [(each, encode(share)) for each, share in shares.items()]
+            )
             yield replace(request, group=anchor, commands=encode(commit)), Written(encode([result]), receipt)

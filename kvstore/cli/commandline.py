@@ -14,12 +14,12 @@ from kvstore.cli.completion import PROGRAM
 from kvstore.cli.global_options import convert
 from kvstore.cli.lexer import Word
 from kvstore.cli.other_commands import OPTIONS, hint_for, hint_for_set
-from kvstore.cli.registry import Argument, Availability, Command, Kind, Option, Parsed, Registry
+from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Option, Parsed, Registry
 
 _NEGATIVE_NUMBER = re.compile(r"-\.?\d")
 """The beginning of a word that is a value, although it begins with a hyphen: `put sensor:1 -3.25`."""
 
-Invoke = Callable[[Command, Parsed, dict[str, Any]], int]
+Invoke = Callable[[CliCommand, Parsed, dict[str, Any]], int]
 """Runs a command with its parsed arguments and the given global options; returns the exit code."""
 
 
@@ -39,10 +39,10 @@ class UnknownCommand(click.UsageError):
         self.hint = hint
 
 
-class Verb(click.Command):
+class ClickCommand(click.Command):
     """One command of the registry as a click command."""
 
-    def __init__(self, command: Command, registry: Registry, invoke: Invoke, where: Availability) -> None:
+    def __init__(self, command: CliCommand, registry: Registry, invoke: Invoke, where: Availability) -> None:
         self.definition, self._registry, self._invoke, self._where = command, registry, invoke, where
         super().__init__(command.path[-1], params=self._params(), add_help_option=False, help=command.summary)
 
@@ -107,7 +107,7 @@ class Verbs(click.Group):
         command = self._registry.get(*path)
         if command is None or not command.where & Availability.CLI:
             return None
-        return Verb(command, self._registry, self._invoke, Availability.CLI)
+        return ClickCommand(command, self._registry, self._invoke, Availability.CLI)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -148,7 +148,7 @@ def _argument(argument: Argument, registry: Registry) -> click.Argument:
     return click.Argument(
         [argument.name],
         required=argument.required,
-        nargs=-1 if argument.many or argument.kind is Kind.LINE else 1,
+        nargs=-1 if argument.many or argument.kind is ArgumentType.LINE else 1,
         type=click.UNPROCESSED,
         metavar=argument.metavar or argument.name.upper(),
         shell_complete=_completer(argument, registry),
@@ -194,9 +194,9 @@ Complete = Callable[[click.Context, click.Parameter, str], list[CompletionItem]]
 
 def _completer(part: Argument | Option, registry: Registry) -> Complete:
     def complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem]:
-        if part.kind is Kind.FILE:
+        if part.kind is ArgumentType.FILE:
             return [CompletionItem(incomplete, type="file")]
-        if part.kind is Kind.FOLDER:
+        if part.kind is ArgumentType.FOLDER:
             return [CompletionItem(incomplete, type="dir")]
         names = registry.names(given_options(registry, ctx))
         return [CompletionItem(word) for word in completion.words_for(part, names, incomplete)]
@@ -204,7 +204,7 @@ def _completer(part: Argument | Option, registry: Registry) -> Complete:
     return complete
 
 
-def parsed_from(command: Command, ctx: click.Context) -> Parsed:
+def parsed_from(command: CliCommand, ctx: click.Context) -> Parsed:
     """Return the arguments and options of the call, converted as defined. Raises click.BadParameter."""
     values: dict[str, Any] = {}
     for argument in command.arguments:
@@ -237,7 +237,7 @@ def _convert_option(option: Option, given: Any, ctx: click.Context) -> Any:
         return tuple(map(_word, given)) or option.default
     if not isinstance(given, str):
         return given
-    if option.kind in (Kind.KEY, Kind.VALUE):
+    if option.kind in (ArgumentType.KEY, ArgumentType.VALUE):
         return _word(given)
     try:
         return convert(option, given)
@@ -245,7 +245,7 @@ def _convert_option(option: Option, given: Any, ctx: click.Context) -> Any:
         raise click.BadParameter(str(error), ctx, param_hint=option.long) from error
 
 
-def _check_groups(command: Command, ctx: click.Context) -> None:
+def _check_groups(command: CliCommand, ctx: click.Context) -> None:
     """Raise UsageError if several options of one group were given: they exclude each other."""
     given: dict[str, str] = {}
     for option in command.options:
@@ -268,14 +268,14 @@ def given_options(registry: Registry, ctx: click.Context) -> dict[str, Any]:
     return given
 
 
-def parse_words(command: Command, words: Sequence[Word], registry: Registry) -> tuple[Parsed, dict[str, Any]]:
+def parse_words(command: CliCommand, words: Sequence[Word], registry: Registry) -> tuple[Parsed, dict[str, Any]]:
     """Parse the words after a verb, for the shell. Raises click.UsageError, HelpRequested."""
-    verb = Verb(command, registry, lambda *_: 0, Availability.SHELL)
+    verb = ClickCommand(command, registry, lambda *_: 0, Availability.SHELL)
     with verb.make_context(command.name, list(words)) as ctx:
         return parsed_from(command, ctx), given_options(registry, ctx)
 
 
-def _options_first(command: Command, words: Sequence[str], registry: Registry) -> list[str]:
+def _options_first(command: CliCommand, words: Sequence[str], registry: Registry) -> list[str]:
     """Return the options, then `--`, then the other words. Quoted words with a leading hyphen and negative numbers are
     not options.
     """
@@ -297,7 +297,7 @@ def _options_first(command: Command, words: Sequence[str], registry: Registry) -
     return [*options, "--", *rest]
 
 
-def _awaits_value(command: Command, word: str, registry: Registry) -> bool:
+def _awaits_value(command: CliCommand, word: str, registry: Registry) -> bool:
     """Return whether the next word is the value of this option, or of the last one in a group such as -qo."""
     with_value = {flag for option in registry.options_of(command) if option.takes_value for flag in option.flags}
     if word.startswith("--"):
@@ -309,25 +309,25 @@ def _awaits_value(command: Command, word: str, registry: Registry) -> bool:
 def usage_error_lines(error: click.UsageError) -> list[str]:
     """Return what is wrong and the correct syntax."""
     command = error.ctx.command if error.ctx is not None else None
-    definition = command.definition if isinstance(command, Verb) else None
+    definition = command.definition if isinstance(command, ClickCommand) else None
     lines = [_usage_message(error, definition)]
     if definition is None:
         return [*lines, f"  {error.hint}"] if isinstance(error, UnknownCommand) and error.hint else lines
     return [*lines, *(f"  {hint}" for hint in _usage_hints(error, definition)), f"  {definition.syntax}"]
 
 
-def _usage_hints(error: click.UsageError, command: Command) -> Iterator[str]:
+def _usage_hints(error: click.UsageError, command: CliCommand) -> Iterator[str]:
     """Yield what the call probably meant: a value that begins with a hyphen, or SET of Redis."""
     match error:
         case click.NoSuchOption(option_name=name) if name in OPTIONS:
             yield OPTIONS[name]
-        case click.NoSuchOption() if any(each.kind is Kind.VALUE for each in command.arguments):
+        case click.NoSuchOption() if any(each.kind is ArgumentType.VALUE for each in command.arguments):
             yield f"a value that begins with a hyphen follows --, as in: kvstore {command.name} KEY -- VALUE"
         case click.BadParameter(param_hint="[VERB]", ctx=click.Context(params=given)) if command.name == "set":
             yield hint_for_set([given["key"], given["does"], *given["values"]])
 
 
-def _usage_message(error: click.UsageError, command: Command | None) -> str:
+def _usage_message(error: click.UsageError, command: CliCommand | None) -> str:
     match error:
         case click.MissingParameter(param=click.Argument() as missing) if command is not None:
             word = next(argument for argument in command.arguments if argument.name == missing.name)

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from kvstore.cli.completion import COMPLETED_KEYS_MAX, Names, command_names
 from kvstore.cli.connection import Connection, connect, require_database
-from kvstore.cli.global_options import GLOBAL_OPTIONS, Settings
+from kvstore.cli.global_options import GLOBAL_OPTIONS, GlobalOptions
 from kvstore.cli.other_commands import ALIASES
 from kvstore.cli.registry import Availability, Registry
 from kvstore.cli.shell import backslash
@@ -69,10 +69,10 @@ def make_registry() -> Registry:
 def names_for_tab(given: Mapping[str, Any]) -> Names:
     """Return the names that bash, zsh and fish complete, given the options typed so far. Must be quick."""
 
-    def query(read: Callable[[Connection, Settings], Iterable[T]]) -> Iterable[T]:
+    def query(read: Callable[[Connection, GlobalOptions], Iterable[T]]) -> Iterable[T]:
         """Return what the cluster or the embedded database answers within a moment, or nothing."""
         try:
-            settings = replace(Settings.from_environment().with_given(given), timeout=TAB_TIMEOUT_S)
+            settings = replace(GlobalOptions.from_environment().with_given(given), timeout=TAB_TIMEOUT_S)
             require_database(settings)
             connection = connect(settings)
         except (KvError, ValueError):
@@ -84,7 +84,7 @@ def names_for_tab(given: Mapping[str, Any]) -> Names:
         finally:
             connection.close()
 
-    def keys_of(connection: Connection, settings: Settings, begun: bytes) -> Iterable[bytes]:
+    def keys_of(connection: Connection, settings: GlobalOptions, begun: bytes) -> Iterable[bytes]:
         if settings.key_format != "text":
             return []
         return connection.view(settings).scan(begun, limit=COMPLETED_KEYS_MAX, keys_only=True)

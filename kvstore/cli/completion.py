@@ -24,7 +24,7 @@ from click.shell_completion import (
 
 from kvstore.cli.help import TOPICS
 from kvstore.cli.lexer import ENCODING, ERRORS, Typed, Word, parse_partial, quote
-from kvstore.cli.registry import Argument, Availability, Command, Kind, Option, Registry
+from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Option, Registry
 from kvstore.core.errors import KvError
 
 FILES_MAX = 200
@@ -51,21 +51,21 @@ class Names:
         if part.choices:
             yield from ((choice, "") for choice in part.choices)
         match part.kind:
-            case Kind.KEYSPACE:
+            case ArgumentType.KEYSPACE:
                 yield from ((name, "keyspace") for name in self.keyspaces())
-            case Kind.NODE:
+            case ArgumentType.NODE:
                 yield from ((name, "node") for name in self.nodes())
-            case Kind.CLUSTER | Kind.ADDRESS:
+            case ArgumentType.CLUSTER | ArgumentType.ADDRESS:
                 yield from ((name, "local cluster") for name in self.clusters())
-                if part.kind is Kind.ADDRESS and begun.startswith((".", "/", "~")):
+                if part.kind is ArgumentType.ADDRESS and begun.startswith((".", "/", "~")):
                     yield from files(begun, folders_only=True)
-            case Kind.KEY:
+            case ArgumentType.KEY:
                 yield from ((quote(key), "key") for key in self.keys(begun.encode(ENCODING, ERRORS)))
-            case Kind.COMMAND:
+            case ArgumentType.COMMAND:
                 yield from ((name, "") for name in self.commands())
-            case Kind.FILE | Kind.FOLDER:
-                yield from files(begun, folders_only=part.kind is Kind.FOLDER)
-            case Kind.VALUE if begun.startswith("@"):
+            case ArgumentType.FILE | ArgumentType.FOLDER:
+                yield from files(begun, folders_only=part.kind is ArgumentType.FOLDER)
+            case ArgumentType.VALUE if begun.startswith("@"):
                 yield from (("@" + name, what) for name, what in files(begun[1:]))
 
 
@@ -84,7 +84,7 @@ def files(begun: str, folders_only: bool = False) -> Iterator[tuple[str, str]]:
 
 
 @dataclass(frozen=True, slots=True)
-class Candidate:
+class CompletionCandidate:
     """A completion: replaces the text from `start` on with `text`; `about` describes it."""
 
     text: str
@@ -92,7 +92,7 @@ class Candidate:
     about: str = ""
 
 
-def candidates(registry: Registry, text: str, names: Names) -> list[Candidate]:
+def candidates(registry: Registry, text: str, names: Names) -> list[CompletionCandidate]:
     """Return the completions of a partly typed line of the shell."""
     now = parse_partial(text)
     if now.piped:
@@ -101,7 +101,7 @@ def candidates(registry: Registry, text: str, names: Names) -> list[Candidate]:
     offers = _suggestions(registry, words, now, names)
     begun = text[now.start :]
     found = {text: about for text, about in offers if _matches(text, begun, now)}
-    return [Candidate(text, now.start, about) for text, about in found.items()]
+    return [CompletionCandidate(text, now.start, about) for text, about in found.items()]
 
 
 def _matches(offer: str, begun: str, now: Typed) -> bool:
@@ -153,14 +153,14 @@ def _verbs(registry: Registry) -> Iterator[tuple[str, str]]:
             yield head, " | ".join(member.path[1] for member in members) if members else command.summary
 
 
-def option_awaiting_value(command: Command, registry: Registry, words: list[Word]) -> Option | None:
+def option_awaiting_value(command: CliCommand, registry: Registry, words: list[Word]) -> Option | None:
     """Return the option that expects the next word as its value, if the last word is such an option."""
     last = words[-1]
     found = (option for option in registry.options_of(command) if last in option.flags and not last.quoted)
     return next((option for option in found if option.takes_value), None)
 
 
-def argument_at(command: Command, registry: Registry, words: list[Word]) -> Argument | None:
+def argument_at(command: CliCommand, registry: Registry, words: list[Word]) -> Argument | None:
     """Return the argument that the next positional word belongs to."""
     positional, skip = 0, False
     for at, word in enumerate(words):
@@ -176,7 +176,7 @@ def argument_at(command: Command, registry: Registry, words: list[Word]) -> Argu
 
 
 def _options(
-    command: Command, registry: Registry, words: list[Word], own_only: bool = False
+    command: CliCommand, registry: Registry, words: list[Word], own_only: bool = False
 ) -> Iterator[tuple[str, str]]:
     given = {option.name for option in registry.options_of(command) if set(option.flags) & set(words)}
     groups = {option.group for option in command.options if option.name in given and option.group}
@@ -199,7 +199,7 @@ Source = Callable[[Mapping[str, Any]], Names]
 
 def words_for(part: Argument | Option, names: Names, begun: str) -> list[str]:
     """Return the completions of an argument or option. Keys are not quoted, which is up to the shell."""
-    if part.kind is Kind.KEY:
+    if part.kind is ArgumentType.KEY:
         keys = (key.decode(ENCODING, ERRORS) for key in names.keys(begun.encode(ENCODING, ERRORS)))
         return [key for key in keys if key.isprintable()]
     return [text for text, _ in names.of(part, begun) if text.startswith(begun)]

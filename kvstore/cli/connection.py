@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.global_options import Settings
+from kvstore.cli.global_options import GlobalOptions
 from kvstore.core.errors import ConfigError, KvError, NotConnected
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class Connection:
     def address(self) -> str:
         return self.folder or f"kv://{','.join(self.endpoints)}"
 
-    def view(self, settings: Settings) -> "Space[bytes]":
+    def view(self, settings: GlobalOptions) -> "Space[bytes]":
         """Return the keyspace in use, with the consistency levels and the timeout of the settings."""
         space: Space[bytes] = self.client if settings.keyspace is None else self.client.keyspace(settings.keyspace)
         levels = settings.levels
@@ -49,7 +49,7 @@ class Connection:
             return space
         return space.with_options(**levels, timeout=settings.timeout)
 
-    def keyspace_name(self, settings: Settings) -> str:
+    def keyspace_name(self, settings: GlobalOptions) -> str:
         """Return the name of the keyspace in use, also if the URL or a profile selected it."""
         if settings.keyspace is not None:
             return settings.keyspace
@@ -70,7 +70,7 @@ class Connection:
             self._names["cluster"] = str(report["cluster"])
         return self._names["cluster"]
 
-    def replicas_of(self, settings: Settings, partition: int) -> int:
+    def replicas_of(self, settings: GlobalOptions, partition: int) -> int:
         """Return the number of nodes that hold a partition of the keyspace in use."""
         return len(self.view(settings).partitions()[partition].replicas)
 
@@ -126,7 +126,7 @@ def is_folder(where: str) -> bool:
     return where.startswith((".", "/", "~")) or ("/" in where and ":" not in where)
 
 
-def require_database(settings: Settings) -> None:
+def require_database(settings: GlobalOptions) -> None:
     """Raise ConfigError if the cluster is a folder that does not exist or is empty."""
     where = settings.cluster or ""
     if is_folder(where):
@@ -156,7 +156,7 @@ def open_folder(where: str) -> Connection:
     return Connection(embedded.open_database(folder), folder=where, note=note)
 
 
-def connect(settings: Settings) -> Connection:
+def connect(settings: GlobalOptions) -> Connection:
     """Connect immediately. Raises NotConnected, ConfigError."""
     if settings.cluster is not None and is_folder(settings.cluster):
         return open_folder(settings.cluster)
@@ -176,7 +176,7 @@ def connect(settings: Settings) -> Connection:
         raise
 
 
-def describe_automatic_choice(settings: Settings, endpoints: tuple[str, ...]) -> str:
+def describe_automatic_choice(settings: GlobalOptions, endpoints: tuple[str, ...]) -> str:
     """Return a remark if no cluster was named and this machine has several local ones; otherwise an empty string."""
     from kvstore.client import discovery
     from kvstore.client.config import parse_url

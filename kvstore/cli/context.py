@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from kvstore.cli import formats
 from kvstore.cli.connection import Connection, require_database
-from kvstore.cli.global_options import Settings
+from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.lexer import Word
 from kvstore.cli.registry import Registry
 from kvstore.cli.rendering import Renderer
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 VALUE_SHOWN_MAX = 100
 Place = tuple[str, int, bytes]
 """Identifies a key: cluster, id of the keyspace, key."""
-Connect = Callable[[Settings], Connection]
+Connect = Callable[[GlobalOptions], Connection]
 """Connects with the given settings (`connection.connect`, or a fake in tests)."""
 
 
-class Refused(Exception):
+class CommandRefused(Exception):
     """A command was refused or failed with its own message: what happened, and what to do. Mostly for usage errors."""
 
     def __init__(self, what: str, do: str = "", exit_code: int = 2) -> None:
@@ -39,7 +39,7 @@ class Refused(Exception):
 class Context:
     """The context of one command, or of a whole shell session."""
 
-    settings: Settings
+    settings: GlobalOptions
     terminal: Terminal
     registry: Registry
     connect: Connect
@@ -76,12 +76,12 @@ class Context:
     def is_connected(self) -> bool:
         return self._connection is not None
 
-    def _connect(self, settings: Settings) -> Connection:
+    def _connect(self, settings: GlobalOptions) -> Connection:
         if not self.creates_database:
             require_database(settings)
         return self.connect(settings)
 
-    def switch_cluster(self, settings: Settings) -> None:
+    def switch_cluster(self, settings: GlobalOptions) -> None:
         """Connect with new settings. If that fails, the old connection and settings remain. Raises NotConnected,
         ConfigError.
         """
@@ -131,14 +131,14 @@ class Context:
             return word.data[1:]
         if word == "-":
             if self.shell is not None and self.shell.reads_stdin:
-                raise Refused("- is standard input, from which the shell reads its commands", "use @FILE")
+                raise CommandRefused("- is standard input, from which the shell reads its commands", "use @FILE")
             if self.terminal.stdin_is_terminal:
                 self.note("reading the value from standard input; Ctrl-D ends it")
             return self.terminal.stdin.read()
         try:
             return read_file(word[1:])
-        except Refused as error:
-            raise Refused(
+        except CommandRefused as error:
+            raise CommandRefused(
                 str(error), f"{word} means the content of a file; for the text itself write @{word}"
             ) from error
 
@@ -209,12 +209,14 @@ class Context:
         if self.settings.yes:
             return
         if not self.terminal.stdin_is_terminal:
-            raise Refused(f"{question} This needs a confirmation, but standard input is not a terminal", "add --yes")
+            raise CommandRefused(
+                f"{question} This needs a confirmation, but standard input is not a terminal", "add --yes"
+            )
         self.terminal.flush()
         self.terminal.stderr.write(f"{question} [y/N] ".encode())
         self.terminal.stderr.flush()
         if self.terminal.stdin.readline().strip().lower() not in (b"y", b"yes"):
-            raise Refused("cancelled, nothing was changed", exit_code=1)
+            raise CommandRefused("cancelled, nothing was changed", exit_code=1)
 
 
 def read_file(name: str) -> bytes:
@@ -222,4 +224,4 @@ def read_file(name: str) -> bytes:
     try:
         return Path(name).expanduser().read_bytes()
     except OSError as error:
-        raise Refused(f"{name or 'a file without a name'} cannot be read: {error.strerror}") from error
+        raise CommandRefused(f"{name or 'a file without a name'} cannot be read: {error.strerror}") from error

@@ -13,8 +13,8 @@ from kvstore.cli.completion import COMPLETE_VARIABLE, PROGRAM, print_completions
 from kvstore.cli.connection import connect as connect_now
 from kvstore.cli.context import Connect, Context
 from kvstore.cli.execute import FAILED, INTERRUPTED, execute
-from kvstore.cli.global_options import Settings
-from kvstore.cli.registry import Command, Parsed
+from kvstore.cli.global_options import GlobalOptions
+from kvstore.cli.registry import CliCommand, Parsed
 from kvstore.cli.terminal import Terminal
 
 USAGE = 2
@@ -33,9 +33,9 @@ def run_program(
     registry = make_registry()
     variables = os.environ if environment is None else environment
 
-    def invoke(command: Command, parsed: Parsed, given: dict[str, Any]) -> int:
+    def invoke(command: CliCommand, parsed: Parsed, given: dict[str, Any]) -> int:
         try:
-            settings = Settings.from_environment(variables).with_given(given)
+            settings = GlobalOptions.from_environment(variables).with_given(given)
         except ValueError as error:
             return error_messages.print_error(terminal, [str(error), "  see: kvstore help options"], USAGE)
         terminal.color = terminal.color and not settings.no_color

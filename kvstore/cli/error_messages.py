@@ -4,9 +4,9 @@ import ast
 import re
 from collections.abc import Sequence
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.lexer import printable
-from kvstore.cli.registry import Command
+from kvstore.cli.registry import CliCommand
 from kvstore.cli.terminal import Terminal
 from kvstore.core.errors import KvError
 
@@ -67,7 +67,7 @@ REMEDIES = {
 }
 
 
-def remedy_for(error: KvError, command: Command | None = None) -> str:
+def remedy_for(error: KvError, command: CliCommand | None = None) -> str:
     """Return what the user can do about the error. The advice of the failed command takes precedence over REMEDIES."""
     own = command.advice if command is not None else {}
     for kind in type(error).__mro__:
@@ -77,7 +77,7 @@ def remedy_for(error: KvError, command: Command | None = None) -> str:
     return ""
 
 
-def error_lines(error: KvError, command: Command | None = None, keyspace: str | None = None) -> list[str]:
+def error_lines(error: KvError, command: CliCommand | None = None, keyspace: str | None = None) -> list[str]:
     """Return the lines to print, the first without its `error:`. `keyspace` is the one given by an option, if any."""
     message, is_write = describe_error(error), command is not None and command.writes
     outcome = ""
@@ -122,10 +122,10 @@ def _outcome_command(error: KvError, keyspace: str | None) -> str:
     return f"find out with: {PROGRAM} outcome {operation}{where}" if operation else ""
 
 
-def report(context: Context, error: KvError | Refused, command: Command | None = None) -> int:
+def report(context: Context, error: KvError | CommandRefused, command: CliCommand | None = None) -> int:
     """Print an error to standard error and return the exit code."""
     in_shell, settings = context.shell is not None, context.settings
-    if isinstance(error, Refused):
+    if isinstance(error, CommandRefused):
         lines = [str(error), *([f"  {error.remedy}"] if error.remedy else [])]
     else:
         lines = error_lines(error, command, None if in_shell else settings.keyspace)

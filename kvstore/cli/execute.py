@@ -4,10 +4,10 @@ import time
 from collections.abc import Callable
 
 from kvstore.cli import error_messages
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import millis
-from kvstore.cli.registry import Command, Parsed
-from kvstore.cli.results import Bytes, Done, ResponseInfo, Result
+from kvstore.cli.registry import CliCommand, Parsed
+from kvstore.cli.results import BytesResult, CliResult, DoneResult, ResponseInfo
 from kvstore.core.errors import KvError
 
 FAILED, INTERRUPTED = 1, 130
@@ -15,7 +15,7 @@ TIMED = ("data", "inspection and repair", "keyspaces")
 """Sections whose commands send requests to the cluster, so that their duration is worth showing."""
 
 
-def execute(context: Context, command: Command, parsed: Parsed) -> int:
+def execute(context: Context, command: CliCommand, parsed: Parsed) -> int:
     """Run the command and return its exit code. An OSError is raised to the caller, unless it concerns only the
     output.
     """
@@ -29,7 +29,7 @@ def execute(context: Context, command: Command, parsed: Parsed) -> int:
         context.print_deferred_notes()
         _print_receipt(context, result)
         return result.exit_code
-    except (KvError, Refused) as error:
+    except (KvError, CommandRefused) as error:
         context.terminal.flush()
         return error_messages.report(context, error, command)
     except KeyboardInterrupt:
@@ -42,27 +42,27 @@ def execute(context: Context, command: Command, parsed: Parsed) -> int:
         return _on_output_error(context, command, result, error)
 
 
-def _on_output_error(context: Context, command: Command, result: Result, error: OSError) -> int:
+def _on_output_error(context: Context, command: CliCommand, result: CliResult, error: OSError) -> int:
     """Handle a failure to write the output of a command that has succeeded. Return the exit code."""
     context.terminal.discard_output()
     if not isinstance(error, BrokenPipeError):
         done = ". The command has succeeded" if command.writes else ""
         message = f"the output cannot be written: {error.strerror}{done}"
         return error_messages.print_error(context.terminal, [message], result.exit_code or FAILED)
-    if isinstance(result, Bytes) and result.progress is not None:
+    if isinstance(result, BytesResult) and result.progress is not None:
         message = f"the output is incomplete: the reader closed it after {result.progress()}"
         return error_messages.print_error(context.terminal, [message], FAILED)
     return result.exit_code
 
 
-def _print_receipt(context: Context, result: Result) -> None:
+def _print_receipt(context: Context, result: CliResult) -> None:
     """Print the receipt with -v, in the formats that have no field for it."""
     if context.settings.verbose and result.response_info is not None and context.output in ("table", "raw", "csv"):
         facts = " ".join(f"{name}={fact}" for name, fact in result.response_info.facts.items())
         context.terminal.print_note(f"receipt: {facts}")
 
 
-def _footer(context: Context, command: Command, result: Result, began: float) -> Callable[[], str]:
+def _footer(context: Context, command: CliCommand, result: CliResult, began: float) -> Callable[[], str]:
     """Return a function that makes the footer of a result in the table format. It is called after the result is
     shown.
     """
@@ -76,7 +76,7 @@ def _footer(context: Context, command: Command, result: Result, began: float) ->
     return footer
 
 
-def _shows_time(context: Context, command: Command, result: Result) -> bool:
+def _shows_time(context: Context, command: CliCommand, result: CliResult) -> bool:
     """Return whether to show the duration: in the shell if timing is on; on the command line for writes, and with -v
     for all.
     """
@@ -86,7 +86,7 @@ def _shows_time(context: Context, command: Command, result: Result) -> bool:
         return context.shell.timing
     if not context.terminal.stdout_is_terminal or context.settings.quiet:
         return False
-    return context.settings.verbose or (isinstance(result, Done) and result.response_info is not None)
+    return context.settings.verbose or (isinstance(result, DoneResult) and result.response_info is not None)
 
 
 def format_timing(served: ResponseInfo | None, spent_ms: float) -> str:

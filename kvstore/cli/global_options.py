@@ -7,7 +7,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from kvstore.cli.formats import KEY_FORMATS, OUTPUTS
-from kvstore.cli.registry import Kind, Option
+from kvstore.cli.registry import ArgumentType, Option
 from kvstore.core.text_format import bytes_from
 from kvstore.core.text_format import seconds_from as seconds_from
 
@@ -22,33 +22,34 @@ def _global(name: str, *variables: str, **more: Any) -> Option:
 
 
 GLOBAL_OPTIONS = (
-    _global("cluster", "KVSTORE_URL", short="-c", kind=Kind.ADDRESS, metavar="URL|NAME|FOLDER",
+    _global("cluster", "KVSTORE_URL", short="-c", kind=ArgumentType.ADDRESS, metavar="URL|NAME|FOLDER",
             help="a kv:// URL, the name of a local cluster, or the folder of an embedded database, such as ./data"),
-    _global("output", short="-o", kind=Kind.CHOICE, choices=OUTPUTS, metavar="FORMAT",
+    _global("output", short="-o", kind=ArgumentType.CHOICE, choices=OUTPUTS, metavar="FORMAT",
             help="table, raw, json, jsonl or csv (default: table on a terminal, raw in a pipe)"),
-    _global("keyspace", short="-k", kind=Kind.KEYSPACE, metavar="NAME", help="the keyspace (default: 'default')"),
-    _global("consistency", kind=Kind.CHOICE, choices=CONSISTENCIES, metavar="LEVEL",
+    _global("keyspace", short="-k", kind=ArgumentType.KEYSPACE, metavar="NAME",
+            help="the keyspace (default: 'default')"),
+    _global("consistency", kind=ArgumentType.CHOICE, choices=CONSISTENCIES, metavar="LEVEL",
             help="consistency of reads: linearizable, leader or follower"),
-    _global("acks", kind=Kind.CHOICE, choices=ACKS, metavar="LEVEL",
+    _global("acks", kind=ArgumentType.CHOICE, choices=ACKS, metavar="LEVEL",
             help="replicas that a write waits for: majority, all or leader"),
     _global("read", choices=QUORUMS, metavar="R",
             help="leaderless: replicas that must answer a read: one, quorum, all or a number"),
     _global("write", choices=QUORUMS, metavar="W",
             help="leaderless, multileader: replicas that must have a write: one, quorum, all or a number"),
-    _global("sloppy", kind=Kind.CHOICE, choices=("yes", "no"), metavar="yes|no",
+    _global("sloppy", kind=ArgumentType.CHOICE, choices=("yes", "no"), metavar="yes|no",
             help="leaderless: whether hints for replicas that are down count towards W"),
-    _global("timeout", kind=Kind.DURATION, help="time limit of one request, such as 500ms or 5s"),
-    _global("key_format", kind=Kind.CHOICE, choices=KEY_FORMATS, metavar="FORMAT",
+    _global("timeout", kind=ArgumentType.DURATION, help="time limit of one request, such as 500ms or 5s"),
+    _global("key_format", kind=ArgumentType.CHOICE, choices=KEY_FORMATS, metavar="FORMAT",
             help="notation of keys in arguments and output: text, hex or base64"),
-    _global("no_color", kind=Kind.FLAG, help="do not use colours (like NO_COLOR)"),
-    _global("quiet", short="-q", kind=Kind.FLAG, help="print only results and errors, no notes"),
-    _global("verbose", short="-v", kind=Kind.FLAG, help="also print receipts and the details of errors"),
-    _global("yes", kind=Kind.FLAG, help="do not ask for confirmation"),
+    _global("no_color", kind=ArgumentType.FLAG, help="do not use colours (like NO_COLOR)"),
+    _global("quiet", short="-q", kind=ArgumentType.FLAG, help="print only results and errors, no notes"),
+    _global("verbose", short="-v", kind=ArgumentType.FLAG, help="also print receipts and the details of errors"),
+    _global("yes", kind=ArgumentType.FLAG, help="do not ask for confirmation"),
 )  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class GlobalOptions:
     """The global options of one command. None: not given, so the profile or the cluster decides."""
 
     cluster: str | None = None
@@ -73,16 +74,16 @@ class Settings:
                  "sloppy": None if self.sloppy is None else flag_from(self.sloppy)}  # fmt: skip
         return {name: level for name, level in given.items() if level is not None}
 
-    def without_levels(self) -> "Settings":
+    def without_levels(self) -> "GlobalOptions":
         return replace(self, consistency=None, acks=None, read=None, write=None, sloppy=None)
 
-    def with_given(self, given: Mapping[str, Any]) -> "Settings":
+    def with_given(self, given: Mapping[str, Any]) -> "GlobalOptions":
         """Return these settings, changed by the options that were given."""
         names = {field.name for field in fields(self)}
         return replace(self, **{name: value for name, value in given.items() if name in names and value is not None})
 
     @classmethod
-    def from_environment(cls, environment: Mapping[str, str] | None = None) -> "Settings":
+    def from_environment(cls, environment: Mapping[str, str] | None = None) -> "GlobalOptions":
         """Return the settings of the KVSTORE_* variables. Raises ValueError that names the variable."""
         variables = os.environ if environment is None else environment
         given: dict[str, Any] = {}
@@ -99,15 +100,15 @@ class Settings:
 def convert(option: Option, text: str) -> Any:
     """Convert the text of an option to its value. Raises ValueError that describes the expected form."""
     match option.kind:
-        case Kind.FLAG:
+        case ArgumentType.FLAG:
             return flag_from(text)
-        case Kind.DURATION:
+        case ArgumentType.DURATION:
             return seconds_from(text)
-        case Kind.SIZE:
+        case ArgumentType.SIZE:
             return bytes_from(text)
-        case Kind.NUMBER:
+        case ArgumentType.NUMBER:
             return number_from(text)
-        case Kind.CHOICE if text not in option.choices:
+        case ArgumentType.CHOICE if text not in option.choices:
             raise ValueError(f"{text!r} is not one of {', '.join(option.choices)}")
         case _:
             return text

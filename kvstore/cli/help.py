@@ -4,7 +4,7 @@ import re
 import textwrap
 from collections.abc import Callable, Iterator, Sequence
 
-from kvstore.cli.registry import Availability, Command, Option, Registry
+from kvstore.cli.registry import Availability, CliCommand, Option, Registry
 
 # ── help topics ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -115,7 +115,7 @@ def plain(text: str, style: str) -> str:
     return text
 
 
-def command_help(command: Command, registry: Registry, where: Availability, paint: Paint = plain) -> str:
+def command_help(command: CliCommand, registry: Registry, where: Availability, paint: Paint = plain) -> str:
     """Return the help page of a command. In the shell it omits the global options."""
     prefix = "kvstore " if where is Availability.CLI else ""
     lines = [f"{paint(prefix + command.name, 'strong')}{command.syntax.removeprefix(command.name)}"]
@@ -176,7 +176,7 @@ def _section(title: str, entries: list[tuple[str, str]], paint: Paint) -> Iterat
         yield f"  {name.ljust(OPTION_COLUMNS)}{text}".rstrip()
 
 
-def _examples(command: Command, prefix: str, paint: Paint) -> Iterator[str]:
+def _examples(command: CliCommand, prefix: str, paint: Paint) -> Iterator[str]:
     if not command.examples:
         return
     yield ""

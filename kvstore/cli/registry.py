@@ -1,7 +1,7 @@
 """Definition of commands. Command line, shell, completion and help are all derived from it.
 
-A `Command` defines its name, arguments and options and the function that runs it. The function receives a context and
-the parsed arguments and returns a result object (`results.py`), which `rendering.py` prints. This module does not
+A `CliCommand` defines its name, arguments and options and the function that runs it. The function receives a context
+and the parsed arguments and returns a result object (`results.py`), which `rendering.py` prints. This module does not
 depend on click or prompt_toolkit.
 """
 
@@ -16,7 +16,7 @@ from kvstore.cli.lexer import Word
 if TYPE_CHECKING:
     from kvstore.cli.completion import Source
     from kvstore.cli.context import Context
-    from kvstore.cli.results import Result
+    from kvstore.cli.results import CliResult
 
 
 class Availability(enum.Flag):
@@ -27,7 +27,7 @@ class Availability(enum.Flag):
     BOTH = CLI | SHELL
 
 
-class Kind(enum.Enum):
+class ArgumentType(enum.Enum):
     """Type of an argument or option: determines its conversion, completion and hint."""
 
     TEXT = "any text"
@@ -55,7 +55,7 @@ class Argument:
     """A positional argument of a command; with `many` it takes several words."""
 
     name: str
-    kind: Kind = Kind.TEXT
+    kind: ArgumentType = ArgumentType.TEXT
     metavar: str = ""
     many: bool = False
     required: bool = True
@@ -74,7 +74,7 @@ class Option:
 
     name: str
     short: str = ""
-    kind: Kind = Kind.TEXT
+    kind: ArgumentType = ArgumentType.TEXT
     metavar: str = ""
     default: Any = None
     choices: tuple[str, ...] = ()
@@ -95,7 +95,7 @@ class Option:
 
     @property
     def takes_value(self) -> bool:
-        return self.kind is not Kind.FLAG
+        return self.kind is not ArgumentType.FLAG
 
     @property
     def shown_value(self) -> str:
@@ -107,7 +107,13 @@ class Option:
         return f"{self.short or self.long} {self.shown_value}".strip()
 
 
-_METAVARS = {Kind.NUMBER: "N", Kind.DURATION: "TIME", Kind.SIZE: "BYTES", Kind.VERSION: "V", Kind.KEY: "K"}
+_METAVARS = {
+    ArgumentType.NUMBER: "N",
+    ArgumentType.DURATION: "TIME",
+    ArgumentType.SIZE: "BYTES",
+    ArgumentType.VERSION: "V",
+    ArgumentType.KEY: "K",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,11 +162,11 @@ class Parsed:
         yield from self._values.items()
 
 
-Run = Callable[["Context", Parsed], "Result"]
+Run = Callable[["Context", Parsed], "CliResult"]
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class CliCommand:
     """A verb, or a verb of a group (`keyspace create`). Names of backslash commands of the shell begin with a
     backslash.
     """
@@ -216,13 +222,13 @@ class Command:
 class Registry:
     """All commands, in the order in which help lists them, and the global options."""
 
-    commands: tuple[Command, ...]
+    commands: tuple[CliCommand, ...]
     options: tuple[Option, ...]
     names: "Source"
     """Provides the names of keyspaces, nodes and clusters for completion."""
     aliases: Mapping[str, str] = field(default_factory=dict)
     """Other names of commands, which help and completion do not list."""
-    _by_path: dict[tuple[str, ...], Command] = field(default_factory=dict)
+    _by_path: dict[tuple[str, ...], CliCommand] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self._by_path = {command.path: command for command in self.commands}
@@ -234,21 +240,21 @@ class Registry:
             for several in (names, flags):
                 assert len(several) == len(set(several)), f"two parts of {command.name} have the same name"
 
-    def get(self, *path: str) -> Command | None:
+    def get(self, *path: str) -> CliCommand | None:
         return self._by_path.get(path) or self._by_path.get(tuple(self.aliases.get(name, name) for name in path))
 
-    def at(self, where: Availability) -> Iterator[Command]:
+    def at(self, where: Availability) -> Iterator[CliCommand]:
         return (command for command in self.commands if command.where & where and not command.hidden)
 
-    def groups(self, where: Availability) -> dict[str, list[Command]]:
+    def groups(self, where: Availability) -> dict[str, list[CliCommand]]:
         """Return the commands whose name has two words, by the first word."""
-        found: dict[str, list[Command]] = {}
+        found: dict[str, list[CliCommand]] = {}
         for command in self.at(where):
             if len(command.path) > 1:
                 found.setdefault(command.path[0], []).append(command)
         return found
 
-    def find(self, words: Iterable[str], where: Availability) -> tuple[Command | None, int]:
+    def find(self, words: Iterable[str], where: Availability) -> tuple[CliCommand | None, int]:
         """Return the command at the start of a line and the number of words in its name. The case of letters is
         ignored.
         """
@@ -259,6 +265,6 @@ class Registry:
                 return command, length
         return None, 0
 
-    def options_of(self, command: Command) -> tuple[Option, ...]:
+    def options_of(self, command: CliCommand) -> tuple[Option, ...]:
         """Return the command's own options, then the global ones."""
         return command.options + self.options

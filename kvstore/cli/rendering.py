@@ -10,7 +10,19 @@ from typing import Any
 import msgspec
 
 from kvstore.cli import formats
-from kvstore.cli.results import Bytes, Column, Done, Line, Report, ResponseInfo, Result, Shape, Table, Text, Value
+from kvstore.cli.results import (
+    BytesResult,
+    CliResult,
+    Column,
+    DoneResult,
+    ReportResult,
+    ResponseInfo,
+    Shape,
+    StyledLine,
+    TableResult,
+    TextResult,
+    ValueResult,
+)
 from kvstore.cli.terminal import Terminal, visible_length
 
 TABLE_ROWS_MAX = 1_000
@@ -33,17 +45,17 @@ class Renderer:
         self.expanded = expanded
         self.null = "-"
 
-    def show(self, result: Result, footer: Footer = str) -> None:
+    def show(self, result: CliResult, footer: Footer = str) -> None:
         """Write the result. `footer` is called after all else is written; the table format shows its text faintly at
         the right.
         """
-        if type(result) is Result:
+        if type(result) is CliResult:
             return  # the command has printed its output itself
         if self.output == "table":
             self._for_people(result, footer)
-        elif isinstance(result, Bytes):
+        elif isinstance(result, BytesResult):
             self.terminal.write_all(result.chunks)
-        elif isinstance(result, Text):
+        elif isinstance(result, TextResult):
             self.terminal.print_line(result.text)
         elif self.output == "raw":
             self.terminal.write_all(self._lines(result))
@@ -55,22 +67,22 @@ class Renderer:
 
     # ── for people ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _for_people(self, result: Result, footer: Footer) -> None:
+    def _for_people(self, result: CliResult, footer: Footer) -> None:
         match result:
-            case Done(message=says):
+            case DoneResult(message=says):
                 self._print_with_footer(says, footer())
-            case Value():
+            case ValueResult():
                 self._value(result, footer())
-            case Table():
+            case TableResult():
                 count = self.draw_table(result)
                 self._print_with_footer(self.terminal.paint(count, "faint"), footer())
-            case Report(blocks=blocks):
+            case ReportResult(blocks=blocks):
                 for block in blocks:
                     self._block(block)
                 self._print_with_footer("", footer())
-            case Text(text=text):
+            case TextResult(text=text):
                 self.terminal.print_line(text)
-            case Bytes(chunks=chunks):
+            case BytesResult(chunks=chunks):
                 self.terminal.write_all(chunks)
             case _:
                 raise TypeError(f"{type(result).__name__} cannot be shown")
@@ -86,7 +98,7 @@ class Renderer:
             text, gap = "", self.terminal.width - len(footer)
         self.terminal.print_line(text + " " * max(gap, 0) + self.terminal.paint(footer, "faint"))
 
-    def _value(self, result: Value, footer: str) -> None:
+    def _value(self, result: ValueResult, footer: str) -> None:
         if result.bare:
             self.terminal.write(result.value)
             return
@@ -96,14 +108,14 @@ class Renderer:
             text = ""
         self._print_with_footer(text, footer)
 
-    def _block(self, block: Line | Table) -> None:
-        if isinstance(block, Line):
+    def _block(self, block: StyledLine | TableResult) -> None:
+        if isinstance(block, StyledLine):
             for line in self.terminal.fold(block.text).split("\n"):
                 self.terminal.print_line(self.terminal.paint(line, block.style))
         else:
             self.draw_table(block)
 
-    def draw_table(self, table: Table) -> str:
+    def draw_table(self, table: TableResult) -> str:
         """Write the table and return the line to print below it, with the number of rows."""
         from kvstore.cli import tables
 
@@ -124,33 +136,33 @@ class Renderer:
 
     # ── for programs ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _lines(self, result: Result) -> Iterator[bytes]:
+    def _lines(self, result: CliResult) -> Iterator[bytes]:
         match result:
-            case Done(raw=raw, message=says):
+            case DoneResult(raw=raw, message=says):
                 yield f"{raw or says}\n".encode()
-            case Value(value=value, bare=bare):
+            case ValueResult(value=value, bare=bare):
                 yield value if bare else value + b"\n"
-            case Table():
+            case TableResult():
                 for row in result.rows:
                     yield ("\t".join(self._cells(result, row, formats.for_lines)) + "\n").encode(
                         "utf-8", "backslashreplace"
                     )
-            case Report(raw=str(raw)):
+            case ReportResult(raw=str(raw)):
                 yield f"{raw}\n".encode()
-            case Report(blocks=blocks):
+            case ReportResult(blocks=blocks):
                 yield from self._plain_blocks(blocks)
             case _:
                 raise TypeError(f"{type(result).__name__} cannot be shown as lines")
 
-    def _plain_blocks(self, blocks: Iterable[Line | Table]) -> Iterator[bytes]:
+    def _plain_blocks(self, blocks: Iterable[StyledLine | TableResult]) -> Iterator[bytes]:
         for block in blocks:
-            if isinstance(block, Line):
+            if isinstance(block, StyledLine):
                 yield f"{block.text}\n".encode()
             else:
                 yield ("\t".join(column.name for column in block.columns) + "\n").encode()
                 yield from self._lines(block)
 
-    def _csv(self, result: Result) -> Iterator[bytes]:
+    def _csv(self, result: CliResult) -> Iterator[bytes]:
         columns, rows = self._as_rows(result)
         yield formats.csv_row([column.name for column in columns])
         for row in rows:
@@ -158,15 +170,15 @@ class Renderer:
                 [formats.for_csv(c, cell, self.key_format) for c, cell in zip(columns, row, strict=True)]
             )
 
-    def _json(self, result: Result) -> Iterator[bytes]:
-        if isinstance(result, Table):
+    def _json(self, result: CliResult) -> Iterator[bytes]:
+        if isinstance(result, TableResult):
             yield from self._json_rows(result)
             return
         document = self._document(result)
         yield msgspec.json.encode(document) if self.output == "jsonl" else pretty(document)
         yield b"\n"
 
-    def _json_rows(self, table: Table) -> Iterator[bytes]:
+    def _json_rows(self, table: TableResult) -> Iterator[bytes]:
         names = [column.name for column in table.columns]
         objects = (dict(zip(names, self._cells(table, row, formats.for_programs), strict=True)) for row in table.rows)
         if self.output == "jsonl":
@@ -179,36 +191,36 @@ class Renderer:
             before = b","
         yield b"[]\n" if before == b"[" else b"\n]\n"
 
-    def _document(self, result: Result) -> Any:
+    def _document(self, result: CliResult) -> Any:
         match result:
-            case Done(facts=facts):
+            case DoneResult(facts=facts):
                 return facts | receipt_of(result.response_info)
-            case Value(key=key, value=value, facts=facts):
+            case ValueResult(key=key, value=value, facts=facts):
                 shown = formats.for_programs(Column("key", Shape.KEY), key, self.key_format)
                 return {"key": shown, "value": formats.json_bytes(value)} | facts
-            case Report(document=document):
+            case ReportResult(document=document):
                 return document
             case _:
                 raise TypeError(f"{type(result).__name__} is not a document")
 
-    def _as_rows(self, result: Result) -> tuple[tuple[Column, ...], Iterable[Row]]:
+    def _as_rows(self, result: CliResult) -> tuple[tuple[Column, ...], Iterable[Row]]:
         """The result as a table, for CSV."""
         match result:
-            case Table(columns=columns, rows=rows):
+            case TableResult(columns=columns, rows=rows):
                 return columns, rows
-            case Value(key=key, value=value, facts=facts):
+            case ValueResult(key=key, value=value, facts=facts):
                 names = tuple(Column(name) for name in facts)
                 row = (key, value, *facts.values())
                 return (Column("key", Shape.KEY), Column("value", Shape.VALUE), *names), [row]
-            case Report(blocks=blocks) if tables := [block for block in blocks if isinstance(block, Table)]:
+            case ReportResult(blocks=blocks) if tables := [block for block in blocks if isinstance(block, TableResult)]:
                 return tables[0].columns, tables[0].rows
-            case Done(facts=facts) | Report(document=dict(facts)):
+            case DoneResult(facts=facts) | ReportResult(document=dict(facts)):
                 flat = {name: fact for name, fact in facts.items() if not isinstance(fact, dict | list)}
                 return tuple(Column(name) for name in flat), [tuple(flat.values())]
             case _:
                 raise TypeError(f"{type(result).__name__} has no rows")
 
-    def _cells(self, table: Table, row: Row, format_cell: Cell) -> list[Any]:
+    def _cells(self, table: TableResult, row: Row, format_cell: Cell) -> list[Any]:
         return [format_cell(column, cell, self.key_format) for column, cell in zip(table.columns, row, strict=True)]
 
 

@@ -29,7 +29,7 @@ class Shape(enum.Enum):
     REPLICAS = "the nodes of a partition"
 
 
-class Replicas(NamedTuple):
+class ReplicasCell(NamedTuple):
     """The nodes that hold a partition. Programs get their names; people also see the leader (n1*) and failed nodes
     ((n3)).
     """
@@ -77,7 +77,7 @@ class ResponseInfo:
 
 
 @dataclass(slots=True, kw_only=True)
-class Result:
+class CliResult:
     """Base class of all results: the exit code, information about the response, and notes."""
 
     exit_code: int = 0
@@ -87,7 +87,7 @@ class Result:
 
 
 @dataclass(slots=True, kw_only=True)
-class Done(Result):
+class DoneResult(CliResult):
     """An action was completed. `message` is printed for people, `facts` in JSON and CSV, `raw` in a pipe."""
 
     message: str
@@ -96,7 +96,7 @@ class Done(Result):
 
 
 @dataclass(slots=True, kw_only=True)
-class Value(Result):
+class ValueResult(CliResult):
     """The value of one key. `bare`: write only its bytes, without a newline."""
 
     key: bytes
@@ -106,7 +106,7 @@ class Value(Result):
 
 
 @dataclass(slots=True, kw_only=True)
-class Table(Result):
+class TableResult(CliResult):
     """Rows and columns. None is an empty cell. `empty` is printed for people if there are no rows."""
 
     columns: tuple[Column, ...]
@@ -117,7 +117,7 @@ class Table(Result):
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class StyledLine:
     """A line for people, with a style: good, bad, warn, faint, strong or none."""
 
     text: str = ""
@@ -125,22 +125,22 @@ class Line:
 
 
 @dataclass(slots=True, kw_only=True)
-class Report(Result):
+class ReportResult(CliResult):
     """One screen of lines and tables."""
 
-    blocks: list[Line | Table]
+    blocks: list[StyledLine | TableResult]
     document: Any
     raw: str | None = None
     """Printed in a pipe; None: the blocks as plain text."""
 
 
 @dataclass(slots=True, kw_only=True)
-class Text(Result):
+class TextResult(CliResult):
     text: str
 
 
 @dataclass(slots=True, kw_only=True)
-class Bytes(Result):
+class BytesResult(CliResult):
     chunks: Iterable[bytes]
     progress: Callable[[], str] | None = None
     """Returns the amount written so far. Set if it is an error when the reader closes the output before the end."""

@@ -5,7 +5,7 @@ from typing import Any
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, iso_time, json_bytes, wall_ms
 from kvstore.cli.lexer import quote
-from kvstore.cli.results import Column, Line, Report, Shape, Table
+from kvstore.cli.results import Column, ReportResult, Shape, StyledLine, TableResult
 
 UNRESOLVED = 4
 COLUMNS = (
@@ -26,7 +26,7 @@ def warning(context: Context, key: bytes, count: int) -> str:
     return f"! {context.key_text(key)} has {format_count(count, 'sibling')}"
 
 
-def sibling_table(record: Any) -> Table:
+def sibling_table(record: Any) -> TableResult:
     columns: tuple[Column, ...] = COLUMNS
     rows: list[tuple[Any, ...]] = [
         (number, one.value, one.version.wall, str(one.version)) for number, one in enumerate(record.siblings, start=1)
@@ -34,18 +34,18 @@ def sibling_table(record: Any) -> Table:
     if any(one.expires is not None for one in record.siblings):
         ends = [None if one.expires is None else wall_ms(one.expires) for one in record.siblings]
         rows, columns = [(*row, end) for row, end in zip(rows, ends, strict=True)], (*columns, EXPIRES)
-    return Table(columns=columns, rows=rows, one="sibling", many="siblings")
+    return TableResult(columns=columns, rows=rows, one="sibling", many="siblings")
 
 
-def conflict_report(context: Context, record: Any) -> Report:
+def conflict_report(context: Context, record: Any) -> ReportResult:
     """Return what `get` displays instead of a value."""
     key = quote(record.key) if context.settings.key_format == "text" else context.key_text(record.key)
-    blocks: list[Line | Table] = [
-        Line(warning(context, record.key, len(record.siblings)), "warn"),
+    blocks: list[StyledLine | TableResult] = [
+        StyledLine(warning(context, record.key, len(record.siblings)), "warn"),
         sibling_table(record),
-        Line(f"resolve {key} --pick N | --value V | --merge NAME"),
+        StyledLine(f"resolve {key} --pick N | --value V | --merge NAME"),
     ]
-    return Report(blocks=blocks, document=sibling_document(context, record), exit_code=UNRESOLVED)
+    return ReportResult(blocks=blocks, document=sibling_document(context, record), exit_code=UNRESOLVED)
 
 
 def sibling_document(context: Context, record: Any) -> dict[str, Any]:

@@ -48,8 +48,8 @@ FEED_BYTES_MAX: Final = 1 << 20
 """A response ends after this many bytes; one batch that must be delivered as a whole may be larger."""
 
 
-class Change(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One write in leader mode. `value` is None for a deletion; `expires` as in `core.commands.Stored`."""
+class FeedChange(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """One write in leader mode. `value` is None for a deletion; `expires` as in `core.commands.StoredValue`."""
 
     key: bytes
     stamp: int
@@ -69,11 +69,11 @@ class ChangeBatch(NamedTuple):
 
 
 _ENCODER = msgspec.msgpack.Encoder()
-_CHANGES = msgspec.msgpack.Decoder(list[tuple[bytes, list[Change]]])
+_CHANGES = msgspec.msgpack.Decoder(list[tuple[bytes, list[FeedChange]]])
 _RECORDS = msgspec.msgpack.Decoder(list[tuple[bytes, list[tuple[bytes, bytes]]]])
 
 
-def encode_row(row: Change | tuple[bytes, bytes]) -> msgspec.Raw:
+def encode_row(row: FeedChange | tuple[bytes, bytes]) -> msgspec.Raw:
     """Encode a row, once for all watches."""
     return msgspec.Raw(_ENCODER.encode(row))
 
@@ -83,7 +83,7 @@ def encode_feed(batches: list[tuple[bytes, list[msgspec.Raw]]]) -> bytes:
     return _ENCODER.encode(batches)
 
 
-def decode_changes(data: bytes) -> list[tuple[bytes, list[Change]]]:
+def decode_changes(data: bytes) -> list[tuple[bytes, list[FeedChange]]]:
     """Decode the response of a leader. Raises MalformedFrame."""
     try:
         return _CHANGES.decode(data)

@@ -221,7 +221,7 @@ class Result(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Leaderless: the version's context, with which the client can replace it."""
 
 
-class Stored(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class StoredValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The result of a read in leader mode: the version's stamp, the value, and its expiry.
 
     `expires` is in milliseconds since 1970; 0: never, and then it is not encoded either.
@@ -233,7 +233,7 @@ class Stored(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class StoredRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A row of a page: a `Stored` with its key."""
+    """A row of a page: a `StoredValue` with its key."""
 
     key: bytes
     stamp: int

@@ -183,7 +183,7 @@ class DecisionForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, 
         return 1
 
 
-class Commit(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
+class CommitRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
     """A transaction over several partitions, for the leader of the first one's group, which coordinates it."""
 
     client: int
@@ -240,7 +240,7 @@ PLAIN_BATCHES: Final = (PutBatch, CommandBatch)
 TransactionBatch = PrepareRequest | Decision | DecisionQuery | DecisionForgotten
 LogBatch = CommandBatch | PutBatch | TransactionBatch
 """The batches that a log entry in leader mode may hold."""
-AnyBatch = LogBatch | Commit | CommitBatch | Release
+AnyBatch = LogBatch | CommitRequest | CommitBatch | Release
 """The batches that a partition in leader mode accepts."""
 
 

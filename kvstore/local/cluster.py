@@ -70,7 +70,7 @@ Node = int | str
 """A node's number in the cluster file, from 1, or its id."""
 
 
-class Home(NamedTuple):
+class NodeLocation(NamedTuple):
     """Where a node runs if it is separate from the others, for example in a network namespace."""
 
     host: str = HOST
@@ -101,7 +101,7 @@ class LocalCluster:
         register: bool = False,
         bound: bool = True,
         command: Sequence[str] = NODE_COMMAND,
-        homes: Mapping[str, Home] | None = None,
+        homes: Mapping[str, NodeLocation] | None = None,
     ) -> Self:
         """Create a cluster and start every node. Returns when all are ready.
 
@@ -501,7 +501,7 @@ def _new_folder(folder: str | Path | None, name: str) -> Path:
 
 
 def _assign_addresses(
-    topology: Topology, ports: Literal["base", "free"], homes: Mapping[str, Home]
+    topology: Topology, ports: Literal["base", "free"], homes: Mapping[str, NodeLocation]
 ) -> list[NodeRecord]:
     """Return every node with its addresses."""
     bases = (topology.ports.client, topology.ports.http, topology.ports.peer)
@@ -511,7 +511,7 @@ def _assign_addresses(
     ports_left = iter(numbers)
     nodes = []
     for entry in topology.nodes:
-        host, enter = homes.get(entry.id, Home())
+        host, enter = homes.get(entry.id, NodeLocation())
         client, http, peer = (f"{host}:{next(ports_left)}" for _ in bases)
         nodes.append(NodeRecord(entry.id, entry.zone, client, http, peer, enter=list(enter)))
     return nodes

@@ -205,7 +205,7 @@ def _restart(folder: Path, topology: Topology | None) -> LocalCluster:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeStatus:
+class LocalNodeStatus:
     """The status of one node."""
 
     id: str
@@ -243,13 +243,13 @@ class NodeStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterStatus:
+class LocalClusterStatus:
     """The status of all nodes of a local cluster."""
 
     name: str
     url: str
     folder: str
-    nodes: tuple[NodeStatus, ...]
+    nodes: tuple[LocalNodeStatus, ...]
 
     @property
     def is_healthy(self) -> bool:
@@ -280,20 +280,20 @@ class ClusterStatus:
         return head, lines
 
 
-def _leaderships(node: NodeStatus) -> str:
+def _leaderships(node: LocalNodeStatus) -> str:
     document = node.document or {}
     return f"{document['leads']} of {document['replicas']}" if "leads" in document and "replicas" in document else "-"
 
 
-def status(cluster: LocalCluster, timeout_s: float = PROBE_S_MAX) -> ClusterStatus:
+def status(cluster: LocalCluster, timeout_s: float = PROBE_S_MAX) -> LocalClusterStatus:
     """Query every node at once. Nodes that do not answer within the timeout are included."""
     record = cluster.record
     with ThreadPoolExecutor(max_workers=len(record.nodes)) as pool:
         nodes = tuple(pool.map(lambda node: _status_of_node(node, timeout_s), record.nodes))
-    return ClusterStatus(record.name, record.url, str(cluster.folder), nodes)
+    return LocalClusterStatus(record.name, record.url, str(cluster.folder), nodes)
 
 
-def _status_of_node(node: NodeRecord, timeout_s: float) -> NodeStatus:
+def _status_of_node(node: NodeRecord, timeout_s: float) -> LocalNodeStatus:
     state = state_of(node)
     document = status_of(node.http, timeout_s) if state == "up" else None
     if state == "up" and document is None:
@@ -301,4 +301,4 @@ def _status_of_node(node: NodeRecord, timeout_s: float) -> NodeStatus:
     elif state == "up" and not is_ready(node.http, timeout_s):
         state = "starting"
     pid = node.process.pid if node.process is not None and node.process.is_alive else 0
-    return NodeStatus(node.id, node.zone, state, node.since, node.client, node.http, pid, document)
+    return LocalNodeStatus(node.id, node.zone, state, node.since, node.client, node.http, pid, document)

@@ -17,7 +17,7 @@ from kvstore.core.errors import InvalidRequest, KeyspaceExists, KvError, NotConn
 from kvstore.core.ids import NodeId
 from kvstore.node.requests import CreateKeyspaceRequest
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import Home
+from kvstore.placement.nodes import HomeCluster
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.offline_sync.client import HomeClusterClient
@@ -71,9 +71,9 @@ async def _create_keyspace(runtime: NodeRuntime, options: JoinOptions) -> None:
     await commit_change(runtime, CreateKeyspaceRequest(original.settings.single_replica(), home=home), CHANGE_MS_MAX)
 
 
-def describe_home(ring: Ring, keyspace: Keyspace, options: JoinOptions, place: str) -> Home:
+def describe_home(ring: Ring, keyspace: Keyspace, options: JoinOptions, place: str) -> HomeCluster:
     """Return the facts about the home cluster that the database stores."""
-    return Home(
+    return HomeCluster(
         cluster=ring.cluster,
         timeline=ring.timeline,
         keyspace=keyspace.name,

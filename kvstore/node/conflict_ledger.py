@@ -69,7 +69,7 @@ class LedgerEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return replace(self, lost=shortened)
 
 
-class Page(msgspec.Struct, frozen=True, gc=False):
+class LedgerPage(msgspec.Struct, frozen=True, gc=False):
     """Entries recorded before some stamp, newest first."""
 
     noted: list[LedgerEntry]
@@ -124,7 +124,7 @@ class ConflictLedger:
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def read_page(self, out: StepOutput, request: ConflictsRequest) -> Page:
+    def read_page(self, out: StepOutput, request: ConflictsRequest) -> LedgerPage:
         """Return a page of entries. Damaged rows are left out and reported in the step's output."""
         found: list[LedgerEntry] = []
         size = 0
@@ -134,8 +134,8 @@ class ConflictLedger:
                 found.append(entry.without_values() if request.brief else entry)
             size += len(row[1])
             if count >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX or len(found) >= request.limit > 0:
-                return Page(found, parse_conflict_key(row[0])[0])
-        return Page(found, 0)
+                return LedgerPage(found, parse_conflict_key(row[0])[0])
+        return LedgerPage(found, 0)
 
     def _rows(self, request: ConflictsRequest) -> Iterable[Row]:
         """Return the rows, newest first."""

@@ -22,7 +22,7 @@ from kvstore.core.errors import (
     WrongMode,
 )
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
-from kvstore.core.transaction_messages import PLAIN_BATCHES, Commit, CommitBatch, Release
+from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
 from kvstore.node.effects import NODE_LEVEL, Forward
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
@@ -275,7 +275,7 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
         _commit_all(node, out, handle, request, host, batch)
         return
-    if isinstance(batch, (Commit, Release)):
+    if isinstance(batch, (CommitRequest, Release)):
         node.usage.operations[place.keyspace.id] += 1
         _on_transaction(node, out, handle, host, batch)
         return
@@ -301,11 +301,11 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
 
 
 def _on_transaction(
-    node: "Node", out: StepOutput, handle: int, host: LeaderPartition | CausalHost, batch: Commit | Release
+    node: "Node", out: StepOutput, handle: int, host: LeaderPartition | CausalHost, batch: CommitRequest | Release
 ) -> None:
     """Handle a message of a transaction that is for the leader and does not go into the log."""
     assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
-    if isinstance(batch, Commit):
+    if isinstance(batch, CommitRequest):
         if _commit_together(node, out, handle, host, batch):
             return
         node.transaction_coordinators.begin(out, handle, host.group, batch, node.open_requests.deadline_of(handle))
@@ -315,7 +315,7 @@ def _on_transaction(
     out.reply(handle, Written(msgspec.msgpack.encode([]), host.receipt()))
 
 
-def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPartition, commit: Commit) -> bool:
+def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPartition, commit: CommitRequest) -> bool:
     """Let one log entry decide a transaction, if the group of its first partition carries all others, too.
 
     Return False if that is not so. Raises the errors of `check_write`, ClockTooFarAhead, OperationExpired or

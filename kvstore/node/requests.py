@@ -14,7 +14,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import Home, OfflineLeader
+from kvstore.placement.nodes import HomeCluster, OfflineLeader
 from kvstore.placement.spreading import NodeUsage
 
 MESSAGE_BYTES_MAX: Final = 800
@@ -159,7 +159,7 @@ class CreateKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     settings: Settings
     if_absent: bool = False
     group: GroupId = METADATA_GROUP
-    home: Home | None = None
+    home: HomeCluster | None = None
     """The home cluster, if an embedded database joins its keyspace."""
 
 
@@ -193,7 +193,7 @@ class ChangeHomeRequest(msgspec.Struct, frozen=True, gc=False):
     """Record, in an embedded database, the home cluster of a keyspace that it leads."""
 
     keyspace: str
-    home: Home
+    home: HomeCluster
     group: GroupId = METADATA_GROUP
 
 
@@ -394,8 +394,8 @@ class Written(msgspec.Struct, frozen=True, gc=False):
 
 
 class Found(msgspec.Struct, frozen=True, gc=False):
-    """Versions of keys. MessagePack [Stored | nil …] in key order (`core.commands`); leaderless: [encoded versions |
-    nil …].
+    """Versions of keys. MessagePack [StoredValue | nil …] in key order (`core.commands`); leaderless: [encoded
+    versions | nil …].
     """
 
     versions: bytes

@@ -89,7 +89,7 @@ class PendingBatch(msgspec.Struct, frozen=True):
     replies: list[tuple[int, Answer]]
 
 
-class PendingRows(msgspec.Struct, frozen=True):
+class PendingSlice(msgspec.Struct, frozen=True):
     """Rows that are being written to disk, and the groups that flush with them."""
 
     number: int
@@ -103,7 +103,7 @@ class PendingWrites:
         self.batches: deque[PendingBatch] = deque()
         """Those that are being written."""
         self._batch_number = 0
-        self._rows: deque[PendingRows] = deque()
+        self._rows: deque[PendingSlice] = deque()
         self._rows_number = 0
 
     def open(self, out: StepOutput) -> None:
@@ -112,7 +112,7 @@ class PendingWrites:
         if rows is not None and (rows.operations or out.flushing):
             self._rows_number += 1
             effects.rows, effects.rows_ticket = rows, self._rows_number
-            self._rows.append(PendingRows(self._rows_number, out.flushing))
+            self._rows.append(PendingSlice(self._rows_number, out.flushing))
         if out.batch.operations or out.snapshot_groups:
             self._batch_number += 1
             effects.batch, effects.ticket = out.batch, self._batch_number

@@ -108,7 +108,7 @@ def _assign(
 Step = tuple[int, int]  # the partition to change, and the node that takes over
 
 
-class Table:
+class AssignmentTable:
     """Rows under construction, indexed by partition and by node."""
 
     def __init__(self, zone_of: Sequence[int], spread: ZoneQuota, partitions: int) -> None:
@@ -211,7 +211,7 @@ _TieBreaker = Callable[[int, int], tuple[int, ...]]
 
 
 def spread_leaders(
-    table: Table, weights: Sequence[int], old_leaders: Sequence[int | None], tie: _TieBreaker
+    table: AssignmentTable, weights: Sequence[int], old_leaders: Sequence[int | None], tie: _TieBreaker
 ) -> list[int]:
     """Return the leading node of every row. An old leader is kept where possible; `tie(partition, node)` orders
     equals.
@@ -223,7 +223,7 @@ def spread_leaders(
 
 
 class _Leaders:
-    def __init__(self, table: Table, weights: Sequence[int]) -> None:
+    def __init__(self, table: AssignmentTable, weights: Sequence[int]) -> None:
         self.table = table
         self.by_partition: list[int] = []
         self.led = [0] * len(weights)

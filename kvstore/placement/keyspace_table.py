@@ -39,7 +39,7 @@ class KeyspaceChange(NamedTuple):
 
 
 @dataclass(frozen=True, eq=False)
-class Page:
+class KeyspacePage:
     """The keyspaces of one range of ids, in their order; at least one."""
 
     number: int
@@ -57,7 +57,9 @@ class KeyspaceTable:
 
     def __init__(self, keyspaces: Iterable[Keyspace] = ()) -> None:
         ordered = sorted(keyspaces, key=_ID)
-        self.pages = tuple(Page(number, tuple(page)) for number, page in groupby(ordered, lambda k: k.id // PAGE_IDS))
+        self.pages = tuple(
+            KeyspacePage(number, tuple(page)) for number, page in groupby(ordered, lambda k: k.id // PAGE_IDS)
+        )
         self.with_own_replicas = tuple(keyspace for keyspace in ordered if keyspace.has_own_replicas)
         """The keyspaces with a partition that no shared group carries. Settings keep their number small."""
         self._count = len(ordered)
@@ -134,7 +136,7 @@ class KeyspaceTable:
         table, number, bucket = copy(self), keyspace.id // PAGE_IDS, hash(keyspace.name) % NAME_BUCKETS
         index, before = self._page(number)
         after = _replaced(before, keyspace.id, versions)
-        page = (Page(number, after),) if after else ()
+        page = (KeyspacePage(number, after),) if after else ()
         table.pages = self.pages[:index] + page + self.pages[index + bool(before) :]
         own = tuple(each for each in versions if each.has_own_replicas)
         table.with_own_replicas = _replaced(self.with_own_replicas, keyspace.id, own)

@@ -11,7 +11,7 @@ from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
 from kvstore.placement.hashing import check_partitions, partition_of
-from kvstore.placement.nodes import Home, OfflineLeader
+from kvstore.placement.nodes import HomeCluster, OfflineLeader
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 MODES: Final = ("leader", "multileader", "leaderless")
@@ -138,7 +138,7 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     partitions: tuple[Partition, ...]
     offline_leaders: tuple[OfflineLeader, ...] = ()
     """Multileader mode: offline leaders, which are not nodes of the cluster."""
-    home: Home | None = None
+    home: HomeCluster | None = None
     """Set in an offline leader's own metadata: the cluster that the keyspace belongs to."""
 
     @property

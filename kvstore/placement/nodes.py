@@ -3,8 +3,8 @@
 *Offline leaders* are databases that lead a multileader keyspace without being nodes of its cluster.
 
 Each side keeps a record of the other. The cluster's metadata has an `OfflineLeader` per database, so that every replica
-keeps the writes that the database lacks. The database has the `Home` of the keyspace, so that it finds the cluster and
-keeps its own writes until the cluster has them.
+keeps the writes that the database lacks. The database has the `HomeCluster` of the keyspace, so that it finds the
+cluster and keeps its own writes until the cluster has them.
 
 A name belongs to one database. Each time a database is opened it offers a new *session*, a random number, and lists the
 sessions that the cluster may know from before. The cluster records the last session that it accepted. If a folder is
@@ -100,7 +100,7 @@ class OfflineLeader(msgspec.Struct, frozen=True, array_like=True):
     """Start of its current session, in ms since 1970."""
 
 
-class Home(msgspec.Struct, frozen=True, array_like=True):
+class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     """An offline leader's record of the cluster that its keyspace belongs to."""
 
     cluster: ClusterId

@@ -25,8 +25,8 @@ import msgspec
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
 from kvstore.placement.balancing import (
+    AssignmentTable,
     Candidate,
-    Table,
     last_price,
     next_price,
     prices_of,
@@ -70,7 +70,7 @@ class NodeLoad:
 
 
 @dataclass(frozen=True, slots=True)
-class Move:
+class ReplicaMove:
     """The move of one replica. `leaving` is None where the row only grows, `arriving` where it only shrinks."""
 
     partition: PartitionId
@@ -86,7 +86,7 @@ class Plan:
     """A table and the changes that lead to it. A new keyspace has no moves."""
 
     rows: tuple[tuple[NodeId, ...], ...]
-    moves: tuple[Move, ...]
+    moves: tuple[ReplicaMove, ...]
     new_leaders: tuple[PartitionId, ...]
     """Partitions whose preferred leader changes."""
 
@@ -155,7 +155,7 @@ class _Planner:
         zones = {zone: i for i, zone in enumerate(sorted({node.zone for node in nodes}))}
         zone_of = [zones[node.zone] for node in nodes]
         self.spread = spread_over([zone_of.count(zone) for zone in range(len(zones))], replicas)
-        self.table = Table(zone_of, self.spread, partitions)
+        self.table = AssignmentTable(zone_of, self.spread, partitions)
         self.before = [[number[node] for node in row if node in number] for row in before] or [
             [] for _ in range(partitions)
         ]
@@ -251,13 +251,13 @@ class _Planner:
 
 
 def _compared(rows: list[tuple[NodeId, ...]], before: Rows) -> Plan:
-    moves: list[Move] = []
+    moves: list[ReplicaMove] = []
     new_leaders: list[PartitionId] = []
     for number, (row, old) in enumerate(zip(rows, before, strict=False)):
         partition = PartitionId(number)
         leaving = [node for node in old if node not in row]
         arriving = [node for node in row if node not in old]
-        moves += [Move(partition, old_node, new_node) for old_node, new_node in zip_longest(leaving, arriving)]
+        moves += [ReplicaMove(partition, old_node, new_node) for old_node, new_node in zip_longest(leaving, arriving)]
         if row[0] != old[0]:
             new_leaders.append(partition)
     return Plan(tuple(rows), tuple(moves), tuple(new_leaders))

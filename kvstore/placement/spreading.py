@@ -4,8 +4,8 @@ Several leaders need more CPU for each write than one. So spreading helps only i
 throughput, and other cores are idle. Nodes report their load every few seconds, and the policy looks at the last
 `WINDOW_MS` of these reports:
 
-1. A leader was busy all the time, mostly with one keyspace, and other replicas had idle cores all the time: a `Trial`
-   begins. It has the throughput until then.
+1. A leader was busy all the time, mostly with one keyspace, and other replicas had idle cores all the time: a
+   `SpreadTrial` begins. It has the throughput until then.
 2. The partitions are handed over to the groups of those replicas, in equal parts.
 3. After another window, the keyspace stays spread, unless its throughput has fallen. Then it goes back, as it does if
    the trial takes too long. It rests afterwards, each time twice as long.
@@ -56,7 +56,7 @@ class NodeUsage(msgspec.Struct, frozen=True, array_like=True):
     """Keys that it read or wrote, for its busiest keyspaces."""
 
 
-class Trial(msgspec.Struct, frozen=True, array_like=True):
+class SpreadTrial(msgspec.Struct, frozen=True, array_like=True):
     """A keyspace that is being spread and measured, or that goes back."""
 
     keyspace: KeyspaceId
@@ -69,12 +69,12 @@ class Trial(msgspec.Struct, frozen=True, array_like=True):
     def goes_back(self) -> bool:
         return len(self.groups) == 1
 
-    def going_back(self) -> "Trial":
+    def going_back(self) -> "SpreadTrial":
         """Return the trial that brings the keyspace back to its first group."""
-        return Trial(self.keyspace, self.groups[:1], self.throughput)
+        return SpreadTrial(self.keyspace, self.groups[:1], self.throughput)
 
 
-class Move(NamedTuple):
+class PartitionMove(NamedTuple):
     """A hand-over that a trial needs."""
 
     partition: Partition
@@ -104,7 +104,7 @@ class SpreadPolicy:
         self._reports: dict[str, deque[tuple[Millis, NodeUsage]]] = {}
         self.has_news = False
         """Whether a report has arrived since the last `next_step`. Without one, no trial begins."""
-        self._trial: Trial | None = None
+        self._trial: SpreadTrial | None = None
         self._trial_since = self._moved_at = Millis(0)
         self._rests: dict[KeyspaceId, tuple[int, int]] = {}
         """The end and the length of the last rest of keyspaces that went back."""
@@ -136,7 +136,7 @@ class SpreadPolicy:
             1_000 * _operations(window)[keyspace.id] / sum(usage.duration_ms for usage in window) for window in windows
         )
 
-    def next_step(self, now: Millis, ring: Ring, trial: Trial | None) -> Trial | Move | None:
+    def next_step(self, now: Millis, ring: Ring, trial: SpreadTrial | None) -> SpreadTrial | PartitionMove | None:
         """Return a move, or what the trial in the metadata should be. Called while no hand-over is in progress."""
         self.has_news = False
         if trial != self._trial:
@@ -150,7 +150,7 @@ class SpreadPolicy:
             return trial.going_back()
         if moves := plan_moves([each.carrier for each in keyspace.partitions], trial.groups):
             self._moved_at = now
-            return Move(keyspace.partitions[moves[0][0]], moves[0][1])
+            return PartitionMove(keyspace.partitions[moves[0][0]], moves[0][1])
         if trial.goes_back:
             self._rest(now, keyspace.id)
             return None
@@ -166,7 +166,7 @@ class SpreadPolicy:
             length = min(REST_MS_MAX, 2 * length)
             self._rests[keyspace] = (now + length, length)
 
-    def _new_trial(self, now: Millis, ring: Ring, leader: str) -> Trial | None:
+    def _new_trial(self, now: Millis, ring: Ring, leader: str) -> SpreadTrial | None:
         keyspace = self._busy_keyspace(now, ring, leader)
         if keyspace is None or self._rests.get(keyspace.id, (0, 0))[0] > now:
             return None
@@ -178,7 +178,7 @@ class SpreadPolicy:
             return None
         helpers = [each.id for each in groups_on(ring.groups, first.replicas) if self._can_help(now, each.replicas[0])]
         groups = (first.carrier, *helpers)[: len(keyspace.partitions)]
-        return Trial(keyspace.id, groups, throughput) if len(groups) > 1 else None
+        return SpreadTrial(keyspace.id, groups, throughput) if len(groups) > 1 else None
 
     def _busy_keyspace(self, now: Millis, ring: Ring, node: str) -> Keyspace | None:
         """Return the keyspace that has most of the operations of a node, if that node is busy."""

@@ -7,7 +7,7 @@ EVERYTHING = (1 << 63) - 1
 """What an empty group has reached: it agrees to everything (as in etcd, useful for joint quorums)."""
 
 
-class Verdict(Enum):
+class VoteResult(Enum):
     """The state of a vote."""
 
     PENDING = "not decided yet"
@@ -37,10 +37,10 @@ def reached_by_majority(values: Sequence[int]) -> int:
     return sorted(values)[(len(values) - 1) // 2] if values else EVERYTHING
 
 
-def verdict(yes: int, no: int, voters: int) -> Verdict:
+def verdict(yes: int, no: int, voters: int) -> VoteResult:
     """Return the state of a vote with these numbers of answers."""
     assert 0 <= yes + no <= voters, f"{yes} said yes and {no} no, of {voters}"
     needed = majority(voters) if voters else 0
     if yes >= needed:
-        return Verdict.WON
-    return Verdict.LOST if voters - no < needed else Verdict.PENDING
+        return VoteResult.WON
+    return VoteResult.LOST if voters - no < needed else VoteResult.PENDING

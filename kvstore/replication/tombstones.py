@@ -16,7 +16,7 @@ from kvstore.core.ids import NEVER, Millis
 from kvstore.replication.page_reader import PageReader, readable_page
 
 
-class Table(PageReader, Protocol):
+class ScannedTable(PageReader, Protocol):
     """The table that holds the records."""
 
     def known(self, key: bytes) -> Versions:
@@ -41,7 +41,7 @@ class Tombstones:
     """Tombstones by the time when they may be collected: at least `after_ms` after the last write."""
 
     def __init__(
-        self, table: Table, after_ms: Millis, gone_from: Callable[[Versions], Millis | None] = fully_expired_at
+        self, table: ScannedTable, after_ms: Millis, gone_from: Callable[[Versions], Millis | None] = fully_expired_at
     ) -> None:
         """`fully_expired_at` returns the wall-clock time from which a record may be collected; None: never."""
         self._gone_from = gone_from

@@ -25,7 +25,7 @@ import msgspec
 
 from kvstore.core.errors import ConfigError
 from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction
-from kvstore.core.merge_functions.laws import Counterexample, Trial, check_laws, format_result, triples_for
+from kvstore.core.merge_functions.laws import Counterexample, LawCheck, check_laws, format_result, triples_for
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 
 GROUP: Final = "kvstore.merge_functions"
@@ -37,7 +37,7 @@ HASH_SEEDS: Final = ("1", "2")
 log = logging.getLogger("kvstore.server")
 
 
-class Found(NamedTuple):
+class FoundFunction(NamedTuple):
     """A merge function that was named, or the reason why it cannot be loaded."""
 
     reference: str
@@ -55,18 +55,20 @@ def references(configured: Iterable[str]) -> dict[str, str]:
     return found | {reference: "merge.functions" for reference in configured if reference not in found}
 
 
-def find_all(configured: Iterable[str] = ()) -> list[Found]:
+def find_all(configured: Iterable[str] = ()) -> list[FoundFunction]:
     """Load the built-in functions and all that are named."""
-    built_in = [Found(f"{each.merge.__module__}:{each.merge.__name__}", BUILT_IN_ORIGIN, each) for each in BUILT_IN]
+    built_in = [
+        FoundFunction(f"{each.merge.__module__}:{each.merge.__name__}", BUILT_IN_ORIGIN, each) for each in BUILT_IN
+    ]
     return built_in + [_try_load(reference, origin) for reference, origin in references(configured).items()]
 
 
-def find_by_name(name: str, configured: Iterable[str] = ()) -> Found:
+def find_by_name(name: str, configured: Iterable[str] = ()) -> FoundFunction:
     """Find a function by NAME (the latest version), NAME@VERSION or MODULE:NAME. Raises ConfigError if there is
     none.
     """
     if ":" in name:
-        return Found(name, "named in this command", load(name))
+        return FoundFunction(name, "named in this command", load(name))
     found = [each for each in find_all(configured) if each.function is not None]
     matching = [
         each for each in found if each.function is not None and name in (str(each.function), each.function.name)
@@ -82,11 +84,11 @@ def _version_key(version: str) -> list[tuple[int, str]]:
     return [(int(part) if part.isdecimal() else -1, part) for part in version.split(".")]
 
 
-def _try_load(reference: str, origin: str) -> Found:
+def _try_load(reference: str, origin: str) -> FoundFunction:
     try:
-        return Found(reference, origin, load(reference))
+        return FoundFunction(reference, origin, load(reference))
     except ConfigError as error:
-        return Found(reference, origin, None, str(error))
+        return FoundFunction(reference, origin, None, str(error))
 
 
 def load(reference: str) -> MergeFunction:
@@ -107,7 +109,7 @@ def load(reference: str) -> MergeFunction:
 # ── trials ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def run_trials(reference: str) -> Trial:
+def run_trials(reference: str) -> LawCheck:
     """Try a function that can be loaded, in two separate processes."""
     trials = [_read_trial(process) for process in [_start_trial(reference, seed) for seed in HASH_SEEDS]]
     for trial in trials:
@@ -132,19 +134,19 @@ def _start_trial(reference: str, hash_seed: str) -> "subprocess.Popen[bytes]":
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
 
-def _read_trial(process: "subprocess.Popen[bytes]") -> Trial:
+def _read_trial(process: "subprocess.Popen[bytes]") -> LawCheck:
     """Return the result that a trial process printed."""
     try:
         output, errors = process.communicate(timeout=TRIAL_S_MAX)
     except subprocess.TimeoutExpired:
         process.kill()
         process.communicate()
-        return Trial(Counterexample(f"the trial did not finish within {TRIAL_S_MAX} s", {}), 0, 0, [])
+        return LawCheck(Counterexample(f"the trial did not finish within {TRIAL_S_MAX} s", {}), 0, 0, [])
     try:
-        return msgspec.json.decode(output.splitlines()[-1] if output else b"", type=Trial)
+        return msgspec.json.decode(output.splitlines()[-1] if output else b"", type=LawCheck)
     except msgspec.DecodeError:
         last = errors.decode(errors="replace").strip().rpartition("\n")[2]
-        return Trial(
+        return LawCheck(
             Counterexample(f"it ended the process that tried it (status {process.returncode})", {"stderr": last}),
             0,
             0,

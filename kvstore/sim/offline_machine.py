@@ -19,7 +19,7 @@ from kvstore.node.effects import (
 )
 from kvstore.node.requests import AdminResult, AdmitRequest, Answer, CreateKeyspaceRequest, Request
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import Home, OfflineLeader
+from kvstore.placement.nodes import HomeCluster, OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.replication.multileader.messages import Message
 from kvstore.sim.cluster import SimCluster
@@ -69,7 +69,7 @@ class OfflineMachine(Machine):
         assert ring is not None and self.node is not None, "join when both are there"
         there = ring.keyspace(keyspace)
         leader = OfflineLeader(self.name, session=1, prefix=prefix)
-        home = Home(
+        home = HomeCluster(
             ring.cluster, ring.timeline, keyspace, self.name, tuple(ring.nodes.values()), there.rows(), prefix, 1
         )
         create = CreateKeyspaceRequest(there.settings.single_replica(), if_absent=True, home=home)

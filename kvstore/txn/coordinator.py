@@ -19,7 +19,14 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import Result, Status
 from kvstore.core.errors import InvalidRequest, KvError
-from kvstore.core.transaction_messages import Commit, Decision, DecisionQuery, PrepareRequest, check_size, decode_any
+from kvstore.core.transaction_messages import (
+    CommitRequest,
+    Decision,
+    DecisionQuery,
+    PrepareRequest,
+    check_size,
+    decode_any,
+)
 from kvstore.txn.locks import TransactionId
 
 _WRITTEN, _ABORTED = Status.WRITTEN.value, Status.ABORTED.value
@@ -59,7 +66,7 @@ class Coordinator:
         self._prepared_at = 0
 
     @classmethod
-    def of(cls, anchor: int, commit: Commit) -> "Coordinator":
+    def of(cls, anchor: int, commit: CommitRequest) -> "Coordinator":
         """Raises MalformedFrame or InvalidRequest."""
         transaction = TransactionId(commit.client, commit.sequence)
         check_size(len(commit.shares))

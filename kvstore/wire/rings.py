@@ -8,7 +8,7 @@ from collections.abc import Callable
 from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
-from kvstore.placement.keyspace_table import Page
+from kvstore.placement.keyspace_table import KeyspacePage
 from kvstore.placement.keyspaces import STRATEGIES, Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
@@ -17,7 +17,7 @@ from kvstore.v1 import ring_pb2 as pb
 
 LeaderOf = Callable[[GroupId], NodeId | None]
 """Returns the leader of a partition or of a Raft group, as far as the sender knows."""
-_COMPACT_PAGES: WeakKeyDictionary[Page, bytes] = WeakKeyDictionary()
+_COMPACT_PAGES: WeakKeyDictionary[KeyspacePage, bytes] = WeakKeyDictionary()
 
 
 class RingFeed:

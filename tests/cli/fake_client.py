@@ -8,7 +8,7 @@ from typing import Any, Self, cast
 
 from kvstore.cli.connection import Connection
 from kvstore.cli.entry_point import run_program
-from kvstore.cli.global_options import Settings
+from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.terminal import Terminal
 from kvstore.client.records import (
     ClusterStatus,
@@ -320,10 +320,10 @@ class CommandLine:
     client: FakeClient = field(default_factory=FakeClient)
     environment: dict[str, str] = field(default_factory=dict)
     unreachable: bool = False
-    settings: list[Settings] = field(default_factory=list)
+    settings: list[GlobalOptions] = field(default_factory=list)
     """Those of every connection that was made."""
 
-    def connect(self, settings: Settings) -> Connection:
+    def connect(self, settings: GlobalOptions) -> Connection:
         self.settings.append(settings)
         if self.unreachable:
             raise NotConnected("no node could be reached; nothing was sent")

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cli import connection
 from kvstore.cli.connection import Connection, connect, describe_automatic_choice
-from kvstore.cli.global_options import Settings
+from kvstore.cli.global_options import GlobalOptions
 from kvstore.client import discovery
 from kvstore.client.discovery import RunningCluster
 from kvstore.client.sync.client import Client
@@ -27,25 +27,25 @@ def here(client: FakeClient) -> Connection:
 
 
 def test_views_take_keyspace_and_levels(client: FakeClient, here: Connection) -> None:
-    assert cast(FakeClient, here.view(Settings())) is client
-    assert cast(FakeClient, here.view(Settings(keyspace="carts"))).name == "carts"
-    here.view(Settings(keyspace="carts", consistency="leader"))
+    assert cast(FakeClient, here.view(GlobalOptions())) is client
+    assert cast(FakeClient, here.view(GlobalOptions(keyspace="carts"))).name == "carts"
+    here.view(GlobalOptions(keyspace="carts", consistency="leader"))
     assert client.store.requested == [("carts", {"consistency": "leader"})]
 
 
 def test_names_are_fetched_once(client: FakeClient, here: Connection) -> None:
-    assert (here.cluster_name(), here.keyspace_name(Settings()), here.mode_of("default")) == (
+    assert (here.cluster_name(), here.keyspace_name(GlobalOptions()), here.mode_of("default")) == (
         "fake",
         "default",
         "leader",
     )
     client.store.error = NotConnected("gone")
-    assert (here.cluster_name(), here.keyspace_name(Settings()), here.mode_of("default")) == (
+    assert (here.cluster_name(), here.keyspace_name(GlobalOptions()), here.mode_of("default")) == (
         "fake",
         "default",
         "leader",
     )
-    assert here.keyspace_name(Settings(keyspace="carts")) == "carts"
+    assert here.keyspace_name(GlobalOptions(keyspace="carts")) == "carts"
 
 
 def test_an_unknown_keyspace_has_no_mode(here: Connection) -> None:
@@ -77,17 +77,17 @@ def test_of_several_local_clusters_the_one_that_is_taken_is_named(monkeypatch: p
     found = [running("newer"), running("demo")]
     monkeypatch.setattr(discovery, "registered", lambda: found)
     output = "2 local clusters are running; using the newest, newer; -c NAME selects another"
-    assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)) == output
-    assert describe_automatic_choice(Settings(), ("127.0.0.1:4",)) == "", "a profile chose"
-    assert describe_automatic_choice(Settings(cluster="newer"), ("127.0.0.1:5",)) == ""
+    assert describe_automatic_choice(GlobalOptions(), ("127.0.0.1:5",)) == output
+    assert describe_automatic_choice(GlobalOptions(), ("127.0.0.1:4",)) == "", "a profile chose"
+    assert describe_automatic_choice(GlobalOptions(cluster="newer"), ("127.0.0.1:5",)) == ""
     found[1] = RunningCluster("demo", "kv://127.0.0.1:4", 0, "somewhere", 0.0)
     output = "the local cluster demo is down; using newer; `kvstore local start -c demo` starts its nodes again, with"
-    assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)).startswith(output)
+    assert describe_automatic_choice(GlobalOptions(), ("127.0.0.1:5",)).startswith(output)
     found.pop()
-    assert describe_automatic_choice(Settings(), ("127.0.0.1:5",)) == ""
+    assert describe_automatic_choice(GlobalOptions(), ("127.0.0.1:5",)) == ""
 
 
 def test_connecting_to_a_closed_port_fails_fast() -> None:
     with pytest.raises(NotConnected):
-        connect(Settings(cluster="kv://127.0.0.1:1", timeout=20.0))
+        connect(GlobalOptions(cluster="kv://127.0.0.1:1", timeout=20.0))
     assert connection.HEALTH_TIMEOUT_S < 5

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvstore.cli.context import Refused
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands
 from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
 from kvstore.cli.file_formats.reading import read_pairs
@@ -71,7 +71,7 @@ def test_any_damaged_byte_is_reported_or_read() -> None:
     dump = (EXPORTS / "redis-6.rdb").read_bytes()
     for at in range(0, len(dump), 5):
         for damaged in (dump[:at] + b"\xff" + dump[at + 1 :], dump[:at] + dump[at + 1 :]):
-            with suppress(Refused):
+            with suppress(CommandRefused):
                 read(damaged)
 
 
@@ -148,18 +148,18 @@ def test_sql_of_sqlite() -> None:
         b"c": b"3.5",
         b"d": b"q'uo;te\nx",
     }
-    with pytest.raises(Refused, match="SQLite cannot execute"):
+    with pytest.raises(CommandRefused, match="SQLite cannot execute"):
         read(b"CREATE TABLE `kv` (`key` text, `value` text) ENGINE=InnoDB;\n")
 
 
 def test_sql_does_not_touch_other_files(tmp_path: Path) -> None:
-    with pytest.raises(Refused):
+    with pytest.raises(CommandRefused):
         read(f"BEGIN;\nATTACH '{tmp_path}/other.db' AS other;\nCREATE TABLE other.kv(key, value);\n".encode())
     assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("text", [b"user:1\nAda\n", b'user:1\n{"a": 1, "b": 2}\nuser:2\n{"a": 2}\n'])
 def test_keys_and_values_in_turn_are_refused(text: bytes) -> None:
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(CommandRefused) as caught:
         read(text)
     assert "-w json" in caught.value.remedy

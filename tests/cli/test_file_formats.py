@@ -13,7 +13,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvstore.cli.context import Refused
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import json_pairs
 from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
 from kvstore.cli.file_formats.reading import read_pairs
@@ -169,9 +169,9 @@ def test_columns_are_chosen_by_name_number_or_as_a_whole() -> None:
     assert pairs(people, key_column="id", whole_rows=True) == [("7", '{"id":"7","Name":"Ada","city":"London"}')]
     assert pairs(b"7,Ada,London\n", key_column="1", value_column="3") == [("7", "London")]
     assert notes(people, key_column="id", value_column="name") == "columns left out: city"
-    with pytest.raises(Refused, match="columns of key and value are not known: the columns are id, Name, city"):
+    with pytest.raises(CommandRefused, match="columns of key and value are not known: the columns are id, Name, city"):
         read(people)
-    with pytest.raises(Refused, match="there is no column mail"):
+    with pytest.raises(CommandRefused, match="there is no column mail"):
         read(people, key_column="mail")
 
 
@@ -181,7 +181,7 @@ def test_a_table_without_a_header_is_named() -> None:
     assert pairs(b"sensor:1;21,5\nsensor:2;3,25\n") == [("sensor:1", "21,5"), ("sensor:2", "3,25")]
     assert pairs(b"a,1\nkey,value\n") == [("a", "1"), ("key", "value")], "a row after data is data"
     for text in (b"key,name\na,1\n", b"one\ntwo\n", b"key,key,value\na,b,c\n"):
-        with pytest.raises(Refused):
+        with pytest.raises(CommandRefused):
             read(text)
 
 
@@ -281,7 +281,7 @@ def test_exports_of_other_stores(text: str, expected: tuple[str, str]) -> None:
 def test_compressed_files(tmp_path: Path) -> None:
     data = gzip.compress(TABLE.encode())
     assert pairs(data, "all.csv.gz") == CLEAN
-    with pytest.raises(Refused, match="damaged or cut short"):
+    with pytest.raises(CommandRefused, match="damaged or cut short"):
         read(data[:-20])
     zstandard = pytest.importorskip("zstandard", reason="the extra zstd is not installed")
     assert pairs(zstandard.compress(TABLE.encode())) == CLEAN
@@ -297,13 +297,15 @@ def test_sqlite(tmp_path: Path) -> None:
     note, a, b = read(file.read_bytes())
     assert (note, a, b) == (Note("columns left out: note"), Pair(1, b"a", b"\xff"), Pair(2, b"b", b"1.5"))
     assert pairs(file.read_bytes(), key_column="id", value_column="name") == [("7", "Ada")]
-    with pytest.raises(Refused, match=r"no table has the columns id and value \(kv: key, value, note; other: id, name"):
+    with pytest.raises(
+        CommandRefused, match=r"no table has the columns id and value \(kv: key, value, note; other: id, name"
+    ):
         read(file.read_bytes(), key_column="id")
 
 
 @pytest.mark.parametrize("head", [b"PK\x03\x04", b"%PDF-1.7", bytes(range(256))])
 def test_other_files_are_named(head: bytes) -> None:
-    with pytest.raises(Refused, match="not a text file"):
+    with pytest.raises(CommandRefused, match="not a text file"):
         read(head * 10)
 
 

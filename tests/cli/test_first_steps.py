@@ -8,7 +8,7 @@ import pytest
 from kvstore import __version__
 from kvstore.cli import connection
 from kvstore.cli.connection import connect, is_folder
-from kvstore.cli.global_options import Settings
+from kvstore.cli.global_options import GlobalOptions
 from kvstore.client import config
 from kvstore.client.config import Target
 from kvstore.client.sync import client
@@ -132,14 +132,14 @@ def test_without_any_cluster_the_error_names_no_part_of_grpc(monkeypatch: pytest
     monkeypatch.setattr(client, "connect", refuse)
     monkeypatch.setattr(config, "configured_target", lambda name: Target(("127.0.0.1:7401",)))
     with pytest.raises(NotConnected, match=r"^no cluster is running \(nothing answers at kv://127.0.0.1:7401\)$"):
-        connect(Settings())
+        connect(GlobalOptions())
     with pytest.raises(NotConnected, match="Connection refused"):
-        connect(Settings(cluster="kv://127.0.0.1:7401"))
+        connect(GlobalOptions(cluster="kv://127.0.0.1:7401"))
 
 
 def test_a_folder_is_an_embedded_database(tmp_path: Path) -> None:
     folder = tmp_path / "data"
-    with_folder = Settings(cluster=str(folder))
+    with_folder = GlobalOptions(cluster=str(folder))
     first = connect(with_folder)
     try:
         assert (first.note, first.address) == (f"created a new database in {folder}", str(folder))
@@ -179,12 +179,12 @@ def test_only_writing_commands_create_a_database(tmp_path: Path, words: list[str
 def test_folders_of_others_are_left_alone(tmp_path: Path) -> None:
     (tmp_path / "thesis.txt").write_text("…")
     with pytest.raises(ConfigError, match="has other files and no database"):
-        connect(Settings(cluster=str(tmp_path)))
+        connect(GlobalOptions(cluster=str(tmp_path)))
     (tmp_path / "cluster.json").write_text("{}")
     with pytest.raises(ConfigError, match="kvstore local up --dir"):
-        connect(Settings(cluster=str(tmp_path)))
+        connect(GlobalOptions(cluster=str(tmp_path)))
     with pytest.raises(ConfigError, match="Not a directory"):
-        connect(Settings(cluster=str(tmp_path / "thesis.txt")))
+        connect(GlobalOptions(cluster=str(tmp_path / "thesis.txt")))
     assert {entry.name for entry in tmp_path.iterdir()} == {"thesis.txt", "cluster.json"}
 
 

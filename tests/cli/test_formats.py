@@ -9,7 +9,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvstore.cli import formats
-from kvstore.cli.results import Column, Replicas, Shape
+from kvstore.cli.results import Column, ReplicasCell, Shape
 from kvstore.core.errors import InvalidRequest
 
 ANY = st.binary() | st.text(st.characters(codec="utf-8")).map(str.encode)
@@ -52,7 +52,7 @@ CELLS = [  # shape, cell, for people, in lines, in CSV, in JSON
     (Shape.SIZE, 4_300_000, "4.1 MiB", "4300000", "4300000", 4300000),
     (Shape.TEXT, True, "yes", "yes", "yes", True),
     (Shape.STATE, "up", "up", "up", "up", "up"),
-    (Shape.REPLICAS, Replicas(("n1", "n2", "n3"), "n2", ("n3",)), "n1 n2* (n3)", "n1 n2* (n3)", "n1 n2 n3",
+    (Shape.REPLICAS, ReplicasCell(("n1", "n2", "n3"), "n2", ("n3",)), "n1 n2* (n3)", "n1 n2* (n3)", "n1 n2 n3",
      ["n1", "n2", "n3"]),
     (Shape.TEXT, None, "-", "", "", None),
 ]  # fmt: skip

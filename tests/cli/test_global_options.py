@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.cli.global_options import Settings, convert, flag_from, number_from
-from kvstore.cli.registry import Kind, Option
+from kvstore.cli.global_options import GlobalOptions, convert, flag_from, number_from
+from kvstore.cli.registry import ArgumentType, Option
 
 
 @pytest.mark.parametrize(("wrong", "convert"), [("-3", number_from), ("1.5", number_from), ("maybe", flag_from)])
@@ -15,18 +15,18 @@ def test_an_invalid_value_is_named(wrong: str, convert: object) -> None:
 
 def test_settings_from_variables() -> None:
     variables = {"KVSTORE_KEYSPACE": "carts", "KVSTORE_YES": "1", "KVSTORE_QUIET": "off", "KVSTORE_URL": "kv://h"}
-    assert Settings.from_environment(variables) == Settings(keyspace="carts", yes=True, cluster="kv://h")
-    assert Settings.from_environment({}) == Settings()
+    assert GlobalOptions.from_environment(variables) == GlobalOptions(keyspace="carts", yes=True, cluster="kv://h")
+    assert GlobalOptions.from_environment({}) == GlobalOptions()
 
 
 def test_an_option_overrides_a_variable() -> None:
-    assert Settings(output="json", quiet=True).with_given({"output": "csv", "quiet": None, "other": 1}) == Settings(
-        output="csv", quiet=True
-    )
+    assert GlobalOptions(output="json", quiet=True).with_given(
+        {"output": "csv", "quiet": None, "other": 1}
+    ) == GlobalOptions(output="csv", quiet=True)
 
 
 def test_choices_are_checked() -> None:
-    option = Option("output", kind=Kind.CHOICE, choices=("a", "b"))
+    option = Option("output", kind=ArgumentType.CHOICE, choices=("a", "b"))
     assert convert(option, "a") == "a"
     with pytest.raises(ValueError, match="'c' is not one of a, b"):
         convert(option, "c")

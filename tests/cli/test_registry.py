@@ -11,8 +11,8 @@ from kvstore.cli.commands import COMMANDS, make_registry
 from kvstore.cli.completion import Names, candidates
 from kvstore.cli.global_options import GLOBAL_OPTIONS
 from kvstore.cli.lexer import Word, split
-from kvstore.cli.registry import Availability, Command, Kind, Option, Parsed, Registry
-from kvstore.cli.results import Result
+from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Option, Parsed, Registry
+from kvstore.cli.results import CliResult
 
 REGISTRY = make_registry()
 ALL = pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command.name)
@@ -21,17 +21,17 @@ IN_SHELL = pytest.mark.parametrize("command", list(REGISTRY.at(Availability.SHEL
 
 
 @ALL
-def test_every_command_has_a_summary(command: Command) -> None:
+def test_every_command_has_a_summary(command: CliCommand) -> None:
     assert command.summary
     assert not command.summary.endswith(".")
     assert command.section in helping.SECTIONS
     for option in command.options:
         assert option.help, option.name
-        assert option.kind is not Kind.CHOICE or option.choices
+        assert option.kind is not ArgumentType.CHOICE or option.choices
 
 
 @ALL
-def test_the_syntax_names_every_word_and_option(command: Command) -> None:
+def test_the_syntax_names_every_word_and_option(command: CliCommand) -> None:
     for argument in command.arguments:
         assert str(argument) in command.syntax
     for option in command.options:
@@ -39,7 +39,7 @@ def test_the_syntax_names_every_word_and_option(command: Command) -> None:
 
 
 @IN_CLI
-def test_click_has_the_options_of_the_registry(command: Command) -> None:
+def test_click_has_the_options_of_the_registry(command: CliCommand) -> None:
     program: click.Command = Verbs(REGISTRY, lambda *_: 0)
     for name in command.path:
         assert isinstance(program, click.Group)
@@ -54,7 +54,7 @@ def test_click_has_the_options_of_the_registry(command: Command) -> None:
 
 
 @IN_CLI
-def test_help_shows_syntax_options_and_examples(command: Command) -> None:
+def test_help_shows_syntax_options_and_examples(command: CliCommand) -> None:
     text = helping.command_help(command, REGISTRY, Availability.CLI)
     assert text.startswith(f"kvstore {command.syntax}")
     for option in REGISTRY.options_of(command):
@@ -65,7 +65,7 @@ def test_help_shows_syntax_options_and_examples(command: Command) -> None:
 
 
 @IN_SHELL
-def test_help_in_the_shell_has_no_options_of_every_verb(command: Command) -> None:
+def test_help_in_the_shell_has_no_options_of_every_verb(command: CliCommand) -> None:
     text = helping.command_help(command, REGISTRY, Availability.SHELL)
     assert text.startswith(command.syntax)
     assert "--key-format" not in text
@@ -84,18 +84,18 @@ def test_the_overview_lists_every_command_once(where: Availability) -> None:
 
 
 @IN_SHELL
-def test_the_shell_completes_every_command_and_option(command: Command) -> None:
+def test_the_shell_completes_every_command_and_option(command: CliCommand) -> None:
     first = [found.text for found in candidates(REGISTRY, command.path[0][:2], Names())]
     assert command.path[0] in first
     if len(command.path) > 1:
         assert command.path[1] in [found.text for found in candidates(REGISTRY, f"{command.path[0]} ", Names())]
     options = [found.text for found in candidates(REGISTRY, f"{command.name} -", Names())]
-    if not any(argument.kind is Kind.LINE for argument in command.arguments):
+    if not any(argument.kind is ArgumentType.LINE for argument in command.arguments):
         assert options == [option.long for option in REGISTRY.options_of(command) if option.name != "cluster"]
 
 
 @ALL
-def test_examples_parse(command: Command) -> None:
+def test_examples_parse(command: CliCommand) -> None:
     """Every example in help is a valid command."""
     for example in command.examples:
         line = example.line.split(" > ")[0].split(" < ")[0]
@@ -121,11 +121,11 @@ def test_unimplemented_verbs_are_absent() -> None:
     assert not heads & {"trace", "chaos", "demo", "bench"}
 
 
-def nothing(context: object, parsed: object) -> Result:
-    return Result()
+def nothing(context: object, parsed: object) -> CliResult:
+    return CliResult()
 
 
-PLAIN = Command(("plain",), "does nothing", nothing, section="data")
+PLAIN = CliCommand(("plain",), "does nothing", nothing, section="data")
 
 
 def test_two_commands_of_one_name_are_a_mistake() -> None:
@@ -134,13 +134,17 @@ def test_two_commands_of_one_name_are_a_mistake() -> None:
 
 
 def test_an_option_must_not_hide_a_global_one() -> None:
-    command = replace(PLAIN, options=(Option("other", "-o", Kind.TEXT),))
+    command = replace(PLAIN, options=(Option("other", "-o", ArgumentType.TEXT),))
     with pytest.raises(AssertionError, match="two parts of plain"):
         Registry((command,), GLOBAL_OPTIONS, lambda given: Names())
 
 
 def test_options_of_a_group_are_shown_as_alternatives() -> None:
-    options = (Option("one", kind=Kind.FLAG, group="g"), Option("two", kind=Kind.NUMBER, group="g"), Option("three"))
+    options = (
+        Option("one", kind=ArgumentType.FLAG, group="g"),
+        Option("two", kind=ArgumentType.NUMBER, group="g"),
+        Option("three"),
+    )
     assert replace(PLAIN, options=options).syntax == "plain [--one | --two N] [--three THREE]"
 
 

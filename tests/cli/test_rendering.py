@@ -9,34 +9,46 @@ import pytest
 
 from kvstore.cli import rendering
 from kvstore.cli.rendering import Renderer
-from kvstore.cli.results import Bytes, Column, Done, Line, Report, ResponseInfo, Result, Shape, Table, Text, Value
+from kvstore.cli.results import (
+    BytesResult,
+    CliResult,
+    Column,
+    DoneResult,
+    ReportResult,
+    ResponseInfo,
+    Shape,
+    StyledLine,
+    TableResult,
+    TextResult,
+    ValueResult,
+)
 from kvstore.cli.terminal import Terminal
 
 COLUMNS = (Column("key", Shape.KEY), Column("n", Shape.NUMBER), Column("hidden", for_people=False))
 
 
-def shown(result: Result, output: str, footer: str = "", columns: int = 40, color: bool = False, **more: Any) -> str:
+def shown(result: CliResult, output: str, footer: str = "", columns: int = 40, color: bool = False, **more: Any) -> str:
     out = io.BytesIO()
     terminal = Terminal(io.BytesIO(), out, io.BytesIO(), color=color, columns=columns)
     Renderer(terminal, output, **more).show(result, lambda: footer)
     return out.getvalue().decode()
 
 
-def table(rows: int = 2) -> Table:
-    return Table(columns=COLUMNS, rows=[(b"k%d" % number, number, "x") for number in range(rows)])
+def table(rows: int = 2) -> TableResult:
+    return TableResult(columns=COLUMNS, rows=[(b"k%d" % number, number, "x") for number in range(rows)])
 
 
-SHAPES: list[tuple[Result, dict[str, str]]] = [
+SHAPES: list[tuple[CliResult, dict[str, str]]] = [
     (
-        Done(message="OK  done", facts={"a": 1, "list": [1]}, raw="1"),
+        DoneResult(message="OK  done", facts={"a": 1, "list": [1]}, raw="1"),
         {"table": "OK  done\n", "raw": "1\n", "jsonl": '{"a":1,"list":[1]}\n', "csv": "a\n1\n"},
     ),
     (
-        Done(message="said", facts={}),
+        DoneResult(message="said", facts={}),
         {"raw": "said\n", "json": "{}\n"},
     ),
     (
-        Value(key=b"k", value=b"v", facts={"version": "x"}),
+        ValueResult(key=b"k", value=b"v", facts={"version": "x"}),
         {
             "table": "v\n",
             "raw": "v\n",
@@ -56,17 +68,20 @@ SHAPES: list[tuple[Result, dict[str, str]]] = [
     ),
     (table(0), {"table": "(nothing)\n", "raw": "", "csv": "key,n,hidden\n", "json": "[]\n", "jsonl": ""}),
     (
-        Report(blocks=[Line("head", "good"), table(1)], document={"x": 1, "y": [2]}),
+        ReportResult(blocks=[StyledLine("head", "good"), table(1)], document={"x": 1, "y": [2]}),
         {
             "table": "head\nkey  n\nk0   0\n",
             "raw": "head\nkey\tn\thidden\nk0\t0\tx\n",
             "jsonl": '{"x":1,"y":[2]}\n',
         },
     ),
-    (Report(blocks=[Line("head")], document={"x": 1, "y": [2]}, raw="bare"), {"raw": "bare\n", "csv": "x\n1\n"}),
-    (Text(text="words"), dict.fromkeys(("table", "raw", "json", "csv"), "words\n")),
-    (Bytes(chunks=[b"a", b"b"]), dict.fromkeys(("table", "raw", "json", "csv"), "ab")),
-    (Result(), dict.fromkeys(("table", "raw", "json", "csv"), "")),
+    (
+        ReportResult(blocks=[StyledLine("head")], document={"x": 1, "y": [2]}, raw="bare"),
+        {"raw": "bare\n", "csv": "x\n1\n"},
+    ),
+    (TextResult(text="words"), dict.fromkeys(("table", "raw", "json", "csv"), "words\n")),
+    (BytesResult(chunks=[b"a", b"b"]), dict.fromkeys(("table", "raw", "json", "csv"), "ab")),
+    (CliResult(), dict.fromkeys(("table", "raw", "json", "csv"), "")),
 ]
 
 
@@ -74,16 +89,16 @@ CASES = [(result, output, expected) for result, formats in SHAPES for output, ex
 
 
 @pytest.mark.parametrize(("result", "output", "expected"), CASES)
-def test_every_shape_in_every_format(result: Result, output: str, expected: str) -> None:
+def test_every_shape_in_every_format(result: CliResult, output: str, expected: str) -> None:
     assert shown(result, output) == expected
 
 
 def test_a_table_of_a_report_is_its_csv() -> None:
-    assert shown(Report(blocks=[Line("head"), table(1)], document={}), "csv") == "key,n,hidden\nk0,0,x\n"
+    assert shown(ReportResult(blocks=[StyledLine("head"), table(1)], document={}), "csv") == "key,n,hidden\nk0,0,x\n"
 
 
 def test_a_receipt_is_part_of_the_result() -> None:
-    done = Done(message="OK", facts={"a": 1}, response_info=ResponseInfo(facts={"node": "n1"}))
+    done = DoneResult(message="OK", facts={"a": 1}, response_info=ResponseInfo(facts={"node": "n1"}))
     assert json.loads(shown(done, "json")) == {"a": 1, "receipt": {"node": "n1"}}
 
 
@@ -101,7 +116,7 @@ def test_rows_are_taken_as_they_are_written() -> None:
             yield b"k", number, "x"
 
     terminal = Terminal(io.BytesIO(), out, io.BytesIO())
-    Renderer(terminal, "jsonl").show(Table(columns=COLUMNS, rows=rows()))
+    Renderer(terminal, "jsonl").show(TableResult(columns=COLUMNS, rows=rows()))
     assert out.getvalue().count(b"\n") == 3
 
 
@@ -110,16 +125,16 @@ def test_expanded_records() -> None:
 
 
 def test_footers_are_at_the_right_or_below() -> None:
-    assert shown(Done(message="OK"), "table", "1.9 ms", columns=20) == "OK" + " " * 12 + "1.9 ms\n"
-    assert shown(Done(message="O" * 18), "table", "1.9 ms", columns=20) == "O" * 18 + "\n" + " " * 14 + "1.9 ms\n"
-    assert shown(Value(key=b"k", value=b"a\nb"), "table", "1 ms", columns=8) == "a\nb\n    1 ms\n"
-    assert shown(Value(key=b"k", value=b"a", bare=True), "table", "1 ms") == "a"
-    assert shown(Done(message="OK"), "raw", "1 ms") == "OK\n"
-    assert shown(Done(message="OK"), "table", "1 ms", columns=8, color=True) == "OK  \x1b[2m1 ms\x1b[0m\n"
+    assert shown(DoneResult(message="OK"), "table", "1.9 ms", columns=20) == "OK" + " " * 12 + "1.9 ms\n"
+    assert shown(DoneResult(message="O" * 18), "table", "1.9 ms", columns=20) == "O" * 18 + "\n" + " " * 14 + "1.9 ms\n"
+    assert shown(ValueResult(key=b"k", value=b"a\nb"), "table", "1 ms", columns=8) == "a\nb\n    1 ms\n"
+    assert shown(ValueResult(key=b"k", value=b"a", bare=True), "table", "1 ms") == "a"
+    assert shown(DoneResult(message="OK"), "raw", "1 ms") == "OK\n"
+    assert shown(DoneResult(message="OK"), "table", "1 ms", columns=8, color=True) == "OK  \x1b[2m1 ms\x1b[0m\n"
 
 
 def test_an_unknown_shape_is_an_error() -> None:
-    class Strange(Result):
+    class Strange(CliResult):
         pass
 
     for output in ("table", "raw", "json", "csv"):

@@ -1,7 +1,7 @@
 """A fake cluster whose partitions keep a log, and whose nodes serve it to watches."""
 
 from kvstore.core.causality import Versions, decode_context, encode, encode_context
-from kvstore.core.change_feed import Change, encode_feed, encode_row
+from kvstore.core.change_feed import FeedChange, encode_feed, encode_row
 from kvstore.core.errors import FeedCompacted, NotLeader
 from kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import Answer, FakeCluster, FakeNode, failure_of
@@ -12,7 +12,7 @@ class FeedCluster(FakeCluster):
 
     def __init__(self, nodes: int = 3, partitions: int = 4) -> None:
         super().__init__(nodes, partitions)
-        self.logs: dict[int, list[list[Change]]] = {number: [] for number in self.groups}
+        self.logs: dict[int, list[list[FeedChange]]] = {number: [] for number in self.groups}
         """For each group, the batches of writes in log order."""
         self.begins = dict.fromkeys(self.groups, 0)
         """The number of compacted entries of each log."""
@@ -25,7 +25,7 @@ class FeedCluster(FakeCluster):
         group, changes = self.group_of(pairs[0][0]), []
         for key, value in pairs:
             group.stamp += 1
-            changes.append(Change(key, group.stamp, value, 0, 7, group.stamp))
+            changes.append(FeedChange(key, group.stamp, value, 0, 7, group.stamp))
             if value is None:
                 group.rows.pop(key, None)
             else:

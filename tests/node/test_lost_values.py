@@ -5,7 +5,7 @@ import msgspec
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.dropped_values import Reason
 from kvstore.core.ids import NodeId
-from kvstore.node.conflict_ledger import RETRY_WINDOW_MS, WAITING_BYTES_MAX, LedgerEntry, Page
+from kvstore.node.conflict_ledger import RETRY_WINDOW_MS, WAITING_BYTES_MAX, LedgerEntry, LedgerPage
 from kvstore.node.requests import AdminResult, ConflictsRequest, Failure, Written
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
 from tests.node.three_nodes import SteppedCluster
@@ -16,7 +16,7 @@ def noted(cluster: SteppedCluster, name: NodeId, group: int) -> list[LedgerEntry
     requested = next((other for other in cluster.nodes if other != name), name)
     answer = cluster.answer(requested, ConflictsRequest(name, [group]))
     assert isinstance(answer, AdminResult), answer
-    return msgspec.msgpack.decode(answer.json, type=Page).noted
+    return msgspec.msgpack.decode(answer.json, type=LedgerPage).noted
 
 
 def values(cluster: SteppedCluster, name: NodeId, group: int) -> list[tuple[bytes | None, bytes | None]]:

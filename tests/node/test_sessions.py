@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from kvstore.core.causality import encode_context
-from kvstore.core.commands import Stored
+from kvstore.core.commands import StoredValue
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
 from kvstore.node.config import MultileaderConfig
@@ -53,7 +53,7 @@ def test_a_follower_that_is_cut_off_does_not_answer_a_session_that_has_seen_more
     cluster.run(2_000)
     found = cluster.answer(follower, follower_read(cluster, written.receipt.index))
     assert isinstance(found, Found)
-    row = msgspec.msgpack.decode(found.versions, type=list[Stored])[0]
+    row = msgspec.msgpack.decode(found.versions, type=list[StoredValue])[0]
     assert row.value == b"new" and found.receipt.index >= written.receipt.index
 
 

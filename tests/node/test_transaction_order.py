@@ -15,7 +15,7 @@ from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import (
     Check,
-    Commit,
+    CommitRequest,
     Decision,
     DecisionForgotten,
     DecisionQuery,
@@ -106,7 +106,7 @@ class TransactionMachine(RuleBasedStateMachine):
         """At which stamp."""
         self.refused: set[TransactionId] = set()
         self.messages: list[Message] = []
-        self.asked: list[tuple[int, Commit]] = []
+        self.asked: list[tuple[int, CommitRequest]] = []
         """For each coordinator: its anchor and its transaction."""
 
     # ── clients ──
@@ -128,7 +128,7 @@ class TransactionMachine(RuleBasedStateMachine):
             self.messages.append(Message(LogRequest(groups[0], encode(shares[groups[0]])), None, None))
             return
         parts = [(group, encode(share)) for group, share in shares.items()]
-        self.asked.append((groups[0], Commit(me.client, 0, me.sequence, parts)))
+        self.asked.append((groups[0], CommitRequest(me.client, 0, me.sequence, parts)))
         self.ask_again(-1)
 
     @rule(which=st.integers(0, 50))

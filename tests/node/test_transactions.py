@@ -12,7 +12,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.transaction_messages import (
     Check,
-    Commit,
+    CommitRequest,
     Decision,
     LockRequest,
     PrepareRequest,
@@ -92,7 +92,7 @@ class Bank:
         if len(shares) == 1:
             return WriteRequest(groups[0], encode(shares[0]))
         parts = [(int(group), encode(share)) for group, share in zip(groups, shares, strict=True)]
-        return WriteRequest(groups[0], encode(Commit(CLIENT, 0, shares[0].sequence, parts)))
+        return WriteRequest(groups[0], encode(CommitRequest(CLIENT, 0, shares[0].sequence, parts)))
 
     def send_share(self, share: PrepareRequest) -> None:
         """As another node would."""
@@ -345,8 +345,10 @@ def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
         "a negative client": encode(replace(own, client=-1)),
         "a client beyond all rows": encode(replace(own, client=far)),
         "a negative sequence": encode(replace(own, sequence=-1)),
-        "a commit of nobody": encode(Commit(-1, 0, 1, [(group, encode(own)), (group + 1, encode(own))])),
-        "a commit everywhere": encode(Commit(CLIENT, 0, 1, [(each, encode(own)) for each in range(group, 20_000)])),
+        "a commit of nobody": encode(CommitRequest(-1, 0, 1, [(group, encode(own)), (group + 1, encode(own))])),
+        "a commit everywhere": encode(
+            CommitRequest(CLIENT, 0, 1, [(each, encode(own)) for each in range(group, 20_000)])
+        ),
         "a long range": encode(replace(own, ranges=[RangeCheck(b"a" * 5_000, b"", b"")])),
     }
     locks = {

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.placement.balancing import Step, Table, shortest_chain, spread_over
+from kvstore.placement.balancing import AssignmentTable, Step, shortest_chain, spread_over
 
 
-def table(zones: list[int], replicas: int, rows: list[list[int]]) -> Table:
+def table(zones: list[int], replicas: int, rows: list[list[int]]) -> AssignmentTable:
     sizes = [zones.count(zone) for zone in range(max(zones) + 1)]
-    built = Table(zones, spread_over(sizes, replicas), len(rows))
+    built = AssignmentTable(zones, spread_over(sizes, replicas), len(rows))
     for partition, row in enumerate(rows):
         for node in row:
             assert built.may_join(partition, node), f"row {row} is not legal"

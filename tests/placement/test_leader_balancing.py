@@ -5,11 +5,11 @@ import itertools
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.placement.balancing import Table, spread_leaders, spread_over
+from kvstore.placement.balancing import AssignmentTable, spread_leaders, spread_over
 
 
-def table(rows: list[list[int]], nodes: int) -> Table:
-    built = Table([0] * nodes, spread_over([nodes], len(rows[0])), len(rows))
+def table(rows: list[list[int]], nodes: int) -> AssignmentTable:
+    built = AssignmentTable([0] * nodes, spread_over([nodes], len(rows[0])), len(rows))
     for partition, row in enumerate(rows):
         for node in row:
             built.join(partition, node)

@@ -15,7 +15,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.ring_plan import Move, NodeLoad, Plan, plan_rows, replan
+from kvstore.placement.ring_plan import NodeLoad, Plan, ReplicaMove, plan_rows, replan
 
 ROOT = Path(__file__).parents[2]
 POWERS = st.sampled_from([1, 2, 4, 8, 16, 32, 64])
@@ -303,7 +303,7 @@ def test_partitions_are_a_power_of_two() -> None:
 def test_a_plan_is_printed_in_one_line() -> None:
     before = plan_rows(cluster(3), partitions=2, replicas=3).rows
     plan = plan_rows(cluster(4)[1:], partitions=2, replicas=3, before=before)
-    assert plan.moves == (Move(plan.moves[0].partition, NodeId("n1"), NodeId("n4")), plan.moves[1])
+    assert plan.moves == (ReplicaMove(plan.moves[0].partition, NodeId("n1"), NodeId("n4")), plan.moves[1])
     assert str(plan.moves[0]) == "p00 n1 → n4"
     assert str(plan) == f"2 partitions: 2 replicas move, {len(plan.new_leaders)} leaders change"
 

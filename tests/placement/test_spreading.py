@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from kvstore.node.metadata.state import DropKeyspace, Metadata, RaiseLevel, SetTrial, apply_change, plan_in_groups
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.spreading import Move, NodeUsage, SpreadPolicy, plan_moves
+from kvstore.placement.spreading import NodeUsage, PartitionMove, SpreadPolicy, plan_moves
 from tests.node.metadata.histories import FORM, NAMES, handed_over
 
 HOUR_S = 3_600
@@ -38,7 +38,7 @@ class Model:
                     counts = {keyspace: 5 * count for keyspace, count in per_s.items()}
                     self.policy.on_usage(self.now_s * 1_000, node, NodeUsage(5_000, used, idle, counts))
             step = self.policy.next_step(self.now_s * 1_000, self.state.ring(), self.state.trial)
-            if isinstance(step, Move):
+            if isinstance(step, PartitionMove):
                 self.state = handed_over(self.state, step.partition.group, step.target)
             elif step != self.state.trial:
                 self.trials += [self.now_s] if self.state.trial is None else []

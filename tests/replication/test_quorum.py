@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.replication.quorum import EVERYTHING, Verdict, majority, reached_by_majority, verdict
+from kvstore.replication.quorum import EVERYTHING, VoteResult, majority, reached_by_majority, verdict
 
 VECTORS = Path(__file__).parents[3] / "shared" / "data" / "etcd_raft" / "quorum_vectors.json"
-VERDICTS = {"VoteWon": Verdict.WON, "VoteLost": Verdict.LOST, "VotePending": Verdict.PENDING}
+VERDICTS = {"VoteWon": VoteResult.WON, "VoteLost": VoteResult.LOST, "VotePending": VoteResult.PENDING}
 
 
 def vectors(kind: str) -> list[dict[str, Any]]:
@@ -52,7 +52,7 @@ def test_verdicts_equal_those_of_the_reference(voters: int) -> None:
         for no in range(voters - yes + 1):
             endings = [yes + sum(rest) for rest in product((0, 1), repeat=voters - yes - no)]
             wins = [count * 2 > voters or voters == 0 for count in endings]
-            slow = Verdict.WON if all(wins) else Verdict.PENDING if any(wins) else Verdict.LOST
+            slow = VoteResult.WON if all(wins) else VoteResult.PENDING if any(wins) else VoteResult.LOST
             assert verdict(yes, no, voters) is slow, (yes, no, voters)
 
 

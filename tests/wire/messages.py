@@ -11,7 +11,7 @@ from kvstore.node import requests
 from kvstore.node.effects import Addressed, Forward, ForwardReply, NodeHeartbeat
 from kvstore.node.requests import Acks, ReadLevel, Sloppy
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import Home, NodeInfo
+from kvstore.placement.nodes import HomeCluster, NodeInfo
 from kvstore.placement.spreading import NodeUsage
 from kvstore.replication.leaderless import messages as leaderless
 from kvstore.replication.multileader import messages as multileader
@@ -82,7 +82,7 @@ DATA_REQUESTS = st.one_of(
 SETTINGS = drawn(Settings, acks=st.text(max_size=6), sloppy=st.booleans())
 SESSIONS = st.lists(U64, max_size=3).map(tuple)
 HOMES = drawn(
-    Home,
+    HomeCluster,
     nodes=st.lists(st.builds(NodeInfo, st.text(max_size=6)), max_size=2).map(tuple),
     replicas=st.just((("n1", "n2"), ())),
     before=SESSIONS,

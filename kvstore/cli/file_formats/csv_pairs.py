@@ -17,7 +17,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from kvstore.cli.context import Refused
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.pairs import (
     EXPIRY_NAMES,
     REFUSED,
@@ -145,7 +145,7 @@ def find_layout(lines: Sequence[str], options: ReadOptions) -> Layout:
     if lines and (found := _SEPARATOR_LINE.fullmatch(lines[first])):
         separator, first = separator or found[1], first + 1
     if separator is not None and (len(separator) != 1 or separator in '"\r\n'):
-        raise Refused(f"{separator!r} cannot separate columns", "--separator takes one character, or tab")
+        raise CommandRefused(f"{separator!r} cannot separate columns", "--separator takes one character, or tab")
     tables = [_Rows.of(lines[first:], one) for one in ([separator] if separator else SEPARATORS)]
     for table in tables:
         layout = _with_header(table, options)
@@ -220,14 +220,17 @@ def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOpti
     columns = f"the columns are {quoted_names(row)}"
     if any(chosen) or options.whole_rows:
         missing = options.key_column or options.value_column or "key"
-        raise Refused(f"there is no column {missing}: {columns}", "give a name, or numbers if there is no header",
-                      exit_code=REFUSED)  # fmt: skip
+        raise CommandRefused(f"there is no column {missing}: {columns}",
+                             "give a name, or numbers if there is no header",
+                             exit_code=REFUSED)  # fmt: skip
     if len(row) == 1 and not table.pairs:
         what = "the file has one column: no comma, semicolon, tab or bar separates keys from values"
-        raise Refused(what, "name another separator with --separator; etcdctl get needs -w json", exit_code=REFUSED)
+        raise CommandRefused(
+            what, "name another separator with --separator; etcdctl get needs -w json", exit_code=REFUSED
+        )
     if not table.pairs or {"key", "value"} & {cell.strip().lower() for cell in row}:
-        raise Refused(f"the columns of key and value are not known: {columns}",
-                      "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
+        raise CommandRefused(f"the columns of key and value are not known: {columns}",
+                             "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
     return Layout(table.separator, notes=(_as_data(row),))
 
 

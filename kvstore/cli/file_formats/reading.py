@@ -3,7 +3,7 @@
 import re
 from typing import BinaryIO
 
-from kvstore.cli.context import Refused
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import read_csv
 from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
@@ -26,7 +26,9 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
     """
     if _PART_OF_LOG.search(name):
         what = "this is one part of an append-only file of Redis, without the other changes"
-        raise Refused(what, "cat appendonlydir/*.base.* appendonlydir/*.incr.aof | kvstore import -", exit_code=REFUSED)
+        raise CommandRefused(
+            what, "cat appendonlydir/*.base.* appendonlydir/*.incr.aof | kvstore import -", exit_code=REFUSED
+        )
     head, stream = decompressed(stream)
     if head.startswith(sqlite_pairs.MAGIC):
         return sqlite_pairs.read_sqlite(stream, options)
@@ -36,7 +38,7 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
         return read_commands(stream)
     for magic, what in _OTHERS.items():
         if head.startswith(magic):
-            raise Refused(f"this is {what}, not a text file", "save it as CSV UTF-8", exit_code=REFUSED)
+            raise CommandRefused(f"this is {what}, not a text file", "save it as CSV UTF-8", exit_code=REFUSED)
     head, stream = as_utf8(head, stream, options.encoding)
     if options.format is None and sqlite_pairs.is_sql(head):
         return sqlite_pairs.read_sql(stream, options)
@@ -49,12 +51,12 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
 def _detect(head: bytes) -> str:
     """Return the format of a text by its first lines. Raises Refused for binary data, and for lines of etcdctl."""
     if b"\0" in head[:100]:
-        raise Refused("this is not a text file", "import reads JSON, CSV and TSV: see kvstore help import",
-                      exit_code=REFUSED)  # fmt: skip
+        raise CommandRefused("this is not a text file", "import reads JSON, CSV and TSV: see kvstore help import",
+                             exit_code=REFUSED)  # fmt: skip
     if re.match(rb"\s*[\[{]", head):
         return "json"
     lines = [line.startswith(b'{"') for line in head.splitlines() if line and not line.startswith(REMARKS)]
     if len(lines) > 1 and not any(lines[::2]) and all(lines[1::2]):
-        raise Refused("keys and values are in turn on lines of their own, and may have line breaks themselves",
-                      "export them as JSON: etcdctl get --prefix '' -w json", exit_code=REFUSED)  # fmt: skip
+        raise CommandRefused("keys and values are in turn on lines of their own, and may have line breaks themselves",
+                             "export them as JSON: etcdctl get --prefix '' -w json", exit_code=REFUSED)  # fmt: skip
     return "json" if any(lines) else "csv"

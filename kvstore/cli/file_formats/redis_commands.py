@@ -20,7 +20,7 @@ from typing import Any, BinaryIO, TypeVar
 import msgspec
 
 from kvstore.cli.file_formats.pairs import BadLine, Entries, Note, Pair
-from kvstore.cli.file_formats.redis_dump import STRING_BYTES_MAX, Damaged, DumpReader, RedisKey, Value
+from kvstore.cli.file_formats.redis_dump import STRING_BYTES_MAX, DamagedDump, DumpReader, RedisKey, Value
 from kvstore.cli.formats import format_count, json_bytes
 
 _RESP = re.compile(rb"(?:#TS:\d+\r\n)?\*\d+\r?\n\$\d+\r?\n")
@@ -345,7 +345,7 @@ def read_dump(stream: BinaryIO) -> Entries:
                 replay.add(key)
             else:
                 yield converter.pair(key)
-    except Damaged as error:
+    except DamagedDump as error:
         yield BadLine(converter.count + 1, "the rest of the dump of Redis cannot be read", str(error))
     if reader.has_commands:
         yield from _executed(stream, replay, converter)

@@ -35,7 +35,7 @@ _STREAMS = (15, 19, 21, 26, 27)
 _MODULE = 7
 
 
-class Damaged(ValueError):
+class DamagedDump(ValueError):
     """The rest of the dump cannot be read."""
 
 
@@ -54,11 +54,11 @@ class DumpReader:
         try:
             yield from self._records()
         except EOFError:
-            raise Damaged("the file is cut short") from None
-        except Damaged:
+            raise DamagedDump("the file is cut short") from None
+        except DamagedDump:
             raise
         except (LookupError, ValueError) as error:
-            raise Damaged(f"a value is not valid: {error}") from error
+            raise DamagedDump(f"a value is not valid: {error}") from error
 
     def _records(self) -> Iterator[RedisKey]:
         is_valkey = self._bytes(9).startswith(b"VALKEY")
@@ -94,7 +94,7 @@ class DumpReader:
                         yield RedisKey(database, key, value, expires)
                     expires = None
                 case _:
-                    raise Damaged(f"the record {kind} is from a newer version of Redis")
+                    raise DamagedDump(f"the record {kind} is from a newer version of Redis")
         self._stream.read(8)  # the checksum
 
     def _value(self, kind: int, is_valkey: bool) -> Value | None:
@@ -117,7 +117,7 @@ class DumpReader:
             self._skip_module()
             name = "value of a module"
         else:
-            raise Damaged(f"values of type {kind} are from a newer version of Redis")
+            raise DamagedDump(f"values of type {kind} are from a newer version of Redis")
         self.skipped[name] += 1
         return None
 
@@ -218,7 +218,7 @@ class DumpReader:
 
     def _bytes(self, count: int) -> bytes:
         if count > STRING_BYTES_MAX:
-            raise Damaged(f"a string would have {count:,} bytes")
+            raise DamagedDump(f"a string would have {count:,} bytes")
         data = self._stream.read(count)
         if len(data) < count:
             raise EOFError
@@ -230,7 +230,7 @@ class DumpReader:
     def _length(self) -> int:
         length, is_encoding = self._length_or_encoding()
         if is_encoding:
-            raise Damaged("a length is missing")
+            raise DamagedDump("a length is missing")
         return length
 
     def _lengths(self, count: int) -> None:
@@ -257,7 +257,7 @@ class DumpReader:
         if length < 3:
             return b"%d" % _number(self._bytes(1 << length))
         if length > 3:
-            raise Damaged(f"there is no encoding {length}")
+            raise DamagedDump(f"there is no encoding {length}")
         packed, length = self._length(), self._length()
         return _decompressed(self._bytes(packed), length)
 
@@ -278,14 +278,14 @@ def _decompressed(data: bytes, length: int) -> bytes:
             count += data[at]
         begin = len(found) - ((control & 31) << 8) - data[at + 1] - 1
         if begin < 0:
-            raise Damaged("a compressed string is not valid")
+            raise DamagedDump("a compressed string is not valid")
         at += 2
         piece = found[begin : begin + count]
         if len(piece) < count:  # the copy reaches into what it writes
             piece = (piece * (count // len(piece) + 1))[:count]
         found += piece
     if len(found) != length:
-        raise Damaged("a compressed string is not valid")
+        raise DamagedDump("a compressed string is not valid")
     return bytes(found)
 
 

@@ -10,7 +10,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from kvstore.cli.context import Refused
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.pairs import (
     EXPIRY_NAMES,
     REFUSED,
@@ -46,7 +46,7 @@ def _read_file(path: str, options: ReadOptions) -> Entries:
         try:
             yield from _read_table(db, options)
         except sqlite3.DatabaseError as error:
-            raise Refused(f"the SQLite database cannot be read: {error}", exit_code=REFUSED) from error
+            raise CommandRefused(f"the SQLite database cannot be read: {error}", exit_code=REFUSED) from error
 
 
 def read_sql(stream: BinaryIO, options: ReadOptions) -> Entries:
@@ -57,8 +57,9 @@ def read_sql(stream: BinaryIO, options: ReadOptions) -> Entries:
             for statement in _statements(stream):
                 db.execute(statement)
         except (sqlite3.Error, ValueError) as error:
-            raise Refused(f"this is SQL that SQLite cannot execute: {error}", "export the table as CSV with a header",
-                          exit_code=REFUSED) from error  # fmt: skip
+            raise CommandRefused(f"this is SQL that SQLite cannot execute: {error}",
+                                 "export the table as CSV with a header",
+                                 exit_code=REFUSED) from error  # fmt: skip
         db.set_authorizer(None)
         yield from _read_table(db, options)
 
@@ -91,8 +92,8 @@ def _read_table(db: sqlite3.Connection, options: ReadOptions) -> Entries:
     if len(fitting) != 1:
         found = "; ".join(f"{name}: {quoted_names(columns)}" for name, columns in tables.items())
         count = "more than one table has" if fitting else "no table has"
-        raise Refused(f"{count} the columns {' and '.join(wanted)} ({found or 'there are no tables'})",
-                      "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
+        raise CommandRefused(f"{count} the columns {' and '.join(wanted)} ({found or 'there are no tables'})",
+                             "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
     names = [column.lower() for column in tables[fitting[0]]]
     expires = next((at for at, name in enumerate(names) if name in EXPIRY_NAMES), None)
     omitted = [name for at, name in enumerate(names) if name not in wanted and at != expires]

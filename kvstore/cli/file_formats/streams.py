@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, BinaryIO, cast
 
-from kvstore.cli.context import Refused
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.pairs import REFUSED
 
 CHUNK_BYTES = 1 << 20
@@ -109,7 +109,7 @@ def _zstandard() -> Any:
     try:
         import zstandard
     except ImportError:
-        raise Refused("files compressed with zstd need a library", "pip install 'kvstore[zstd]'") from None
+        raise CommandRefused("files compressed with zstd need a library", "pip install 'kvstore[zstd]'") from None
     return zstandard
 
 
@@ -118,7 +118,7 @@ def _checked(stream: BinaryIO, damaged: type[Exception] = gzip.BadGzipFile) -> I
         while chunk := stream.read(CHUNK_BYTES):
             yield chunk
     except (EOFError, zlib.error, damaged) as error:
-        raise Refused(f"the compressed file is damaged or cut short: {error}", exit_code=REFUSED) from error
+        raise CommandRefused(f"the compressed file is damaged or cut short: {error}", exit_code=REFUSED) from error
 
 
 def encoding_of(head: bytes) -> str | None:
@@ -138,7 +138,7 @@ def as_utf8(head: bytes, stream: BinaryIO, encoding: str | None) -> tuple[bytes,
     try:
         is_utf8 = codecs.lookup(name).name == "utf-8"
     except LookupError:
-        raise Refused(f"there is no encoding {name}", "names are for example utf-8, cp1252 and utf-16") from None
+        raise CommandRefused(f"there is no encoding {name}", "names are for example utf-8, cp1252 and utf-16") from None
     if not is_utf8:
         return with_head(stream_of(_converted(io.TextIOWrapper(stream, name, errors="surrogateescape", newline=""))))
     if head.startswith(codecs.BOM_UTF8):
@@ -151,4 +151,4 @@ def _converted(text: io.TextIOWrapper) -> Iterator[bytes]:
         while chunk := text.read(CHUNK_BYTES):
             yield chunk.encode("utf-8", "surrogateescape")
     except UnicodeDecodeError as error:
-        raise Refused(f"the file is not {text.encoding}: {error.reason}", exit_code=REFUSED) from error
+        raise CommandRefused(f"the file is not {text.encoding}: {error.reason}", exit_code=REFUSED) from error

@@ -8,23 +8,23 @@ prompt.py           the prompt: history, completion, bottom line (the only modul
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from kvstore.cli.results import Result
+from kvstore.cli.results import CliResult
 
 if TYPE_CHECKING:
     from kvstore.cli.context import Context
 
 
-def start(context: "Context", commands: Sequence[str], file: str | None, keep_history: bool) -> Result:
+def start(context: "Context", commands: Sequence[str], file: str | None, keep_history: bool) -> CliResult:
     """Run a shell session: commands, a file, a pipe, or an interactive prompt."""
     from kvstore.cli.shell.interpreter import Shell, finish, run_commands, run_file, run_stream
 
     shell = Shell(context)
     if commands:
-        return Result(exit_code=finish(shell, run_commands(shell, commands)))
+        return CliResult(exit_code=finish(shell, run_commands(shell, commands)))
     if file is not None:
-        return Result(exit_code=finish(shell, run_file(shell, file)))
+        return CliResult(exit_code=finish(shell, run_file(shell, file)))
     if not context.terminal.stdin_is_terminal:
-        return Result(exit_code=finish(shell, run_stream(shell)))
+        return CliResult(exit_code=finish(shell, run_stream(shell)))
     from kvstore.cli.shell.prompt import run_prompt
 
-    return Result(exit_code=run_prompt(shell, keep_history))
+    return CliResult(exit_code=run_prompt(shell, keep_history))

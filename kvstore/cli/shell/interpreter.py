@@ -15,7 +15,7 @@ import click
 
 from kvstore.cli import error_messages
 from kvstore.cli.commandline import HelpRequested, parse_words, unknown_command_message, usage_error_lines
-from kvstore.cli.context import Context, Place, Refused, read_file
+from kvstore.cli.context import CommandRefused, Context, Place, read_file
 from kvstore.cli.execute import INTERRUPTED, execute
 from kvstore.cli.lexer import (
     BLANKS,
@@ -29,7 +29,7 @@ from kvstore.cli.lexer import (
     split,
 )
 from kvstore.cli.other_commands import hint_for
-from kvstore.cli.registry import Availability, Command, Kind, Parsed
+from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Parsed
 from kvstore.cli.verbs.transactions import CONTINUE_CODES, as_transaction_verb
 from kvstore.core.errors import InvalidRequest
 
@@ -117,10 +117,10 @@ class Shell:
             return 0
         except click.UsageError as error:
             first, *more = usage_error_lines(error)
-            return self._refuse(Refused(first, "\n".join(more).strip()))
+            return self._refuse(CommandRefused(first, "\n".join(more).strip()))
         except (QuotingError, IncompleteInput) as error:
-            return self._refuse(Refused(str(error), "see: help quoting"))
-        except Refused as error:
+            return self._refuse(CommandRefused(str(error), "see: help quoting"))
+        except CommandRefused as error:
             return self._refuse(error)
         except KeyboardInterrupt:
             self.context.terminal.print_note("interrupted")
@@ -129,7 +129,7 @@ class Shell:
             self.context.terminal.discard_output()
             return 0
 
-    def _refuse(self, error: Refused) -> int:
+    def _refuse(self, error: CommandRefused) -> int:
         return error_messages.report(self.context, error)
 
     @staticmethod
@@ -140,7 +140,7 @@ class Shell:
         line = split(text)
         times, words = self._repeats(line.words)
         if not words:
-            raise Refused("a number must be followed by the command to repeat, as in: 3 get user:1")
+            raise CommandRefused("a number must be followed by the command to repeat, as in: 3 get user:1")
         command, parsed, given = self._parsed(words)
         code = 0
         for _ in range(times):
@@ -155,7 +155,7 @@ class Shell:
         """Run a verb given as separate words."""
         return self._execute(*self._parsed(words))
 
-    def _parsed(self, words: list[Word]) -> tuple[Command, Parsed, dict[str, Any]]:
+    def _parsed(self, words: list[Word]) -> tuple[CliCommand, Parsed, dict[str, Any]]:
         command, used = self.context.registry.find(words, Availability.SHELL)
         if command is None:
             raise self._unknown_command(words)
@@ -169,24 +169,26 @@ class Shell:
         if not first.isdecimal() or first.quoted:
             return 1, words
         if not 1 <= int(first) <= REPEATS_MAX:
-            raise Refused(f"a command can be repeated 1 to {REPEATS_MAX:,} times, not {first}")
+            raise CommandRefused(f"a command can be repeated 1 to {REPEATS_MAX:,} times, not {first}")
         return int(first), words[1:]
 
-    def _unknown_command(self, words: list[Word]) -> Refused:
+    def _unknown_command(self, words: list[Word]) -> CommandRefused:
         registry = self.context.registry
         groups = registry.groups(Availability.SHELL)
         head = words[0].lower()
         if head in groups:
             verbs = [command.path[1] for command in groups[head]]
             if len(words) == 1:
-                return Refused(f"{head} needs a verb: {' | '.join(verbs)}")
-            return Refused(unknown_command_message(f"{head} {words[1]}", verbs), f"help {head} lists its verbs")
+                return CommandRefused(f"{head} needs a verb: {' | '.join(verbs)}")
+            return CommandRefused(unknown_command_message(f"{head} {words[1]}", verbs), f"help {head} lists its verbs")
         if registry.get(head) is not None:
-            return Refused(f"{head} is only available on the command line, not in the shell", f"see: help {head}")
+            return CommandRefused(
+                f"{head} is only available on the command line, not in the shell", f"see: help {head}"
+            )
         if hint := hint_for(words):
-            return Refused(unknown_command_message(words[0], ()), hint)
+            return CommandRefused(unknown_command_message(words[0], ()), hint)
         names = [command.path[0] for command in registry.at(Availability.SHELL)]
-        return Refused(unknown_command_message(words[0], names), "\\? lists all commands")
+        return CommandRefused(unknown_command_message(words[0], names), "\\? lists all commands")
 
     def _run_backslash(self, text: str) -> int:
         name, _, rest = text.partition(" ")
@@ -195,15 +197,15 @@ class Shell:
         command = self.context.registry.get(name.lower())
         if command is None:
             names = [c.name for c in self.context.registry.at(Availability.SHELL) if c.name.startswith("\\")]
-            raise Refused(unknown_command_message(name, names), "\\? lists all commands")
-        if any(argument.kind is Kind.LINE for argument in command.arguments):
+            raise CommandRefused(unknown_command_message(name, names), "\\? lists all commands")
+        if any(argument.kind is ArgumentType.LINE for argument in command.arguments):
             return execute(self.context, command, Parsed({command.arguments[0].name: Word(rest.strip())}))
         parsed, given = parse_words(command, split(rest).words, self.context.registry)
         return self._execute(command, parsed, given)
 
     # ── execution ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _execute(self, command: Command, parsed: Parsed, given: dict[str, Any]) -> int:
+    def _execute(self, command: CliCommand, parsed: Parsed, given: dict[str, Any]) -> int:
         self._record_keys(command, parsed)
         if self.preferences.pager and self.context.terminal.stdout_is_terminal and self._may_need_pager(command):
             return self._paged(command, parsed, given)
@@ -214,7 +216,7 @@ class Shell:
     def _with_options(self, given: dict[str, Any]) -> Iterator[None]:
         """Apply the global options of one line for the duration of that line."""
         if "cluster" in given:
-            raise Refused("--cluster cannot be used in the shell", "\\c URL|NAME connects to another cluster")
+            raise CommandRefused("--cluster cannot be used in the shell", "\\c URL|NAME connects to another cluster")
         before = self.context.settings
         self.context.settings = before.with_given(given)
         during = self.context.settings
@@ -225,7 +227,7 @@ class Shell:
             back = {name: getattr(before, name) for name in given if getattr(after, name) == getattr(during, name)}
             self.context.settings = replace(after, **back)
 
-    def _captured(self, command: Command, parsed: Parsed, given: dict[str, Any], output: str) -> tuple[int, bytes]:
+    def _captured(self, command: CliCommand, parsed: Parsed, given: dict[str, Any], output: str) -> tuple[int, bytes]:
         """Run a command and return its exit code and output."""
         terminal, caught, for_people = self.context.terminal, io.BytesIO(), output == "table"
         color = terminal.color and for_people
@@ -239,7 +241,7 @@ class Shell:
             self.context.terminal = terminal
         return code, caught.getvalue()
 
-    def _piped(self, command: Command, parsed: Parsed, given: dict[str, Any], pipe: str) -> int:
+    def _piped(self, command: CliCommand, parsed: Parsed, given: dict[str, Any], pipe: str) -> int:
         """Run `get user:1 | jq .name`: pipe the raw output to a command of the system shell."""
         self._record_keys(command, parsed)
         code, reply = self._captured(command, parsed, given, "raw")
@@ -260,7 +262,7 @@ class Shell:
             terminal.flush()
         return 1 if code else 0
 
-    def _paged(self, command: Command, parsed: Parsed, given: dict[str, Any]) -> int:
+    def _paged(self, command: CliCommand, parsed: Parsed, given: dict[str, Any]) -> int:
         code, shown = self._captured(command, parsed, given, given.get("output") or self.context.output)
         if shown.count(b"\n") < self.context.terminal.height:
             self.context.terminal.write(shown)
@@ -269,13 +271,13 @@ class Shell:
         return self.system("${PAGER:-less -FRSX}", shown) or code
 
     @staticmethod
-    def _may_need_pager(command: Command) -> bool:
+    def _may_need_pager(command: CliCommand) -> bool:
         return command.name in ("scan", "help", "\\?", "local logs")
 
-    def _record_keys(self, command: Command, parsed: Parsed) -> None:
+    def _record_keys(self, command: CliCommand, parsed: Parsed) -> None:
         """Record the keys of a command for completion."""
         for argument in command.arguments:
-            if argument.kind is Kind.KEY:
+            if argument.kind is ArgumentType.KEY:
                 for word in parsed.words(argument.name):
                     with suppress(InvalidRequest):  # the command itself reports what is wrong with the key
                         self.add_recent_key(self.context.key(word))
@@ -320,10 +322,10 @@ def run_file(shell: Shell, name: str) -> int:
         return run_stream(shell)
     try:
         text = read_file(name).decode(ENCODING, ERRORS)
-    except Refused as error:
+    except CommandRefused as error:
         return error_messages.report(shell.context, error)
     if shell.depth >= FILES_DEEP_MAX:
-        return error_messages.report(shell.context, Refused(f"{name}: more than {FILES_DEEP_MAX} nested files"))
+        return error_messages.report(shell.context, CommandRefused(f"{name}: more than {FILES_DEEP_MAX} nested files"))
     shell.depth += 1
     try:
         return _run(shell, lines_of(text))
@@ -345,7 +347,7 @@ def finish(shell: Shell, code: int) -> int:
     if shell.transaction is None:
         return code
     shell.transaction.rollback()
-    error = Refused("the transaction was not committed, nothing was written", "end a transaction with commit")
+    error = CommandRefused("the transaction was not committed, nothing was written", "end a transaction with commit")
     return code or error_messages.report(shell.context, error)
 
 

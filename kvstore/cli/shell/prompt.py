@@ -42,7 +42,7 @@ from kvstore.cli.completion import (
 from kvstore.cli.connection import Health
 from kvstore.cli.formats import format_count
 from kvstore.cli.lexer import parse_partial
-from kvstore.cli.registry import Availability, Command, Registry
+from kvstore.cli.registry import Availability, CliCommand, Registry
 from kvstore.cli.shell.interpreter import Shell, complete_commands
 from kvstore.cli.verbs.transactions import CONTINUE_CODES
 from kvstore.core.errors import KvError
@@ -243,7 +243,7 @@ def hint(registry: Registry, text: str) -> Pieces:
     return _highlight(command, None if argument is None or now.unfinished_word.startswith("-") else str(argument))
 
 
-def _highlight(command: Command, now: str | None) -> Pieces:
+def _highlight(command: CliCommand, now: str | None) -> Pieces:
     """Return the syntax with one part highlighted."""
     before, found, after = command.syntax.partition(now) if now else (command.syntax, "", "")
     pieces = [("class:hint", before), ("class:hint.now", found), ("class:hint", after)]

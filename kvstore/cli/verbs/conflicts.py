@@ -4,8 +4,8 @@ from typing import Any
 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, iso_time, json_bytes, local_time, wall_ms
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Done, Line, Report, Result, Shape, Table
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import SCAN_LIMIT, write_result
 
 NOT_ALL = 5
@@ -30,14 +30,16 @@ COLUMNS = (
 )
 
 
-def list_lost(context: Context, parsed: Parsed) -> Result:
+def list_lost(context: Context, parsed: Parsed) -> CliResult:
     prefix = [context.key(word) for word in parsed.words("prefix")]
     limit = parsed.number("limit")
     limit = SCAN_LIMIT if limit is None else limit
     found = context.db.conflicts.list(*prefix, limit=limit or None)
     if found.more:
         context.defer_note(f"there are more than {limit:,}; --limit 0 shows all")
-    table = Table(columns=COLUMNS, rows=map(_row, found), empty="no conflicts", one="lost value", many="lost values")
+    table = TableResult(
+        columns=COLUMNS, rows=map(_row, found), empty="no conflicts", one="lost value", many="lost values"
+    )
     return _report_silent_nodes(table, found.silent)
 
 
@@ -57,7 +59,7 @@ def _row(lost: Any) -> tuple[Any, ...]:
     )
 
 
-def _report_silent_nodes(result: Result, unreachable: tuple[str, ...]) -> Result:
+def _report_silent_nodes(result: CliResult, unreachable: tuple[str, ...]) -> CliResult:
     """Add a note for each node that did not answer, and set the exit code."""
     result.notes += [
         f"! {node} did not answer: values that only this node has recorded are missing" for node in unreachable
@@ -66,7 +68,7 @@ def _report_silent_nodes(result: Result, unreachable: tuple[str, ...]) -> Result
     return result
 
 
-def show(context: Context, parsed: Parsed) -> Result:
+def show(context: Context, parsed: Parsed) -> CliResult:
     lost = context.db.conflicts.show(str(parsed.word("id")))
     context.add_recent_key(lost.key)
     facts = {
@@ -88,7 +90,9 @@ def show(context: Context, parsed: Parsed) -> Result:
         "partition": lost.partition,
         "node": lost.node,
     }
-    return Report(blocks=[Line(f"{name.ljust(8)} {fact}") for name, fact in facts.items()], document=document)
+    return ReportResult(
+        blocks=[StyledLine(f"{name.ljust(8)} {fact}") for name, fact in facts.items()], document=document
+    )
 
 
 def _version_text(context: Context, version: Any) -> str:
@@ -104,34 +108,38 @@ def _version_document(version: Any) -> dict[str, Any]:
     }
 
 
-def restore(context: Context, parsed: Parsed) -> Result:
+def restore(context: Context, parsed: Parsed) -> CliResult:
     lost = context.db.conflicts.show(str(parsed.word("id")))
     written = context.db.conflicts.restore(lost)
     if lost.value is None:
         message = f"OK  {context.key_text(lost.key)} is deleted"
-        return Done(message=message, facts={"key": context.json_key(lost.key), "operation": str(written.operation)})
+        return DoneResult(
+            message=message, facts={"key": context.json_key(lost.key), "operation": str(written.operation)}
+        )
     result = write_result(context, lost.key, written)
     message = f"OK  {context.key_text(lost.key)} is {context.value_text(lost.value)}"
-    return Done(message=message, facts=result.facts, raw=result.raw, response_info=result.response_info)
+    return DoneResult(message=message, facts=result.facts, raw=result.raw, response_info=result.response_info)
 
 
-def count(context: Context, parsed: Parsed) -> Result:
+def count(context: Context, parsed: Parsed) -> CliResult:
     found = context.db.conflicts.count(*(context.key(word) for word in parsed.words("prefix")))
-    lines = [Line(f"{format_count(found.total, 'lost value')}")]
-    lines += [Line(f"  {number:,} {reason}: {REASONS.get(reason, '')}") for reason, number in found.reasons.items()]
+    lines = [StyledLine(f"{format_count(found.total, 'lost value')}")]
+    lines += [
+        StyledLine(f"  {number:,} {reason}: {REASONS.get(reason, '')}") for reason, number in found.reasons.items()
+    ]
     document = {"total": found.total, "reasons": dict(found.reasons), "complete": not found.silent}
-    return _report_silent_nodes(Report(blocks=[*lines], document=document, raw=str(found.total)), found.silent)
+    return _report_silent_nodes(ReportResult(blocks=[*lines], document=document, raw=str(found.total)), found.silent)
 
 
-PREFIX = Argument("prefix", Kind.KEY, required=False, help="only keys with this prefix")
+PREFIX = Argument("prefix", ArgumentType.KEY, required=False, help="only keys with this prefix")
 COMMANDS = (
-    Command(
+    CliCommand(
         ("conflicts", "list"),
         "list values that lost against concurrent ones, newest first",
         list_lost,
         section="data",
         arguments=(PREFIX,),
-        options=(Option("limit", kind=Kind.NUMBER, help="maximum number of values, 0 for all (default 100)"),),
+        options=(Option("limit", kind=ArgumentType.NUMBER, help="maximum number of values, 0 for all (default 100)"),),
         examples=(Example("conflicts list user: -k users"), Example("conflicts list -o jsonl --limit 0")),
         about="In a keyspace with --conflicts lww, one of several concurrent values is kept and the others are lost.\n"
         "This lists the lost ones, and writes that were refused; regularly overwritten values are not\n"
@@ -139,27 +147,29 @@ COMMANDS = (
         "Each node keeps its lost values for a day and up to 64 MiB ([conflicts] kept_s, bytes_max).\n"
         "Exit code 5: a node did not answer, so the list may be incomplete.",
     ),
-    Command(
+    CliCommand(
         ("conflicts", "show"),
         "show a lost value, the one that replaced it, and the reason",
         show,
         section="data",
-        arguments=(Argument("id", Kind.OPERATION, help="id from conflicts list, or the operation id of the write"),),
+        arguments=(
+            Argument("id", ArgumentType.OPERATION, help="id from conflicts list, or the operation id of the write"),
+        ),
         examples=(Example("conflicts show 3f9a-1c -k users"),),
     ),
-    Command(
+    CliCommand(
         ("conflicts", "restore"),
         "write a lost value again, replacing the current one",
         restore,
         section="data",
         writes=True,
-        arguments=(Argument("id", Kind.OPERATION, help="id from conflicts list"),),
+        arguments=(Argument("id", ArgumentType.OPERATION, help="id from conflicts list"),),
         examples=(Example("conflicts restore 3f9a-1c -k users"),),
         about="This is a regular put: it replaces the current value of the key, or all its siblings, and conflicts\n"
         "list does not record the replaced ones. If a delete was lost, the key is deleted. A value with an\n"
         "expiry time keeps it.",
     ),
-    Command(
+    CliCommand(
         ("conflicts", "count"),
         "count the lost values by reason",
         count,

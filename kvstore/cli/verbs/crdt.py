@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec import json
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.lexer import Word
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Done, Line, Report, Result
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
 from kvstore.core.crdt.state import to_json_value
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import KvError, NotFound
@@ -32,10 +32,10 @@ REGISTER_TYPES = {
 """Values of --keep: which of the values assigned to a register it keeps."""
 
 
-def make_verb(kind: Type) -> Callable[[Context, Parsed], Result]:
+def make_verb(kind: Type) -> Callable[[Context, Parsed], CliResult]:
     """Return the function that implements the verb of a type."""
 
-    def run(context: Context, parsed: Parsed) -> Result:
+    def run(context: Context, parsed: Parsed) -> CliResult:
         chosen = REGISTER_TYPES[parsed.text("keep") or "newest"] if kind == Type.REGISTER else kind
         key, does = context.key(parsed.word("key")), parsed.text("does")
         context.creates_database = does is not None
@@ -57,13 +57,13 @@ def _handle(context: Context, kind: Type, key: bytes, path: list[str]) -> Any:
     return getattr(container, kind.name.lower())(field)
 
 
-def value_report(context: Context, key: bytes, value: Any) -> Result:
+def value_report(context: Context, key: bytes, value: Any) -> CliResult:
     """Return a result with the value of a key. Raises NotFound for None."""
     context.add_recent_key(key)
     if value is None:
         raise NotFound(f"{context.key_text(key)} has no value", key=key)
     document = {"key": context.json_key(key), "value": to_json_value(value)}
-    return Report(blocks=[Line(line) for line in _lines(value)], document=document)
+    return ReportResult(blocks=[StyledLine(line) for line in _lines(value)], document=document)
 
 
 def _lines(value: Any) -> list[str]:
@@ -73,11 +73,11 @@ def _lines(value: Any) -> list[str]:
     return [one if isinstance(one, str) else json.encode(one).decode() for one in each]
 
 
-def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, words: tuple[Word, ...]) -> Result:
+def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, words: tuple[Word, ...]) -> CliResult:
     if kind == Type.COUNTER and not words:
         words = (Word("1"),)
     if not words and kind != Type.FLAG:
-        raise Refused(f"{does} needs a value")
+        raise CommandRefused(f"{does} needs a value")
     arguments = [_argument(context, kind, word) for word in words]
     if does == "subtract":
         does, arguments = "add", [-number for number in arguments]
@@ -88,9 +88,9 @@ def _update(context: Context, kind: Type, key: bytes, handle: Any, does: str, wo
     try:
         value = handle.value()
     except KvError:  # the update is written; only its new value cannot be shown
-        return Done(message="OK", facts=facts)
+        return DoneResult(message="OK", facts=facts)
     text = " ".join(_lines(value))
-    return Done(message=f"OK  {text}", facts=facts | {"value": to_json_value(value)}, raw=text)
+    return DoneResult(message=f"OK  {text}", facts=facts | {"value": to_json_value(value)}, raw=text)
 
 
 def _argument(context: Context, kind: Type, word: Word) -> Any:
@@ -113,25 +113,25 @@ def number_in(word: Word, kind: type[int] | type[float]) -> float:
     try:
         return kind(str(word))
     except ValueError:
-        raise Refused(f"{str(word)!r} is not a {'whole ' if kind is int else ''}number") from None
+        raise CommandRefused(f"{str(word)!r} is not a {'whole ' if kind is int else ''}number") from None
 
 
 def _command(
     kind: Type, summary: str, *examples: Example, values: str = "", about: str = "", options: tuple[Option, ...] = ()
-) -> Command:
+) -> CliCommand:
     choices = UPDATES[kind]
     words = f"{' or '.join(choices)}; if omitted, the value is shown"
-    does = Argument("does", Kind.CHOICE, "VERB", choices=choices, required=False, help=words)
-    given = Argument("values", Kind.VALUE, values, many=True, required=False)
+    does = Argument("does", ArgumentType.CHOICE, "VERB", choices=choices, required=False, help=words)
+    given = Argument("values", ArgumentType.VALUE, values, many=True, required=False)
     field = Option("field", metavar="NAME", many=True, help="use this field of a map; repeat it for nested maps")
-    return Command(
+    return CliCommand(
         (kind.word,),
         summary,
         make_verb(kind),
         section="data",
         writes=True,
         creates_database=True,
-        arguments=(Argument("key", Kind.KEY), does, *([given] if values else [])),
+        arguments=(Argument("key", ArgumentType.KEY), does, *([given] if values else [])),
         options=(*options, field),
         examples=examples,
         about=about + ABOUT,
@@ -179,7 +179,7 @@ COMMANDS = (
         options=(
             Option(
                 "keep",
-                kind=Kind.CHOICE,
+                kind=ArgumentType.CHOICE,
                 choices=tuple(REGISTER_TYPES),
                 help="which of the assigned values the register keeps (default newest)",
             ),

@@ -4,11 +4,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, iso_time, wall_ms
 from kvstore.cli.lexer import quote
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Done, ResponseInfo, Result, Shape, Table, Value
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, DoneResult, ResponseInfo, Shape, TableResult, ValueResult
 from kvstore.cli.sibling_output import EXPIRES, UNRESOLVED, conflict_report, has_siblings, warning
 from kvstore.cli.verbs.history import AS_OF, read_view
 from kvstore.core.errors import NotFound
@@ -20,23 +20,25 @@ AGE_UNKNOWN = (1 << 32) - 1
 
 KEY, VALUE = Column("key", Shape.KEY), Column("value", Shape.VALUE)
 VERSION, WRITTEN = Column("version"), Column("written", Shape.TIME)
-PREFIX = Argument("prefix", Kind.KEY, required=False, help="only keys with this prefix")
+PREFIX = Argument("prefix", ArgumentType.KEY, required=False, help="only keys with this prefix")
 
 
 # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def get(context: Context, parsed: Parsed) -> Result:
+def get(context: Context, parsed: Parsed) -> CliResult:
     keys = [context.key(word) for word in parsed.words("keys")]
     if len(keys) == 1:
         return _get_one(context, keys[0], parsed)
     if parsed.flag("raw"):
-        raise Refused("--raw writes the bytes of a single value, but several keys were given", "omit --raw")
+        raise CommandRefused("--raw writes the bytes of a single value, but several keys were given", "omit --raw")
     found = read_view(context, parsed).read_many(keys)
     if parsed.flag("meta"):
         return _records(context, [found[key] for key in keys])
     rows = [(key, _single_value(found[key])) for key in keys]
-    return _add_sibling_notes(context, Table(columns=(KEY, VALUE), rows=rows, one="key", many="keys"), found.values())
+    return _add_sibling_notes(
+        context, TableResult(columns=(KEY, VALUE), rows=rows, one="key", many="keys"), found.values()
+    )
 
 
 def _single_value(record: Any) -> bytes | None:
@@ -44,7 +46,7 @@ def _single_value(record: Any) -> bytes | None:
     return None if has_siblings(record) else record.value
 
 
-def _add_sibling_notes(context: Context, table: Table, records: Iterable[Any]) -> Table:
+def _add_sibling_notes(context: Context, table: TableResult, records: Iterable[Any]) -> TableResult:
     """Add a note for each key with siblings, and set the exit code."""
     found = [record for record in records if has_siblings(record)]
     table.notes += [warning(context, record.key, len(record.siblings)) for record in found]
@@ -52,7 +54,7 @@ def _add_sibling_notes(context: Context, table: Table, records: Iterable[Any]) -
     return table
 
 
-def _get_one(context: Context, key: bytes, parsed: Parsed) -> Result:
+def _get_one(context: Context, key: bytes, parsed: Parsed) -> CliResult:
     record = read_view(context, parsed).read(key)
     if has_siblings(record):
         if parsed.flag("raw") or context.output in ("raw", "csv"):
@@ -72,10 +74,10 @@ def _get_one(context: Context, key: bytes, parsed: Parsed) -> Result:
         facts["expires"] = iso_time(wall_ms(record.expires))
     if served is not None and (parsed.flag("meta") or context.settings.verbose):
         facts["receipt"] = served.facts
-    return Value(key=key, value=record.value, bare=parsed.flag("raw"), facts=facts, response_info=served)
+    return ValueResult(key=key, value=record.value, bare=parsed.flag("raw"), facts=facts, response_info=served)
 
 
-def _records(context: Context, records: Sequence[Any], served: ResponseInfo | None = None) -> Table:
+def _records(context: Context, records: Sequence[Any], served: ResponseInfo | None = None) -> TableResult:
     rows = [
         (r.key, _single_value(r), *((str(r.version), r.version.wall) if r.exists else (None, None))) for r in records
     ]
@@ -84,7 +86,7 @@ def _records(context: Context, records: Sequence[Any], served: ResponseInfo | No
         ends = [None if record.expires is None else wall_ms(record.expires) for record in records]
         rows, columns = [(*row, end) for row, end in zip(rows, ends, strict=True)], (*columns, EXPIRES)
     return _add_sibling_notes(
-        context, Table(columns=columns, rows=rows, one="key", many="keys", response_info=served), records
+        context, TableResult(columns=columns, rows=rows, one="key", many="keys", response_info=served), records
     )
 
 
@@ -103,18 +105,18 @@ def read_info(receipt: Any) -> ResponseInfo | None:
     return served
 
 
-def scan(context: Context, parsed: Parsed) -> Result:
+def scan(context: Context, parsed: Parsed) -> CliResult:
     keys = read_view(context, parsed)
     return scan_of(context, parsed, keys, has_siblings=keys.info().is_leaderless)
 
 
-def scan_of(context: Context, parsed: Parsed, keys: Any, *, has_siblings: bool = False) -> Result:
+def scan_of(context: Context, parsed: Parsed, keys: Any, *, has_siblings: bool = False) -> CliResult:
     """Scan a keyspace, or the view that a transaction has of it."""
     prefix = [context.key(word) for word in parsed.words("prefix")]
     start = [context.key(word) for word in parsed.words("from")]
     end = [context.key(word) for word in parsed.words("to")]
     if prefix and (start or end):
-        raise Refused("scan takes a PREFIX or --from and --to, not both")
+        raise CommandRefused("scan takes a PREFIX or --from and --to, not both")
     limit = parsed.number("limit")
     if limit is None:
         limit = context.shell.preferences.limit if context.shell is not None else SCAN_LIMIT
@@ -131,7 +133,7 @@ def scan_of(context: Context, parsed: Parsed, keys: Any, *, has_siblings: bool =
     columns = (KEY,) if keys_only else (KEY, VALUE)
     hint = pattern_hint("scan", prefix[0]) if prefix else ""
     shown = _limited(context, rows, limit, hint)
-    return Table(columns=columns, rows=shown, empty="no keys", one="key", many="keys")
+    return TableResult(columns=columns, rows=shown, empty="no keys", one="key", many="keys")
 
 
 def pattern_hint(command: str, key: bytes) -> str:
@@ -162,16 +164,16 @@ def _limited(context: Context, rows: Iterator[Any], limit: int, hint: str) -> It
         context.defer_note(f"there are more than {limit:,} keys; --limit 0 shows all")
 
 
-def count(context: Context, parsed: Parsed) -> Result:
+def count(context: Context, parsed: Parsed) -> CliResult:
     prefix = [context.key(word) for word in parsed.words("prefix")]
     number = sum(1 for _ in read_view(context, parsed).scan(*prefix, keys_only=True))
-    return Done(message=format_count(number, "key"), facts={"keys": number}, raw=str(number))
+    return DoneResult(message=format_count(number, "key"), facts={"keys": number}, raw=str(number))
 
 
 # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def put(context: Context, parsed: Parsed) -> Result:
+def put(context: Context, parsed: Parsed) -> CliResult:
     key, value = context.key(parsed.word("key")), context.value(parsed.word("value"))
     if_absent, if_version = parsed.flag("if_absent"), parsed.text("if_version")
     seen = parsed.text("context")
@@ -183,14 +185,14 @@ def put(context: Context, parsed: Parsed) -> Result:
     return write_result(context, key, written)
 
 
-def write_result(context: Context, key: bytes, written: Any) -> Done:
+def write_result(context: Context, key: bytes, written: Any) -> DoneResult:
     """Return the result of a write: the new version, and a note if the key has siblings now."""
     version = str(written.version)
     context.record_displayed_version(key, written.version, written.receipt.siblings)
     facts = {"key": context.json_key(key), "version": version, "operation": str(written.operation)}
     if written.receipt.siblings > 1:
         context.defer_note(f"{warning(context, key, written.receipt.siblings)} now; resolve replaces them by one value")
-    return Done(
+    return DoneResult(
         message=f"OK  version {version}", facts=facts, raw=version, response_info=_write_info(context, written.receipt)
     )
 
@@ -206,27 +208,27 @@ def _write_info(context: Context, receipt: Any) -> ResponseInfo | None:
     return served
 
 
-def delete(context: Context, parsed: Parsed) -> Result:
+def delete(context: Context, parsed: Parsed) -> CliResult:
     keys = [context.key(word) for word in parsed.words("keys")]
     prefix, version, seen = parsed.words("prefix"), parsed.text("if_version"), parsed.text("context")
     if bool(keys) == bool(prefix):
-        raise Refused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
+        raise CommandRefused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
     if (version is not None or seen is not None) and (prefix or len(keys) > 1):
-        raise Refused("--if-version and --context apply to a single key", "delete the keys one by one")
+        raise CommandRefused("--if-version and --context apply to a single key", "delete the keys one by one")
     if prefix:
         return _delete_prefix(context, context.key(prefix[0]))
     if len(keys) == 1:
         return _delete_one(context, keys[0], version, seen)
     existing = sum(_erase_all(context, keys))
     absent = f", {len(keys) - existing} did not exist" if existing < len(keys) else ""
-    return Done(
+    return DoneResult(
         message=f"OK  {format_count(existing, 'key')} deleted{absent}",
         facts={"deleted": existing, "absent": len(keys) - existing},
         raw=str(existing),
     )
 
 
-def _delete_one(context: Context, key: bytes, version: str | None, seen: str | None) -> Result:
+def _delete_one(context: Context, key: bytes, version: str | None, seen: str | None) -> CliResult:
     written = context.db.erase(key, if_version=version, context=seen)
     if not written.found:
         if hint := pattern_hint("del --prefix", key):
@@ -234,17 +236,21 @@ def _delete_one(context: Context, key: bytes, version: str | None, seen: str | N
         raise NotFound(f"there is no key {context.key_text(key)}; nothing was deleted", key=key)
     context.record_displayed_version(key, None)
     facts = {"key": context.json_key(key), "deleted": 1, "operation": str(written.operation)}
-    return Done(message="OK  deleted", facts=facts, raw="1", response_info=_write_info(context, written.receipt))
+    return DoneResult(message="OK  deleted", facts=facts, raw="1", response_info=_write_info(context, written.receipt))
 
 
-def _delete_prefix(context: Context, prefix: bytes) -> Result:
+def _delete_prefix(context: Context, prefix: bytes) -> CliResult:
     keys = list(context.db.scan(prefix, keys_only=True))
     if not keys:
         notes = [hint] if (hint := pattern_hint("del --prefix", prefix)) else []
-        return Done(message="no key has this prefix; nothing was deleted", facts={"deleted": 0}, raw="0", notes=notes)
+        return DoneResult(
+            message="no key has this prefix; nothing was deleted", facts={"deleted": 0}, raw="0", notes=notes
+        )
     context.confirm(f"Delete {format_count(len(keys), 'key')} with the prefix {context.key_text(prefix)}?")
     existing = sum(_erase_all(context, keys))
-    return Done(message=f"OK  {format_count(existing, 'key')} deleted", facts={"deleted": existing}, raw=str(existing))
+    return DoneResult(
+        message=f"OK  {format_count(existing, 'key')} deleted", facts={"deleted": existing}, raw=str(existing)
+    )
 
 
 def _erase_all(context: Context, keys: list[bytes]) -> Iterator[int]:
@@ -257,16 +263,21 @@ def _erase_all(context: Context, keys: list[bytes]) -> Iterator[int]:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("get",),
         "read keys",
         get,
         section="data",
-        arguments=(Argument("keys", Kind.KEY, metavar="KEY", many=True),),
+        arguments=(Argument("keys", ArgumentType.KEY, metavar="KEY", many=True),),
         options=(
-            Option("raw", kind=Kind.FLAG, group="form", help="write only the bytes of the value, without a newline"),
             Option(
-                "meta", kind=Kind.FLAG, group="form", help="also show the version and the times of write and expiry"
+                "raw", kind=ArgumentType.FLAG, group="form", help="write only the bytes of the value, without a newline"
+            ),
+            Option(
+                "meta",
+                kind=ArgumentType.FLAG,
+                group="form",
+                help="also show the version and the times of write and expiry",
             ),
             AS_OF,
         ),
@@ -283,24 +294,26 @@ COMMANDS = (
             "replicas must answer."
         ),
     ),
-    Command(
+    CliCommand(
         ("put",),
         "write a key",
         put,
         section="data",
         writes=True,
         creates_database=True,
-        arguments=(Argument("key", Kind.KEY), Argument("value", Kind.VALUE, metavar="VALUE|-|@FILE")),
+        arguments=(Argument("key", ArgumentType.KEY), Argument("value", ArgumentType.VALUE, metavar="VALUE|-|@FILE")),
         options=(
-            Option("if_absent", kind=Kind.FLAG, group="condition", help="only if the key does not exist"),
-            Option("if_version", kind=Kind.VERSION, group="condition", help="only if it still has this version"),
+            Option("if_absent", kind=ArgumentType.FLAG, group="condition", help="only if the key does not exist"),
+            Option(
+                "if_version", kind=ArgumentType.VERSION, group="condition", help="only if it still has this version"
+            ),
             Option(
                 "context",
-                kind=Kind.VERSION,
+                kind=ArgumentType.VERSION,
                 group="condition",
                 help="leaderless, multileader: replace the values covered by this version",
             ),
-            Option("ttl", kind=Kind.DURATION, help="delete the key after this time, such as 60s or 7d"),
+            Option("ttl", kind=ArgumentType.DURATION, help="delete the key after this time, such as 60s or 7d"),
         ),
         examples=(
             Example('put user:1 \'{"name": "Ada"}\''),
@@ -319,41 +332,43 @@ COMMANDS = (
         ),
         advice={"WrongMode": "get KEY --meta shows the version; put KEY VALUE --context VERSION replaces its value"},
     ),
-    Command(
+    CliCommand(
         ("del",),
         "delete keys",
         delete,
         section="data",
         writes=True,
-        arguments=(Argument("keys", Kind.KEY, metavar="KEY", many=True, required=False),),
+        arguments=(Argument("keys", ArgumentType.KEY, metavar="KEY", many=True, required=False),),
         options=(
-            Option("if_version", kind=Kind.VERSION, group="which", help="only if the key still has this version"),
+            Option(
+                "if_version", kind=ArgumentType.VERSION, group="which", help="only if the key still has this version"
+            ),
             Option(
                 "context",
-                kind=Kind.VERSION,
+                kind=ArgumentType.VERSION,
                 group="which",
                 help="leaderless, multileader: only the values covered by this version",
             ),
             Option(
                 "prefix",
-                kind=Kind.KEY,
+                kind=ArgumentType.KEY,
                 metavar="P",
                 help="all keys with this prefix; asks for confirmation unless --yes is given",
             ),
         ),
         examples=(Example("del user:1"), Example("del --prefix tmp: --yes")),
     ),
-    Command(
+    CliCommand(
         ("scan",),
         "list keys in order",
         scan,
         section="data",
         arguments=(PREFIX,),
         options=(
-            Option("from", kind=Kind.KEY, metavar="K", help="start at this key (inclusive)"),
-            Option("to", kind=Kind.KEY, metavar="K", help="end at this key (exclusive)"),
-            Option("limit", kind=Kind.NUMBER, help="maximum number of keys, 0 for all (default 100)"),
-            Option("keys", kind=Kind.FLAG, help="list only keys, without values"),
+            Option("from", kind=ArgumentType.KEY, metavar="K", help="start at this key (inclusive)"),
+            Option("to", kind=ArgumentType.KEY, metavar="K", help="end at this key (exclusive)"),
+            Option("limit", kind=ArgumentType.NUMBER, help="maximum number of keys, 0 for all (default 100)"),
+            Option("keys", kind=ArgumentType.FLAG, help="list only keys, without values"),
             AS_OF,
         ),
         examples=(
@@ -364,7 +379,7 @@ COMMANDS = (
         ),
         about="Concurrent writes may or may not be included. With --as-of the result is a consistent snapshot.",
     ),
-    Command(
+    CliCommand(
         ("count",),
         "count the keys",
         count,

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import describe_error, remedy_for
 from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import (
@@ -29,8 +29,8 @@ from kvstore.cli.formats import (
     millis,
     wall_ms,
 )
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Bytes, Done, Result
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import BytesResult, CliResult, DoneResult
 from kvstore.cli.sibling_output import UNRESOLVED
 from kvstore.cli.verbs.history import AS_OF, read_view
 from kvstore.core.errors import KvError
@@ -119,21 +119,21 @@ class ExportProgress:
         return format_count(self.keys, "key")
 
 
-def export(context: Context, parsed: Parsed) -> Result:
+def export(context: Context, parsed: Parsed) -> CliResult:
     began, done, to = time.perf_counter(), ExportProgress(), parsed.text("to")
     is_csv = context.settings.output == "csv" if to is None else _CSV_FILE.search(to)
     form = parsed.text("format") or ("csv" if is_csv else "jsonl")
-    result = Bytes(chunks=(), progress=done.__str__)
+    result = BytesResult(chunks=(), progress=done.__str__)
     result.chunks = _export(context, parsed, form, done, result)
     if to is None:
         return result
     _write_file(to, result.chunks)
     spent = time.perf_counter() - began
     facts = {"exported": done.keys, "seconds": round(spent, 3)}
-    return Done(message=f"exported {done} in {millis(spent * 1000)}", facts=facts, exit_code=result.exit_code)
+    return DoneResult(message=f"exported {done} in {millis(spent * 1000)}", facts=facts, exit_code=result.exit_code)
 
 
-def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, result: Bytes) -> Iterator[bytes]:
+def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, result: BytesResult) -> Iterator[bytes]:
     """Yield the file in chunks. Omitted keys are reported with a note and the exit code."""
     from kvstore.client import codecs
 
@@ -146,7 +146,9 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
         rows = _rows(space.scan_records(*prefix), form, done)
         yield from write_rows(rows, form, name, has_header=not number, has_text_keys=has_text_keys)
     if not done.keys and prefix and _FILE_NAME.search(word := str(parsed.word("prefix"))):
-        raise Refused(f"no key begins with {word}", f"to write to a file of this name: kvstore export --to {word}")
+        raise CommandRefused(
+            f"no key begins with {word}", f"to write to a file of this name: kvstore export --to {word}"
+        )
     if done.omitted:
         result.exit_code = UNRESOLVED
         message = f"{format_count(done.omitted, 'key')} with siblings omitted; --format jsonl includes them"
@@ -166,10 +168,12 @@ def _rows(records: Iterator[Any], form: str, done: ExportProgress) -> Iterator[R
             yield record.key, values
             done.keys += 1
     except KeyboardInterrupt:
-        raise Refused(f"interrupted: the export is incomplete, it ends after {done}", exit_code=INTERRUPTED) from None
+        raise CommandRefused(
+            f"interrupted: the export is incomplete, it ends after {done}", exit_code=INTERRUPTED
+        ) from None
     except KvError as error:
         what = f"the export is incomplete, it ends after {done}: {describe_error(error)}"
-        raise Refused(what, remedy_for(error), exit_code=error.exit_code) from error
+        raise CommandRefused(what, remedy_for(error), exit_code=error.exit_code) from error
 
 
 def _write_file(name: str, chunks: Iterator[bytes]) -> None:
@@ -186,26 +190,31 @@ def _write_file(name: str, chunks: Iterator[bytes]) -> None:
                 target.write(chunk)
         if is_replaced:
             written.replace(path)
-    except Refused as error:
-        raise Refused(f"{error}; {name} was not written", error.remedy, error.exit_code) from error
+    except CommandRefused as error:
+        raise CommandRefused(f"{error}; {name} was not written", error.remedy, error.exit_code) from error
     except OSError as error:
-        raise Refused(f"{name} cannot be written: {error.strerror}", exit_code=1) from error
+        raise CommandRefused(f"{name} cannot be written: {error.strerror}", exit_code=1) from error
     finally:
         if is_replaced:
             written.unlink(missing_ok=True)
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("export",),
         "export keys to standard output or a file, in the format that import reads",
         export,
         section="data",
-        arguments=(Argument("prefix", Kind.KEY, required=False, help="only keys with this prefix"),),
+        arguments=(Argument("prefix", ArgumentType.KEY, required=False, help="only keys with this prefix"),),
         options=(
-            Option("format", kind=Kind.CHOICE, choices=FORMATS, help="jsonl (default) or csv"),
-            Option("to", kind=Kind.FILE, metavar="FILE", help="write to a file, compressed if it ends in .gz or .zst"),
-            Option("all_keyspaces", kind=Kind.FLAG, help="export all keyspaces; each line names its own"),
+            Option("format", kind=ArgumentType.CHOICE, choices=FORMATS, help="jsonl (default) or csv"),
+            Option(
+                "to",
+                kind=ArgumentType.FILE,
+                metavar="FILE",
+                help="write to a file, compressed if it ends in .gz or .zst",
+            ),
+            Option("all_keyspaces", kind=ArgumentType.FLAG, help="export all keyspaces; each line names its own"),
             AS_OF,
         ),
         examples=(

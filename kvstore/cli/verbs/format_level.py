@@ -5,8 +5,8 @@ from typing import Any
 
 from kvstore.cli.cluster_view import natural_order
 from kvstore.cli.context import Context
-from kvstore.cli.registry import Argument, Command, Example, Kind, Parsed
-from kvstore.cli.results import Column, Line, Report, Result, Shape, Table
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Parsed
+from kvstore.cli.results import CliResult, Column, ReportResult, Shape, StyledLine, TableResult
 
 NOT_ALL = 5
 HOLD, RELEASE = "hold", "release"
@@ -18,26 +18,29 @@ COLUMNS = (
 )
 
 
-def level(context: Context, parsed: Parsed) -> Result:
+def level(context: Context, parsed: Parsed) -> CliResult:
     action = parsed.text("action")
     silent = context.client.hold_level(action == HOLD) if action else []
     reports = sorted(context.client.status().nodes, key=lambda report: natural_order(report["node"]))
     rows = [_row(report) for report in reports]
     waits_for = sorted({why for report in reports for why in report.get("format_level", {}).get("waits_for", ())})
-    blocks: list[Line | Table] = [Table(columns=COLUMNS, rows=rows, one="node", many="nodes")]
+    blocks: list[StyledLine | TableResult] = [TableResult(columns=COLUMNS, rows=rows, one="node", many="nodes")]
     if waits_for:
-        blocks += [Line(), Line("the cluster does not rise to the newest level yet:")]
-        blocks += [Line(f"  {why}") for why in waits_for]
+        blocks += [StyledLine(), StyledLine("the cluster does not rise to the newest level yet:")]
+        blocks += [StyledLine(f"  {why}") for why in waits_for]
     known = [report["format_level"] for report in reports if "format_level" in report]
     single_groups = max((each.get("single_groups", 0) for each in known), default=0)
     hand_over = next((each["hand_over"] for each in known if each.get("hand_over")), "")
     if single_groups:
-        blocks += [Line(), Line(f"partitions of level 1 that still have a Raft group of their own: {single_groups}")]
+        blocks += [
+            StyledLine(),
+            StyledLine(f"partitions of level 1 that still have a Raft group of their own: {single_groups}"),
+        ]
     if hand_over:
-        blocks.append(Line(f"handing over {hand_over}"))
+        blocks.append(StyledLine(f"handing over {hand_over}"))
     if silent:
         effect = "the hold of the other nodes is enough" if action == HOLD else "they may still hold the level back"
-        blocks += [Line(), Line(f"no answer from {', '.join(silent)}: {effect}", "warn")]
+        blocks += [StyledLine(), StyledLine(f"no answer from {', '.join(silent)}: {effect}", "warn")]
     document = {
         "nodes": [dict(zip((column.name for column in COLUMNS), row, strict=True)) for row in rows],
         "waits_for": waits_for,
@@ -45,7 +48,7 @@ def level(context: Context, parsed: Parsed) -> Result:
         "hand_over": hand_over,
         "silent": silent,
     }
-    return Report(blocks=blocks, document=document, exit_code=NOT_ALL if silent else 0)
+    return ReportResult(blocks=blocks, document=document, exit_code=NOT_ALL if silent else 0)
 
 
 def _row(report: Mapping[str, Any]) -> tuple[Any, ...]:
@@ -57,12 +60,12 @@ def _row(report: Mapping[str, Any]) -> tuple[Any, ...]:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("cluster", "level"),
         "show the format level of the cluster, hold it back or release it",
         level,
         section="inspection and repair",
-        arguments=(Argument("action", Kind.CHOICE, required=False, choices=(HOLD, RELEASE)),),
+        arguments=(Argument("action", ArgumentType.CHOICE, required=False, choices=(HOLD, RELEASE)),),
         examples=(Example("cluster level"), Example("cluster level hold"), Example("cluster level release")),
         about="A new version of kvstore may store data in a format that older versions cannot read. It does so only\n"
         "after the format level of the cluster has risen: when all nodes are up and run the new version. From\n"

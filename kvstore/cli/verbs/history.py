@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import wall_ms
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Result, Shape, Table
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.core.errors import NotFound
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ def _instant(when: str) -> datetime | str:
     return moment.astimezone() if moment.tzinfo is None else moment
 
 
-def history(context: Context, parsed: Parsed) -> Result:
+def history(context: Context, parsed: Parsed) -> CliResult:
     key = context.key(parsed.word("key"))
     records = context.db.history(key, limit=parsed.number("limit"))
     if not records:
@@ -54,17 +54,17 @@ def history(context: Context, parsed: Parsed) -> Result:
     if any(one.expires is not None for one in records):
         ends = [None if one.expires is None else wall_ms(one.expires) for one in records]
         rows, columns = [(*row, end) for row, end in zip(rows, ends, strict=True)], (*columns, EXPIRES)
-    return Table(columns=columns, rows=rows, one="version", many="versions")
+    return TableResult(columns=columns, rows=rows, one="version", many="versions")
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("history",),
         "list the kept versions of a key, newest first",
         history,
         section="data",
-        arguments=(Argument("key", Kind.KEY),),
-        options=(Option("limit", kind=Kind.NUMBER, help="maximum number of versions"),),
+        arguments=(Argument("key", ArgumentType.KEY),),
+        options=(Option("limit", kind=ArgumentType.NUMBER, help="maximum number of versions"),),
         examples=(Example("history user:1"), Example("history user:1 --limit 1 -o json")),
         about=(
             "get and scan --as-of VERSION show all keys as they were when this version was written.\n"

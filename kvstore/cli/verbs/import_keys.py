@@ -13,13 +13,13 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, BinaryIO, cast
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import describe_error, remedy_for
 from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.file_formats.pairs import FORMATS, REFUSED, BadLine, Note, Pair, ReadOptions
 from kvstore.cli.formats import format_count, millis
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Done, Result
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, DoneResult
 from kvstore.core.errors import ConfigError, InvalidRequest, KvError, Unavailable, UnknownKeyspace, ValueTooLarge
 from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX
 
@@ -272,10 +272,10 @@ def _report_failed(batch: list[Pair], raised: KvError, summary: ImportSummary) -
     return [pair for pair in batch if pair.key not in failed]
 
 
-def _import_stopped(error: KvError, line: int) -> Refused:
+def _import_stopped(error: KvError, line: int) -> CommandRefused:
     what = f"stopped in the batch that begins with line {line}: {describe_error(error)}"
-    return Refused(what, f"{remedy_for(error)}; then {RUN_AGAIN}",
-                   exit_code=error.exit_code)  # fmt: skip
+    return CommandRefused(what, f"{remedy_for(error)}; then {RUN_AGAIN}",
+                          exit_code=error.exit_code)  # fmt: skip
 
 
 # ── the verb ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -285,7 +285,7 @@ BATCH_BYTES = 4 << 20
 EXAMPLES = 3
 
 
-def import_keys(context: Context, parsed: Parsed) -> Result:
+def import_keys(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("file"))
     options = ReadOptions(
         format=parsed.text("format"), separator=parsed.text("separator"), encoding=parsed.text("encoding"),
@@ -293,7 +293,7 @@ def import_keys(context: Context, parsed: Parsed) -> Result:
         whole_rows=parsed.flag("whole_rows"), key_format=context.settings.key_format,
     )  # fmt: skip
     if options.whole_rows and options.value_column:
-        raise Refused("--whole-rows and --value-column exclude each other")
+        raise CommandRefused("--whole-rows and --value-column exclude each other")
     is_dry_run, is_atomic = parsed.flag("dry_run"), parsed.flag("all_or_nothing")
     context.creates_database = not is_dry_run
     began, summary = time.perf_counter(), ImportSummary(context)
@@ -313,7 +313,7 @@ def import_keys(context: Context, parsed: Parsed) -> Result:
             _write_all(file, options, name, summary)
     except KeyboardInterrupt:
         what = f"interrupted after {format_count(summary.written, 'key')}, in or before line {summary.last_line}"
-        raise Refused(what, RUN_AGAIN, exit_code=INTERRUPTED) from None
+        raise CommandRefused(what, RUN_AGAIN, exit_code=INTERRUPTED) from None
     finally:
         summary.print_refused()
     return _result(summary, time.perf_counter() - began)
@@ -341,7 +341,7 @@ def _write_all(file: BinaryIO, options: ReadOptions, name: str, summary: ImportS
             moved(summary.written)
 
 
-def _result(summary: ImportSummary, spent: float) -> Result:
+def _result(summary: ImportSummary, spent: float) -> CliResult:
     rate = round(summary.written / spent) if spent else 0
     message = f"imported {format_count(summary.written, 'key')} in {millis(spent * 1000)} ({rate:,} keys/s)"
     facts = {"imported": summary.written, "refused": summary.refused, "seconds": round(spent, 3), "keys_per_s": rate}
@@ -350,10 +350,10 @@ def _result(summary: ImportSummary, spent: float) -> Result:
     if summary.expired:
         facts["expired"] = summary.expired
     exit_code = summary.exit_code or (REFUSED if summary.refused else 0)
-    return Done(message=message + _others(summary), facts=facts, exit_code=exit_code)
+    return DoneResult(message=message + _others(summary), facts=facts, exit_code=exit_code)
 
 
-def _checked_result(summary: ImportSummary, is_dry_run: bool) -> Result:
+def _checked_result(summary: ImportSummary, is_dry_run: bool) -> CliResult:
     """Return the result of an import that only checked the lines."""
     if is_dry_run:
         for pair in summary.examples:
@@ -362,7 +362,9 @@ def _checked_result(summary: ImportSummary, is_dry_run: bool) -> Result:
     count = format_count(summary.written, "key")
     message = f"would import {count}{_others(summary)}" if is_dry_run else f"imported nothing{_others(summary)}"
     facts = {"imported": 0, "refused": summary.refused, "valid": summary.written}
-    return Done(message=f"{message}; nothing was written", facts=facts, exit_code=REFUSED if summary.refused else 0)
+    return DoneResult(
+        message=f"{message}; nothing was written", facts=facts, exit_code=REFUSED if summary.refused else 0
+    )
 
 
 def _others(summary: ImportSummary) -> str:
@@ -414,7 +416,9 @@ def _opened(context: Context, name: str, is_read_twice: bool) -> Iterator[Binary
     """Open a file or standard input. Standard input is copied to a temporary file if it is read twice."""
     if name == "-":
         if context.shell is not None and context.shell.reads_stdin:
-            raise Refused("- is standard input, from which the shell reads its commands", "give the name of a file")
+            raise CommandRefused(
+                "- is standard input, from which the shell reads its commands", "give the name of a file"
+            )
         if not is_read_twice:
             yield context.terminal.stdin
             return
@@ -426,12 +430,12 @@ def _opened(context: Context, name: str, is_read_twice: bool) -> Iterator[Binary
     try:
         with Path(name).expanduser().open("rb") as file:
             if is_read_twice and not file.seekable():
-                raise Refused(f"{name} can be read only once", "save it to a file first, or give it as -")
+                raise CommandRefused(f"{name} can be read only once", "save it to a file first, or give it as -")
             yield file
     except KvError:  # some are OSErrors, too, and are not about the file
         raise
     except OSError as error:
-        raise Refused(f"{name} cannot be read: {error.strerror}") from error
+        raise CommandRefused(f"{name} cannot be read: {error.strerror}") from error
 
 
 @contextmanager
@@ -447,23 +451,28 @@ def _progress(context: Context, file: "Counted") -> Iterator[Callable[[int], Non
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("import",),
         "import keys from a file",
         import_keys,
         section="data",
         writes=True,
         creates_database=True,
-        arguments=(Argument("file", Kind.FILE, metavar="FILE|-"),),
+        arguments=(Argument("file", ArgumentType.FILE, metavar="FILE|-"),),
         options=(
-            Option("format", kind=Kind.CHOICE, choices=FORMATS, help="how to read the file (default: by its content)"),
+            Option(
+                "format",
+                kind=ArgumentType.CHOICE,
+                choices=FORMATS,
+                help="how to read the file (default: by its content)",
+            ),
             Option("key_column", metavar="NAME", help="the column or field with the keys (default: key)"),
             Option("value_column", metavar="NAME", help="the column or field with the values (default: value)"),
-            Option("whole_rows", kind=Kind.FLAG, help="the value is the whole row or document, as JSON"),
+            Option("whole_rows", kind=ArgumentType.FLAG, help="the value is the whole row or document, as JSON"),
             Option("separator", metavar="CHAR", help="what separates the columns of CSV, such as ; or tab"),
             Option("encoding", metavar="NAME", help="the encoding of a file that is not Unicode, such as cp1252"),
-            Option("dry_run", kind=Kind.FLAG, help="read and check the file, write nothing"),
-            Option("all_or_nothing", kind=Kind.FLAG, help="write nothing if a line is refused"),
+            Option("dry_run", kind=ArgumentType.FLAG, help="read and check the file, write nothing"),
+            Option("all_or_nothing", kind=ArgumentType.FLAG, help="write nothing if a line is refused"),
         ),
         examples=(
             Example("import users.jsonl"),

@@ -10,8 +10,8 @@ from kvstore.cli.cluster_view import ALL_TO_ALL, LEADER, ClusterView, NodeView, 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, wall_ms
 from kvstore.cli.lexer import printable
-from kvstore.cli.registry import Argument, Availability, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Line, Replicas, Report, Result, Shape, Table
+from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.sibling_output import sibling_document, sibling_table
 from kvstore.cli.verbs.data import read_info
 from kvstore.cli.verbs.offline_leaders import offline_leaders_document, offline_leaders_table
@@ -55,21 +55,21 @@ def view_cluster(context: Context) -> ClusterView:
     return combine_reports(found.nodes, found.healthy)
 
 
-def status(context: Context, parsed: Parsed) -> Result:
+def status(context: Context, parsed: Parsed) -> CliResult:
     view = view_cluster(context)
-    blocks: list[Line | Table] = [_headline(view), Line(), node_table(view)]
+    blocks: list[StyledLine | TableResult] = [_headline(view), StyledLine(), node_table(view)]
     if parsed.flag("detail"):
-        blocks += [Line(), partition_table(view)]
+        blocks += [StyledLine(), partition_table(view)]
     if view.offline_leaders:
-        blocks += [Line(), offline_leaders_table(view)]
+        blocks += [StyledLine(), offline_leaders_table(view)]
     if view.problems:
-        blocks += [Line(), *(Line(f"  {node}: {problem}", "warn") for node, problem in view.problems)]
-    return Report(
+        blocks += [StyledLine(), *(StyledLine(f"  {node}: {problem}", "warn") for node, problem in view.problems)]
+    return ReportResult(
         blocks=blocks, document=_document(view, parsed.flag("detail")), exit_code=0 if view.healthy else NOT_HEALTHY
     )
 
 
-def _headline(view: ClusterView) -> Line:
+def _headline(view: ClusterView) -> StyledLine:
     healthy = "healthy" if view.healthy else "NOT HEALTHY"
     parts = [f"{view.up} of {len(view.nodes)} nodes up", f"{format_count(view.keyspaces, 'keyspace')}, "
             f"{format_count(view.partition_count, 'partition')}"]  # fmt: skip
@@ -79,10 +79,10 @@ def _headline(view: ClusterView) -> Line:
         parts.append(f"{view.without_leader} WITHOUT LEADER")
     if view.hints:
         parts.append(format_count(view.hints, "hint"))
-    return Line(f"{view.cluster}: {healthy}   {' · '.join(parts)}", "good" if view.healthy else "bad")
+    return StyledLine(f"{view.cluster}: {healthy}   {' · '.join(parts)}", "good" if view.healthy else "bad")
 
 
-def node_table(view: ClusterView) -> Table:
+def node_table(view: ClusterView) -> TableResult:
     rows = [
         (n.id, n.state, n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.hints, n.suspicion) for n in view.nodes
     ]
@@ -91,17 +91,17 @@ def node_table(view: ClusterView) -> Table:
         "suspicion", Shape.NUMBER, for_people=any(node.suspicion >= SUSPICION_SHOWN_MIN for node in view.nodes)
     )
     columns = (*NODE_COLUMNS, hints, suspicion)
-    return Table(columns=columns, rows=rows, one="node", many="nodes")
+    return TableResult(columns=columns, rows=rows, one="node", many="nodes")
 
 
-def partition_table(view: ClusterView) -> Table:
+def partition_table(view: ClusterView) -> TableResult:
     rows = [_partition_row(partition) for partition in view.partitions]
     shown = {
         "hints": any(partition.hints for partition in view.partitions),
         "topology": any(partition.topology not in (None, ALL_TO_ALL) for partition in view.partitions),
     }
     columns = tuple(replace(column, for_people=shown.get(column.name, True)) for column in PARTITION_COLUMNS)
-    return Table(columns=columns, rows=rows, one="partition", many="partitions")
+    return TableResult(columns=columns, rows=rows, one="partition", many="partitions")
 
 
 def _partition_row(partition: PartitionView) -> tuple[Any, ...]:
@@ -109,7 +109,7 @@ def _partition_row(partition: PartitionView) -> tuple[Any, ...]:
         partition.keyspace,
         f"p{partition.number:02d}" if partition.group else "-",
         partition.leader,
-        Replicas((*partition.up, *partition.down), partition.leader, partition.down),
+        ReplicasCell((*partition.up, *partition.down), partition.leader, partition.down),
         partition.state,
         *((partition.term, partition.commit) if partition.mode == LEADER else (None, None)),
         partition.lag if partition.mode != "leaderless" else None,
@@ -160,19 +160,19 @@ WHERE_COLUMNS = (
 )
 
 
-def where(context: Context, parsed: Parsed) -> Result:
+def where(context: Context, parsed: Parsed) -> CliResult:
     rows = [_location_of(context, context.key(word)) for word in parsed.words("keys")]
-    return Table(columns=WHERE_COLUMNS, rows=rows, one="key", many="keys")
+    return TableResult(columns=WHERE_COLUMNS, rows=rows, one="key", many="keys")
 
 
 def _location_of(context: Context, key: bytes) -> tuple[Any, ...]:
     found = context.db.where(key)
     names = tuple(node.id for node in found.replicas)
-    replicas = Replicas(names, found.leader)
+    replicas = ReplicasCell(names, found.leader)
     return key, f"0x{found.hashed:016x}", f"p{found.partition:02d}", found.leader, replicas, found.group
 
 
-def outcome(context: Context, parsed: Parsed) -> Result:
+def outcome(context: Context, parsed: Parsed) -> CliResult:
     key = [context.key(word) for word in parsed.words("key")]
     operation = str(parsed.word("operation"))
     found = context.db.outcome(operation, key=key[0] if key else None)
@@ -183,10 +183,10 @@ def outcome(context: Context, parsed: Parsed) -> Result:
     }[str(found.verdict)]
     version = str(found.version) if found.version is not None else None
     document = {"operation": operation, "outcome": str(found.verdict), "version": version}
-    return Report(blocks=[Line(meaning)], document=document, raw=str(found.verdict))
+    return ReportResult(blocks=[StyledLine(meaning)], document=document, raw=str(found.verdict))
 
 
-def peek(context: Context, parsed: Parsed) -> Result:
+def peek(context: Context, parsed: Parsed) -> CliResult:
     key = context.key(parsed.word("key"))
     record = context.db.read(key)
     if record.version is None or not record.exists:
@@ -215,9 +215,9 @@ def peek(context: Context, parsed: Parsed) -> Result:
     }
     if several:
         document["siblings"] = sibling_document(context, record)["siblings"]
-    blocks: list[Line | Table] = [Line(f"{name.ljust(10)} {fact}") for name, fact in facts.items()]
-    blocks += [Line(), sibling_table(record)] if several else []
-    return Report(blocks=blocks, document=document, response_info=read_info(record.receipt))
+    blocks: list[StyledLine | TableResult] = [StyledLine(f"{name.ljust(10)} {fact}") for name, fact in facts.items()]
+    blocks += [StyledLine(), sibling_table(record)] if several else []
+    return ReportResult(blocks=blocks, document=document, response_info=read_info(record.receipt))
 
 
 def _shortened(value: bytes) -> str:
@@ -232,7 +232,7 @@ BAR_COLUMNS = 40
 BOUNDS_MS = (0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 7, 10, 15, 20, 30, 50, 70, 100, 200, 500, 1000)
 
 
-def latency(context: Context, parsed: Parsed) -> Result:
+def latency(context: Context, parsed: Parsed) -> CliResult:
     seconds = parsed.seconds("seconds") or LATENCY_SECONDS
     words = parsed.words("key")
     key = context.key(words[0]) if words else PROBE_KEY
@@ -246,8 +246,12 @@ def latency(context: Context, parsed: Parsed) -> Result:
     facts["max_ms"] = round(times[-1], 3)
     message = "   ".join(f"{name.removesuffix('_ms')} {facts[name]:.2f} ms" for name in list(facts)[2:])
     spread = list(distribution(times))
-    return Report(
-        blocks=[Line(f"{len(times):,} {level} reads, one at a time:   {message}"), Line(), _distribution_table(spread)],
+    return ReportResult(
+        blocks=[
+            StyledLine(f"{len(times):,} {level} reads, one at a time:   {message}"),
+            StyledLine(),
+            _distribution_table(spread),
+        ],
         document=facts | {"distribution": [{"ms": bound, "reads": count} for bound, count in spread]},
     )
 
@@ -289,7 +293,7 @@ def distribution(ordered: Sequence[float]) -> Iterator[tuple[float | None, int]]
         yield (BOUNDS_MS[at] if at < len(BOUNDS_MS) else None), counts[at]
 
 
-def _distribution_table(spread: Sequence[tuple[float | None, int]]) -> Table:
+def _distribution_table(spread: Sequence[tuple[float | None, int]]) -> TableResult:
     most, total = max(count for _, count in spread), sum(count for _, count in spread)
     rows = [
         (f"{bound:g} ms" if bound is not None else "more", count, f"{count / total:.1%}",
@@ -302,7 +306,7 @@ def _distribution_table(spread: Sequence[tuple[float | None, int]]) -> Table:
         Column("share", align_right=True),
         Column("bar", title=" "),
     )
-    return Table(columns=columns, rows=rows)
+    return TableResult(columns=columns, rows=rows)
 
 
 # ── \d ────────────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -310,7 +314,7 @@ def _distribution_table(spread: Sequence[tuple[float | None, int]]) -> Table:
 DESCRIBED = ("nodes", "partitions", "ring", "lag", "keyspaces")
 
 
-def describe(context: Context, parsed: Parsed) -> Result:
+def describe(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.cli.verbs.keyspaces import keyspace_table
 
     what = parsed.text("what")
@@ -325,12 +329,13 @@ def describe(context: Context, parsed: Parsed) -> Result:
         case "lag":
             return lag_table(view)
     keyspaces = keyspace_table(context)
-    return Report(
-        blocks=[_headline(view), Line(), node_table(view), Line(), keyspaces], document=_document(view, False)
+    return ReportResult(
+        blocks=[_headline(view), StyledLine(), node_table(view), StyledLine(), keyspaces],
+        document=_document(view, False),
     )
 
 
-def lag_table(view: ClusterView) -> Table:
+def lag_table(view: ClusterView) -> TableResult:
     rows = [(n.id, n.state, n.lag, n.open, None if n.disk is None else size(n.disk)) for n in view.nodes]
     columns = (
         Column("node"),
@@ -339,7 +344,7 @@ def lag_table(view: ClusterView) -> Table:
         Column("requests", Shape.NUMBER, title="requests open"),
         Column("disk"),
     )
-    return Table(columns=columns, rows=rows, one="node", many="nodes")
+    return TableResult(columns=columns, rows=rows, one="node", many="nodes")
 
 
 SAMPLES = 10_000
@@ -359,7 +364,7 @@ class KeyStatistics:
             yield len(value), key
 
 
-def bigkeys(context: Context, parsed: Parsed) -> Result:
+def bigkeys(context: Context, parsed: Parsed) -> CliResult:
     given = parsed.number("samples")
     limit = SAMPLES if given is None else given
     prefix = context.key(parsed.words("prefix")[0]) if "prefix" in parsed else b""
@@ -374,86 +379,96 @@ def bigkeys(context: Context, parsed: Parsed) -> Result:
     message += "; there may be more keys, --samples 0 reads all" if more else ""
     rows = [(key, length) for length, key in largest]
     columns = (Column("key", Shape.KEY), Column("bytes", Shape.SIZE, title="value"))
-    table = Table(columns=columns, rows=rows, one="key", many="keys")
+    table = TableResult(columns=columns, rows=rows, one="key", many="keys")
     document = {
         "keys": statistics.keys,
         "bytes": statistics.bytes,
         "largest": [{"key": context.json_key(key), "bytes": length} for key, length in rows],
     }
-    return Report(blocks=[Line(message), Line(), table] if rows else [Line(message)], document=document)
+    return ReportResult(
+        blocks=[StyledLine(message), StyledLine(), table] if rows else [StyledLine(message)], document=document
+    )
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("status",),
         "show the state of the cluster and its nodes",
         status,
         section="inspection and repair",
-        options=(Option("detail", kind=Kind.FLAG, help="also show every partition"),),
+        options=(Option("detail", kind=ArgumentType.FLAG, help="also show every partition"),),
         examples=(Example("status"), Example("status -o json | jq .healthy")),
         about="Exit code 5: the cluster is not healthy, because a node is down or a partition has no leader.",
     ),
-    Command(
+    CliCommand(
         ("where",),
         "show where keys are stored: hash, partition, leader, replicas",
         where,
         section="inspection and repair",
         about="The leader is marked with *. A leaderless keyspace has none; any replica serves requests.",
-        arguments=(Argument("keys", Kind.KEY, metavar="KEY", many=True),),
+        arguments=(Argument("keys", ArgumentType.KEY, metavar="KEY", many=True),),
         examples=(Example("where user:1 user:2"),),
     ),
-    Command(
+    CliCommand(
         ("outcome",),
         "find out whether a write happened",
         outcome,
         section="inspection and repair",
-        arguments=(Argument("operation", Kind.OPERATION, metavar="OPERATION"),),
-        options=(Option("key", kind=Kind.KEY, help="the key of the write: queries one partition instead of all"),),
+        arguments=(Argument("operation", ArgumentType.OPERATION, metavar="OPERATION"),),
+        options=(
+            Option("key", kind=ArgumentType.KEY, help="the key of the write: queries one partition instead of all"),
+        ),
         examples=(Example("outcome 3f9a-1c"),),
         about="Outcomes are kept for at least 10 minutes. The operation id is printed with an error after which the\n"
         "write may have happened, and by put -o json.",
     ),
-    Command(
+    CliCommand(
         ("latency",),
         "measure the latency of reads: percentiles and distribution",
         latency,
         section="inspection and repair",
         options=(
             Option(
-                "seconds", kind=Kind.DURATION, metavar="N", default=LATENCY_SECONDS, help="duration of the measurement"
+                "seconds",
+                kind=ArgumentType.DURATION,
+                metavar="N",
+                default=LATENCY_SECONDS,
+                help="duration of the measurement",
             ),
-            Option("key", kind=Kind.KEY, help="the key to read; it does not have to exist"),
+            Option("key", kind=ArgumentType.KEY, help="the key to read; it does not have to exist"),
         ),
         examples=(Example("latency --seconds 10"), Example("latency --consistency follower")),
     ),
-    Command(
+    CliCommand(
         ("\\d",),
         "show nodes, partitions, replication lag or keyspaces",
         describe,
         section="inspection and repair",
         where=Availability.SHELL,
         arguments=(
-            Argument("what", Kind.CHOICE, "WHAT", choices=DESCRIBED, required=False, help=" | ".join(DESCRIBED)),
+            Argument(
+                "what", ArgumentType.CHOICE, "WHAT", choices=DESCRIBED, required=False, help=" | ".join(DESCRIBED)
+            ),
         ),
     ),
-    Command(
+    CliCommand(
         ("\\peek",),
         "show a key with its version, size, expiry and replicas",
         peek,
         section="inspection and repair",
         where=Availability.SHELL,
-        arguments=(Argument("key", Kind.KEY),),
+        arguments=(Argument("key", ArgumentType.KEY),),
     ),
-    Command(
+    CliCommand(
         ("bigkeys",),
         "find the keys with the largest values",
         bigkeys,
         section="inspection and repair",
-        arguments=(Argument("prefix", Kind.KEY, required=False, help="only keys with this prefix"),),
+        arguments=(Argument("prefix", ArgumentType.KEY, required=False, help="only keys with this prefix"),),
         options=(
             Option(
                 "samples",
-                kind=Kind.NUMBER,
+                kind=ArgumentType.NUMBER,
                 metavar="N",
                 help=f"number of keys to read, 0 for all (default {SAMPLES:,})",
             ),

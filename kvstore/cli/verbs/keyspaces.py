@@ -11,11 +11,20 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.global_options import ACKS
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Done, Line, Replicas, Report, Result, Shape, Table
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import (
+    CliResult,
+    Column,
+    DoneResult,
+    ReplicasCell,
+    ReportResult,
+    Shape,
+    StyledLine,
+    TableResult,
+)
 
 if TYPE_CHECKING:
     from kvstore.client.records import KeyspaceInfo
@@ -44,7 +53,7 @@ COLUMNS = (
 )
 
 
-def create(context: Context, parsed: Parsed) -> Result:
+def create(context: Context, parsed: Parsed) -> CliResult:
     history_s = _whole_seconds(context, parsed.seconds("history"))
     made = context.client.create_keyspace(
         str(parsed.word("name")),
@@ -66,7 +75,7 @@ def create(context: Context, parsed: Parsed) -> Result:
     )
     levels = f" r={made.read_quorum} w={made.write_quorum}" if made.is_leaderless else ""
     message = f"OK  keyspace {made.name}: {made.mode} mode, n={made.replicas}{levels}, {made.partitions} partitions"
-    return Done(message=message, facts=_facts(made), raw=made.name, notes=_warnings(made))
+    return DoneResult(message=message, facts=_facts(made), raw=made.name, notes=_warnings(made))
 
 
 def _quorum(parsed: Parsed, name: str) -> int:
@@ -74,7 +83,7 @@ def _quorum(parsed: Parsed, name: str) -> int:
     quorum = parsed.number(name)
     if quorum == 0:
         what = name.removesuffix("_quorum")
-        raise Refused(
+        raise CommandRefused(
             f"the {what} quorum must be at least 1",
             "omit the option for the default",
         )
@@ -118,20 +127,20 @@ def _row(info: Any) -> tuple[Any, ...]:
     return (info.name, info.mode, info.replicas, info.partitions, *led, info.value_bytes_max, *history, info.id, *sent)
 
 
-def keyspace_table(context: Context) -> Table:
+def keyspace_table(context: Context) -> TableResult:
     rows = [_row(info) for info in context.client.list_keyspaces()]
     filled = [any(cells) for cells in zip(*rows, strict=True)] or [True] * len(COLUMNS)
     columns = tuple(
         replace(column, for_people=column.for_people and some) for column, some in zip(COLUMNS, filled, strict=True)
     )  # people do not see columns that are empty for all keyspaces
-    return Table(columns=columns, rows=rows, empty="no keyspaces", one="keyspace", many="keyspaces")
+    return TableResult(columns=columns, rows=rows, empty="no keyspaces", one="keyspace", many="keyspaces")
 
 
-def list_all(context: Context, parsed: Parsed) -> Result:
+def list_all(context: Context, parsed: Parsed) -> CliResult:
     return keyspace_table(context)
 
 
-def describe(context: Context, parsed: Parsed) -> Result:
+def describe(context: Context, parsed: Parsed) -> CliResult:
     name = parsed.text("name") or context.connection.keyspace_name(context.settings)
     info = context.client.describe_keyspace(name)
     partitions = context.client.keyspace(name).partitions()
@@ -142,7 +151,7 @@ def describe(context: Context, parsed: Parsed) -> Result:
         **(_leaderless_facts(info) if info.is_leaderless else _led_facts(info)),
         "values": f"up to {size(info.value_bytes_max)}",
     }
-    rows = [(f"p{p.number:02d}", p.leader, Replicas(p.replicas, p.leader), p.group)
+    rows = [(f"p{p.number:02d}", p.leader, ReplicasCell(p.replicas, p.leader), p.group)
             for p in partitions]  # fmt: skip
     columns = (
         Column("partition"),
@@ -150,16 +159,21 @@ def describe(context: Context, parsed: Parsed) -> Result:
         Column("replicas", Shape.REPLICAS),
         Column("group", align_right=True),
     )
-    table = Table(columns=columns, rows=rows)
-    lines = [Line(f"  {title.ljust(11)}{fact}") for title, fact in facts.items()]
+    table = TableResult(columns=columns, rows=rows)
+    lines = [StyledLine(f"  {title.ljust(11)}{fact}") for title, fact in facts.items()]
     layout = [
         {"partition": f"p{p.number:02d}", "leader": p.leader, "replicas": list(p.replicas), "group": p.group}
         for p in partitions
     ]
     lines += [
-        Line(line, "warn") for warning in _warnings(info) for line in _wrap_warning(warning, context.terminal.width)
+        StyledLine(line, "warn")
+        for warning in _warnings(info)
+        for line in _wrap_warning(warning, context.terminal.width)
     ]
-    return Report(blocks=[Line(info.name, "strong"), *lines, Line(), table], document=_facts(info) | {"layout": layout})
+    return ReportResult(
+        blocks=[StyledLine(info.name, "strong"), *lines, StyledLine(), table],
+        document=_facts(info) | {"layout": layout},
+    )
 
 
 def _led_facts(info: Any) -> dict[str, str]:
@@ -190,22 +204,22 @@ def _leaderless_facts(info: Any) -> dict[str, str]:
     }
 
 
-def spread(context: Context, parsed: Parsed) -> Result:
+def spread(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.placement.spreading import plan_moves
 
     name = str(parsed.word("name"))
     if context.client.describe_keyspace(name).is_leaderless:
-        raise Refused(f"{name} has no single leader: each of its replicas accepts writes")
+        raise CommandRefused(f"{name} has no single leader: each of its replicas accepts writes")
     partitions = context.client.keyspace(name).partitions()
     led = Counter(partition.replicas[0] for partition in partitions)
     nodes = sorted(
         {node for partition in partitions for node in partition.replicas}, key=lambda node: (-led[node], node)
     )
     if len(nodes) > len(partitions[0].replicas):
-        raise Refused(f"{name} is spread already: it has fewer replicas than the cluster has nodes")
+        raise CommandRefused(f"{name} is spread already: it has fewer replicas than the cluster has nodes")
     count = parsed.number("leaders")
     if count is not None and not 1 <= count <= len(nodes):
-        raise Refused(f"--leaders {count}: expected 1 to {len(nodes)}, the replicas of {name}")
+        raise CommandRefused(f"--leaders {count}: expected 1 to {len(nodes)}, the replicas of {name}")
     leaders = nodes[: min(count or len(nodes), len(partitions))]
     moving = plan_moves([partition.replicas[0] for partition in partitions], leaders)
     for done, (number, node) in enumerate(moving, 1):
@@ -215,17 +229,17 @@ def spread(context: Context, parsed: Parsed) -> Result:
     message = (
         f"OK  keyspace {name} is led by {' '.join(sorted(leaders))}; {format_count(len(moving), 'partition')} moved"
     )
-    return Done(message=message, facts={"name": name, "leaders": sorted(leaders), "moved": len(moving)}, raw=name)
+    return DoneResult(message=message, facts={"name": name, "leaders": sorted(leaders), "moved": len(moving)}, raw=name)
 
 
-def drop(context: Context, parsed: Parsed) -> Result:
+def drop(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("name"))
     context.confirm(f"Drop keyspace {name} and all its data? This cannot be undone.")
     context.client.drop_keyspace(name, if_exists=parsed.flag("if_exists"))
-    return Done(message=f"OK  keyspace {name} is dropped", facts={"name": name, "dropped": True}, raw=name)
+    return DoneResult(message=f"OK  keyspace {name} is dropped", facts={"name": name, "dropped": True}, raw=name)
 
 
-_NAME = Argument("name", Kind.KEYSPACE)
+_NAME = Argument("name", ArgumentType.KEYSPACE)
 
 
 if TYPE_CHECKING:
@@ -235,16 +249,16 @@ ABOUT_COLUMNS = 14
 TEXT_COLUMNS = 100
 
 
-def explain(context: Context, parsed: Parsed) -> Result:
+def explain(context: Context, parsed: Parsed) -> CliResult:
     name = parsed.text("name") or context.connection.keyspace_name(context.settings)
     found = context.client.explain(name)
     columns = min(TEXT_COLUMNS, context.terminal.width)
-    blocks: list[Line | Table] = [Line(str(found.info), "strong"), Line()]
+    blocks: list[StyledLine | TableResult] = [StyledLine(str(found.info), "strong"), StyledLine()]
     for guarantee in found.promises:
         mark, style = ("✓", "") if guarantee.holds else ("!", "warn")
-        blocks += [Line(line, style) for line in _paragraph(f"{mark} {guarantee.about}", guarantee.text, columns)]
+        blocks += [StyledLine(line, style) for line in _paragraph(f"{mark} {guarantee.about}", guarantee.text, columns)]
     if found.info.mode == "leaderless":
-        blocks += [Line(), *(Line(line) for line in _staleness_lines(found.measured, columns))]
+        blocks += [StyledLine(), *(StyledLine(line) for line in _staleness_lines(found.measured, columns))]
     document: dict[str, Any] = {
         "keyspace": found.info.name,
         "settings": str(found.info),
@@ -258,7 +272,7 @@ def explain(context: Context, parsed: Parsed) -> Result:
             "ages_ms": measured.ages,
             "oldest_ms": measured.oldest_ms,
         }
-    return Report(blocks=blocks, document=document)
+    return ReportResult(blocks=blocks, document=document)
 
 
 def _paragraph(title: str, text: str, columns: int) -> Iterator[str]:
@@ -303,7 +317,7 @@ def _span(ms: int) -> str:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("keyspace", "create"),
         "create a keyspace",
         create,
@@ -312,35 +326,37 @@ COMMANDS = (
         creates_database=True,
         arguments=(Argument("name", help="a letter or digit, then up to 63 of A-Z a-z 0-9 _ . -"),),
         options=(
-            Option("mode", kind=Kind.CHOICE, choices=MODES, help="replication mode (default leader)"),
+            Option("mode", kind=ArgumentType.CHOICE, choices=MODES, help="replication mode (default leader)"),
             Option(
                 "n",
                 "-n",
-                kind=Kind.NUMBER,
+                kind=ArgumentType.NUMBER,
                 help="replicas of each partition (default 3; multileader: one in each zone)",
             ),
             Option(
                 "partitions",
-                kind=Kind.NUMBER,
+                kind=ArgumentType.NUMBER,
                 help="number of partitions, a power of two (default 8; without a leader 1 if every node has a replica)",
             ),
-            Option("value_bytes_max", kind=Kind.SIZE, help="maximum size of a value (default 1MiB)"),
-            Option("history_versions", kind=Kind.NUMBER, help="number of old versions kept of each key"),
-            Option("history", kind=Kind.DURATION, help="time for which old versions are kept, such as 10m"),
-            Option("wait_for", kind=Kind.CHOICE, choices=ACKS, help="replicas that writes without --acks wait for"),
+            Option("value_bytes_max", kind=ArgumentType.SIZE, help="maximum size of a value (default 1MiB)"),
+            Option("history_versions", kind=ArgumentType.NUMBER, help="number of old versions kept of each key"),
+            Option("history", kind=ArgumentType.DURATION, help="time for which old versions are kept, such as 10m"),
+            Option(
+                "wait_for", kind=ArgumentType.CHOICE, choices=ACKS, help="replicas that writes without --acks wait for"
+            ),
             Option(
                 "read_quorum",
-                kind=Kind.NUMBER,
+                kind=ArgumentType.NUMBER,
                 help="leaderless: replicas that answer a read (a majority if omitted)",
             ),
             Option(
                 "write_quorum",
-                kind=Kind.NUMBER,
+                kind=ArgumentType.NUMBER,
                 help="replicas that must have a write (if omitted: leaderless a majority, multileader 1)",
             ),
             Option(
                 "hints_count",
-                kind=Kind.FLAG,
+                kind=ArgumentType.FLAG,
                 help="leaderless: hints stored for replicas that are down count (sloppy quorum)",
             ),
             Option(
@@ -352,23 +368,23 @@ COMMANDS = (
             ),
             Option(
                 "topology",
-                kind=Kind.CHOICE,
+                kind=ArgumentType.CHOICE,
                 choices=TOPOLOGIES,
                 help="multileader: leaders send their writes to all others (default), to the next one in a ring, or "
                 "through a hub",
             ),
             Option(
                 "hub",
-                kind=Kind.NODE,
+                kind=ArgumentType.NODE,
                 help="hub of the star topology; while it is down, the first running replica replaces it",
             ),
             Option(
                 "transactions",
-                kind=Kind.CHOICE,
+                kind=ArgumentType.CHOICE,
                 choices=("optimistic", "pessimistic"),
                 help="leader: default strategy of transactions (default optimistic); pessimistic ones lock each key",
             ),
-            Option("if_absent", kind=Kind.FLAG, help="do nothing if the keyspace exists"),
+            Option("if_absent", kind=ArgumentType.FLAG, help="do nothing if the keyspace exists"),
         ),
         examples=(
             Example("keyspace create users --partitions 16"),
@@ -377,38 +393,42 @@ COMMANDS = (
             Example("keyspace create logs --mode multileader --topology star --hub n2"),
         ),
     ),
-    Command(("keyspace", "list"), "list all keyspaces", list_all, section="keyspaces"),
-    Command(
+    CliCommand(("keyspace", "list"), "list all keyspaces", list_all, section="keyspaces"),
+    CliCommand(
         ("keyspace", "describe"),
         "show a keyspace's settings and the nodes of its partitions",
         describe,
         section="keyspaces",
-        arguments=(Argument("name", Kind.KEYSPACE, required=False, help="the keyspace (default: the current one)"),),
+        arguments=(
+            Argument("name", ArgumentType.KEYSPACE, required=False, help="the keyspace (default: the current one)"),
+        ),
     ),
-    Command(
+    CliCommand(
         ("keyspace", "spread"),
         "divide the partitions of a keyspace among several leaders, or gather them at one",
         spread,
         section="keyspaces",
         writes=True,
         arguments=(_NAME,),
-        options=(Option("leaders", kind=Kind.NUMBER, help="number of leading nodes (default: all its replicas)"),),
+        options=(
+            Option("leaders", kind=ArgumentType.NUMBER, help="number of leading nodes (default: all its replicas)"),
+        ),
         examples=(Example("keyspace spread users"), Example("keyspace spread users --leaders 1")),
         about="A keyspace with a replica on every node begins with one leader, which needs the least work for each\n"
         "write. Spread it when that node uses a whole core and the others have cores to spare. No data is copied,\n"
         "and each partition that moves pauses for a moment. All replicas must be up. Partitions move one after the\n"
         "other, so thousands take minutes; after an interruption, run the command again.",
     ),
-    Command(
+    CliCommand(
         ("keyspace", "drop"),
         "drop a keyspace with all its data; asks for confirmation unless --yes is given",
         drop,
         section="keyspaces",
         writes=True,
         arguments=(_NAME,),
-        options=(Option("if_exists", kind=Kind.FLAG, help="do nothing if the keyspace does not exist"),),
+        options=(Option("if_exists", kind=ArgumentType.FLAG, help="do nothing if the keyspace does not exist"),),
     ),
-    Command(
+    CliCommand(
         ("explain",),
         "explain which guarantees a keyspace gives with its settings",
         explain,
@@ -416,7 +436,7 @@ COMMANDS = (
         arguments=(
             Argument(
                 "name",
-                Kind.KEYSPACE,
+                ArgumentType.KEYSPACE,
                 metavar="KEYSPACE",
                 required=False,
                 help="the keyspace (default: the current one)",

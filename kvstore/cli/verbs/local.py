@@ -8,10 +8,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, millis
-from kvstore.cli.registry import Argument, Availability, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Bytes, Column, Done, Line, Report, Result, Shape, Table, Text
+from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import (
+    BytesResult,
+    CliResult,
+    Column,
+    DoneResult,
+    ReportResult,
+    Shape,
+    StyledLine,
+    TableResult,
+    TextResult,
+)
 from kvstore.core.errors import KvError, NotConnected, NotReady
 
 if TYPE_CHECKING:
@@ -43,7 +53,7 @@ def cluster_of(context: Context, name: str | None = None) -> "LocalCluster":
     return attach(name)
 
 
-def up(context: Context, parsed: Parsed) -> Result:
+def up(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.local import clusters
 
     count, file = parsed.number("nodes"), parsed.text("file")
@@ -63,17 +73,17 @@ def up(context: Context, parsed: Parsed) -> Result:
     except KvError:  # NotReady is an OSError, too
         raise
     except OSError as error:
-        raise Refused(f"the cluster cannot be started: {error}", exit_code=1) from error
+        raise CommandRefused(f"the cluster cannot be started: {error}", exit_code=1) from error
     record = cluster.record
     spent = millis((time.monotonic() - began) * 1000)
     data = f"{cluster.folder}" + ("" if record.keep else "   (deleted by `local down`; --keep keeps it)")
-    return Report(
+    return ReportResult(
         blocks=[
-            Line(f"{record.name}: {len(record.nodes)} nodes ready in {spent}", "good"),
-            Line(f"  clients  {record.url}"),
-            Line(f"  status   http://{record.nodes[0].http}/api/v1/status"),
-            Line(f"  data     {data}"),
-            Line(_next_step(context, record.name, record.url), "faint"),
+            StyledLine(f"{record.name}: {len(record.nodes)} nodes ready in {spent}", "good"),
+            StyledLine(f"  clients  {record.url}"),
+            StyledLine(f"  status   http://{record.nodes[0].http}/api/v1/status"),
+            StyledLine(f"  data     {data}"),
+            StyledLine(_next_step(context, record.name, record.url), "faint"),
         ],
         document=_described(cluster),
         raw=record.url,
@@ -105,17 +115,17 @@ def _described(cluster: "LocalCluster") -> dict[str, Any]:
     return {"name": record.name, "url": record.url, "dir": str(cluster.folder), "keep": record.keep, "nodes": nodes}
 
 
-def down(context: Context, parsed: Parsed) -> Result:
+def down(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_of(context, parsed.text("name"))
     folder, keep = cluster.folder, cluster.record.keep
     cluster.down()
     data = f"its data is kept in {folder}" if keep else "its data was deleted"
-    return Done(
+    return DoneResult(
         message=f"{cluster.name} is down; {data}", facts={"name": cluster.name, "dir": str(folder), "kept": keep}
     )
 
 
-def ls(context: Context, parsed: Parsed) -> Result:
+def ls(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.local.clusters import list_clusters
 
     rows = [
@@ -130,11 +140,11 @@ def ls(context: Context, parsed: Parsed) -> Result:
         Column("created", Shape.TIME, for_people=False),
         Column("data"),
     )
-    return Table(columns=columns, rows=rows, empty="no local cluster; kvstore local up starts one", one="cluster",
-                 many="clusters")  # fmt: skip
+    return TableResult(columns=columns, rows=rows, empty="no local cluster; kvstore local up starts one", one="cluster",
+                       many="clusters")  # fmt: skip
 
 
-def status(context: Context, parsed: Parsed) -> Result:
+def status(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.local.clusters import status as read_status
 
     found = read_status(cluster_of(context, parsed.text("name")))
@@ -160,12 +170,12 @@ def status(context: Context, parsed: Parsed) -> Result:
         Column("http"),
     )
     up = sum(node.is_up for node in found.nodes)
-    headline = Line(f"{found.name}: {up} of {len(found.nodes)} nodes up", "good" if found.is_healthy else "bad")
-    blocks: list[Line | Table] = [headline, Line(), Table(columns=columns, rows=rows)]
-    return Report(blocks=blocks, document=found.as_json(), exit_code=0 if found.is_healthy else NOT_HEALTHY)
+    headline = StyledLine(f"{found.name}: {up} of {len(found.nodes)} nodes up", "good" if found.is_healthy else "bad")
+    blocks: list[StyledLine | TableResult] = [headline, StyledLine(), TableResult(columns=columns, rows=rows)]
+    return ReportResult(blocks=blocks, document=found.as_json(), exit_code=0 if found.is_healthy else NOT_HEALTHY)
 
 
-def remove(context: Context, parsed: Parsed) -> Result:
+def remove(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.local.cluster import LocalCluster
     from kvstore.local.clusters import list_clusters
 
@@ -175,16 +185,16 @@ def remove(context: Context, parsed: Parsed) -> Result:
         raise NotConnected(f"no local cluster is called {name}: `kvstore local ls` shows them")
     context.confirm(f"Stop {name} and delete its data in {found[0].folder}?")
     LocalCluster(found[0].folder).remove()
-    return Done(message=f"{name} was removed", facts={"name": name})
+    return DoneResult(message=f"{name} was removed", facts={"name": name})
 
 
 # ── single nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _node_verb(does: str, act: Callable[["LocalCluster", str], object]) -> Callable[[Context, Parsed], Result]:
+def _node_verb(does: str, act: Callable[["LocalCluster", str], object]) -> Callable[[Context, Parsed], CliResult]:
     """Return a verb that applies one action to nodes. `does` names the action in the result."""
 
-    def run(context: Context, parsed: Parsed) -> Result:
+    def run(context: Context, parsed: Parsed) -> CliResult:
         cluster = cluster_of(context)
         nodes = [cluster.node(str(word)).id for word in parsed.words("nodes")]
         began = time.monotonic()
@@ -192,12 +202,12 @@ def _node_verb(does: str, act: Callable[["LocalCluster", str], object]) -> Calla
             act(cluster, node)
         spent = millis((time.monotonic() - began) * 1000)
         message = f"{' '.join(nodes)} {does} in {spent}; {_status_line(cluster)}"
-        return Done(message=message, facts={"nodes": nodes, "did": does, "states": _states(cluster)})
+        return DoneResult(message=message, facts={"nodes": nodes, "did": does, "states": _states(cluster)})
 
     return run
 
 
-def start(context: Context, parsed: Parsed) -> Result:
+def start(context: Context, parsed: Parsed) -> CliResult:
     """Start all nodes together, because the first node of a stopped cluster cannot become ready alone.
 
     Without arguments, start all nodes that are down.
@@ -214,7 +224,7 @@ def start(context: Context, parsed: Parsed) -> Result:
     return _start_nodes(context, parsed, "started", start_all)
 
 
-def restart(context: Context, parsed: Parsed) -> Result:
+def restart(context: Context, parsed: Parsed) -> CliResult:
     """Restart the nodes one after the other, so that the others continue to serve."""
 
     def restart_each(cluster: "LocalCluster", nodes: Sequence[str]) -> None:
@@ -227,21 +237,23 @@ def restart(context: Context, parsed: Parsed) -> Result:
 
 def _start_nodes(
     context: Context, parsed: Parsed, does: str, act: Callable[["LocalCluster", Sequence[str]], None]
-) -> Result:
+) -> CliResult:
     cluster = cluster_of(context)
     down = [node for node, state in _states(cluster).items() if state not in ALIVE]
     nodes = [cluster.node(str(word)).id for word in parsed.words("nodes")] or down
     if not nodes:
-        return Done(message=_status_line(cluster), facts={"nodes": [], "did": does, "states": _states(cluster)})
+        return DoneResult(message=_status_line(cluster), facts={"nodes": [], "did": does, "states": _states(cluster)})
     began = time.monotonic()
     try:
         act(cluster, nodes)
     except NotReady as error:
         failed = error.node or nodes[0]
-        raise Refused(str(error), f"see its log: kvstore local logs {failed} --lines 0", error.exit_code) from error
+        raise CommandRefused(
+            str(error), f"see its log: kvstore local logs {failed} --lines 0", error.exit_code
+        ) from error
     spent = millis((time.monotonic() - began) * 1000)
     message = f"{' '.join(nodes)} {does} in {spent}; {_status_line(cluster)}"
-    return Done(message=message, facts={"nodes": nodes, "did": does, "states": _states(cluster)})
+    return DoneResult(message=message, facts={"nodes": nodes, "did": does, "states": _states(cluster)})
 
 
 def _await_ready(cluster: "LocalCluster", nodes: Sequence[str]) -> None:
@@ -271,7 +283,7 @@ def _status_line(cluster: "LocalCluster") -> str:
     return f"{message}: no majority, so reads and writes fail until more are up (except with --read or --write one)"
 
 
-def partition(context: Context, parsed: Parsed) -> Result:
+def partition(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_of(context)
     text = " ".join(map(str, parsed.words("sides")))
     sides = [side.replace(",", " ").split() for side in text.replace("/", "|").split("|")]
@@ -280,20 +292,20 @@ def partition(context: Context, parsed: Parsed) -> Result:
     rest = [node for node in cluster.nodes if not any(node in side for side in named)]
     parts = [side for side in (*named, rest) if side]
     message = " | ".join(" ".join(side) for side in parts)
-    return Done(message=f"the network is partitioned: {message}", facts={"sides": parts})
+    return DoneResult(message=f"the network is partitioned: {message}", facts={"sides": parts})
 
 
-def heal(context: Context, parsed: Parsed) -> Result:
+def heal(context: Context, parsed: Parsed) -> CliResult:
     cluster_of(context).heal()
-    return Done(message="all network partitions were removed", facts={"sides": []})
+    return DoneResult(message="all network partitions were removed", facts={"sides": []})
 
 
-def logs(context: Context, parsed: Parsed) -> Result:
+def logs(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_of(context)
     node = cluster.node(str(parsed.word("node"))).id
     if parsed.flag("follow"):
-        return Bytes(chunks=_follow_log(cluster, node, parsed.number("lines") or LINES_DEFAULT))
-    return Text(text=_last_lines(cluster.logs(node, 0), parsed.number("lines")))
+        return BytesResult(chunks=_follow_log(cluster, node, parsed.number("lines") or LINES_DEFAULT))
+    return TextResult(text=_last_lines(cluster.logs(node, 0), parsed.number("lines")))
 
 
 def _last_lines(text: str, count: int | None) -> str:
@@ -328,7 +340,7 @@ def _is_replaced(file: BinaryIO, path: Path) -> bool:
         return False
 
 
-def env(context: Context, parsed: Parsed) -> Result:
+def env(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_of(context, parsed.text("name"))
     record = cluster.record
     variables = {
@@ -336,23 +348,25 @@ def env(context: Context, parsed: Parsed) -> Result:
         "KVSTORE_URL": record.url,  # last, as some scripts take the text after KVSTORE_URL=
     }
     lines = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
-    return Report(blocks=[Line(line) for line in lines], document=variables, raw="\n".join(lines))
+    return ReportResult(blocks=[StyledLine(line) for line in lines], document=variables, raw="\n".join(lines))
 
 
-_NODES = Argument("nodes", Kind.NODE, metavar="NODE", many=True, help="id (n1) or number (1) of a node")
+_NODES = Argument("nodes", ArgumentType.NODE, metavar="NODE", many=True, help="id (n1) or number (1) of a node")
 _DOWN = Argument(
     "nodes",
-    Kind.NODE,
+    ArgumentType.NODE,
     metavar="NODE",
     many=True,
     required=False,
     help="id (n1) or number (1) of a node (default: all that are down)",
 )
-_NAME = Argument("name", Kind.CLUSTER, required=False, help="the cluster; can be omitted if only one is running")
+_NAME = Argument(
+    "name", ArgumentType.CLUSTER, required=False, help="the cluster; can be omitted if only one is running"
+)
 
 
-def _verb(name: str, summary: str, run: Callable[[Context, Parsed], Result], **more: Any) -> Command:
-    return Command(("local", name), summary, run, section="nodes", advice=ADVICE, **more)
+def _verb(name: str, summary: str, run: Callable[[Context, Parsed], CliResult], **more: Any) -> CliCommand:
+    return CliCommand(("local", name), summary, run, section="nodes", advice=ADVICE, **more)
 
 
 COMMANDS = (
@@ -361,12 +375,15 @@ COMMANDS = (
         "start a cluster on this machine",
         up,
         options=(
-            Option("nodes", "-n", Kind.NUMBER, default=3, group="what", help="number of nodes"),
-            Option("file", kind=Kind.FILE, metavar="FILE", group="what", help="a cluster file, like cluster/five.toml"),
-            Option("dir", kind=Kind.FOLDER, metavar="DIR", help="directory for the data, which is then kept"),
+            Option("nodes", "-n", ArgumentType.NUMBER, default=3, group="what", help="number of nodes"),
+            Option("file", kind=ArgumentType.FILE, metavar="FILE", group="what",
+                   help="a cluster file, like cluster/five.toml"),
+            Option("dir", kind=ArgumentType.FOLDER, metavar="DIR", help="directory for the data, which is then kept"),
             Option("name", metavar="NAME", help="name of the cluster (default demo, or the file's)"),
-            Option("port", kind=Kind.NUMBER, metavar="PORT", help="port of the first node for clients (default 7401)"),
-            Option("keep", kind=Kind.FLAG, help="keep the data when the cluster is stopped; the next up uses it again"),
+            Option("port", kind=ArgumentType.NUMBER, metavar="PORT",
+                   help="port of the first node for clients (default 7401)"),
+            Option("keep", kind=ArgumentType.FLAG,
+                   help="keep the data when the cluster is stopped; the next up uses it again"),
         ),
         examples=(
             Example("local up", "a cluster called demo with three nodes, on ports 7401 to 7403"),
@@ -389,7 +406,7 @@ COMMANDS = (
         "partition",
         "partition the network: nodes reach only the nodes on their own side",
         partition,
-        arguments=(Argument("sides", Kind.TEXT, metavar="NODES [/ NODES]", many=True,
+        arguments=(Argument("sides", ArgumentType.TEXT, metavar="NODES [/ NODES]", many=True,
                             help="ids or numbers; / (or a quoted |) separates sides; other nodes form another side"),),
         examples=(Example("local partition 1,2 / 3,4,5", "two sides"), Example("local partition 1", "n1 alone")),
         about="Clients can still reach every node. The partition lasts until `local heal`, or until a node restarts.",
@@ -399,13 +416,14 @@ COMMANDS = (
         "logs",
         "print the log of a node",
         logs,
-        arguments=(Argument("node", Kind.NODE, help="id (n1) or number (1) of the node"),),
+        arguments=(Argument("node", ArgumentType.NODE, help="id (n1) or number (1) of the node"),),
         options=(
-            Option("follow", "-f", Kind.FLAG, help="print new lines until Ctrl-C"),
-            Option("lines", kind=Kind.NUMBER, default=LINES_DEFAULT, help="number of lines from the end, 0 for all"),
+            Option("follow", "-f", ArgumentType.FLAG, help="print new lines until Ctrl-C"),
+            Option("lines", kind=ArgumentType.NUMBER, default=LINES_DEFAULT,
+                   help="number of lines from the end, 0 for all"),
         ),
     ),
-    _verb("rm", "stop a cluster and delete its data", remove, arguments=(Argument("name", Kind.CLUSTER),)),
+    _verb("rm", "stop a cluster and delete its data", remove, arguments=(Argument("name", ArgumentType.CLUSTER),)),
     _verb("env", "print the environment variables for connecting to a cluster", env, arguments=(_NAME,),
           where=Availability.CLI,
           examples=(Example('local env', 'eval "$(kvstore local env)" sets them'),),

@@ -6,10 +6,10 @@ from contextlib import contextmanager
 from signal import SIG_IGN, getsignal, signal
 from typing import TYPE_CHECKING
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.programs import Program
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Result
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult
 from kvstore.cli.supervisor import FORWARDED_SIGNALS, now
 from kvstore.core.errors import KvError, LockLost
 
@@ -22,7 +22,7 @@ RENEWALS_PER_TTL = 3
 NOT_FOUND = 127
 
 
-def lock(context: Context, parsed: Parsed) -> Result:
+def lock(context: Context, parsed: Parsed) -> CliResult:
     ttl_s = parsed.seconds("ttl")
     if ttl_s is None:
         ttl_s = TTL_S
@@ -34,7 +34,7 @@ def lock(context: Context, parsed: Parsed) -> Result:
             now() > started + ttl_s / RENEWALS_PER_TTL
         ):  # acquiring took long, so the lock may end soon after `until`: renew it now
             until = _renewed(held, ttl_s)
-        return Result(exit_code=_run(held, [str(word) for word in parsed.words("command")], ttl_s, until))
+        return CliResult(exit_code=_run(held, [str(word) for word in parsed.words("command")], ttl_s, until))
 
 
 def _run(held: "Lock", words: Sequence[str], ttl_s: float, until: float) -> int:
@@ -51,7 +51,7 @@ def _run(held: "Lock", words: Sequence[str], ttl_s: float, until: float) -> int:
             except TimeoutError:
                 raise _lock_lost(why or LockLost("it was not renewed in time")) from why
             except OSError as error:
-                raise Refused(f"{words[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND) from error
+                raise CommandRefused(f"{words[0]} cannot be run: {error.strerror}", exit_code=NOT_FOUND) from error
             if code is not None:
                 return code
             try:
@@ -87,20 +87,25 @@ def _signals_for(running: Program) -> Iterator[None]:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("lock",),
         "run a command while holding a lock",
         lock,
         section="data",
         arguments=(
             Argument(
-                "name", Kind.KEY, metavar="NAME", help="name of the lock: a key that exists while the lock is held"
+                "name",
+                ArgumentType.KEY,
+                metavar="NAME",
+                help="name of the lock: a key that exists while the lock is held",
             ),
             Argument("command", many=True, metavar="COMMAND", help="a program on this machine and its arguments"),
         ),
         options=(
             Option(
-                "ttl", kind=Kind.DURATION, help="time after which the lock of a crashed holder expires (default 30s)"
+                "ttl",
+                kind=ArgumentType.DURATION,
+                help="time after which the lock of a crashed holder expires (default 30s)",
             ),
         ),
         examples=(

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 from kvstore.cli.cluster_view import natural_order
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Line, Report, Result, Shape, Table
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, ReportResult, Shape, StyledLine, TableResult
 
 if TYPE_CHECKING:
     from kvstore.client.results import RepairResult, ScrubResult
@@ -33,18 +33,18 @@ PAIR_COLUMNS = (
 )
 
 
-def repair(context: Context, parsed: Parsed) -> Result:
+def repair(context: Context, parsed: Parsed) -> CliResult:
     check = parsed.flag("check")
     pairs = context.client.repair(
         parsed.text("name") or "", partition=parsed.number("partition"), check=check, **_timeout_option(context)
     )
     rows = [_pair_row(pair, check) for pair in pairs]
-    table = Table(columns=PAIR_COLUMNS, rows=rows, one="pair", many="pairs")
+    table = TableResult(columns=PAIR_COLUMNS, rows=rows, one="pair", many="pairs")
     failed = [pair for pair in pairs if pair.failed]
     differing = sum(pair.differing for pair in pairs)
-    blocks: list[Line | Table] = [table, Line()] if pairs else []
+    blocks: list[StyledLine | TableResult] = [table, StyledLine()] if pairs else []
     blocks.append(_summary(pairs, check))
-    blocks += [Line(f"  {why}", "warn") for why in sorted({_failure_text(pair) for pair in failed})]
+    blocks += [StyledLine(f"  {why}", "warn") for why in sorted({_failure_text(pair) for pair in failed})]
     document = {
         "check": check,
         "complete": not failed,
@@ -52,7 +52,7 @@ def repair(context: Context, parsed: Parsed) -> Result:
         "pairs": [dict(zip((column.name for column in PAIR_COLUMNS), row, strict=True)) for row in rows],
     }
     code = NOT_ALL if failed else DIFFERENT if check and differing else 0
-    return Report(blocks=blocks, document=document, exit_code=code)
+    return ReportResult(blocks=blocks, document=document, exit_code=code)
 
 
 def _pair_row(pair: "RepairResult", check: bool) -> tuple[Any, ...]:
@@ -64,9 +64,9 @@ def _pair_row(pair: "RepairResult", check: bool) -> tuple[Any, ...]:
     return (pair.keyspace, f"p{pair.partition:02d}", pair.asker, pair.peer, result, *figures, pair.failed or None)
 
 
-def _summary(pairs: "list[RepairResult]", check: bool) -> Line:
+def _summary(pairs: "list[RepairResult]", check: bool) -> StyledLine:
     if not pairs:
-        return Line("nothing to compare: there is no leaderless keyspace, or each partition has only one replica")
+        return StyledLine("nothing to compare: there is no leaderless keyspace, or each partition has only one replica")
     equal, failed = sum(pair.equal for pair in pairs), sum(bool(pair.failed) for pair in pairs)
     differing = sum(pair.differing for pair in pairs)
     parts = [f"{format_count(equal, 'pair')} equal"]
@@ -79,7 +79,7 @@ def _summary(pairs: "list[RepairResult]", check: bool) -> Line:
         parts.append(f"{skipped:,} skipped because they were being written")
     if failed:
         parts.append(f"{format_count(failed, 'pair')} NOT COMPARED")
-    return Line(" · ".join(parts), "bad" if failed else "warn" if check and differing else "good")
+    return StyledLine(" · ".join(parts), "bad" if failed else "warn" if check and differing else "good")
 
 
 def _failure_text(pair: "RepairResult") -> str:
@@ -100,24 +100,29 @@ SCRUB_COLUMNS = (
 )
 
 
-def scrub(context: Context, parsed: Parsed) -> Result:
+def scrub(context: Context, parsed: Parsed) -> CliResult:
     found = context.client.scrub(parsed.text("node") or "", **_timeout_option(context))
     rows = [_scrub_row(node) for node in found]
     failed, damaged = [node for node in found if node.failed], sum(node.damaged for node in found)
     read = sum(node.rows for node in found)
     found_damage = f"{damaged:,} damaged" if damaged else "no damage found"
     message = f"{format_count(read, 'row')} read, {found_damage}"
-    blocks: list[Line | Table] = [Table(columns=SCRUB_COLUMNS, rows=rows, one="node", many="nodes"), Line()]
-    blocks.append(Line(message, "bad" if damaged else "good"))
+    blocks: list[StyledLine | TableResult] = [
+        TableResult(columns=SCRUB_COLUMNS, rows=rows, one="node", many="nodes"),
+        StyledLine(),
+    ]
+    blocks.append(StyledLine(message, "bad" if damaged else "good"))
     if damaged:
-        blocks.append(Line("  rows are being restored from other replicas: see status, or run scrub again", "warn"))
-    blocks += [Line(f"  {node.node}: {node.failed}", "warn") for node in failed]
+        blocks.append(
+            StyledLine("  rows are being restored from other replicas: see status, or run scrub again", "warn")
+        )
+    blocks += [StyledLine(f"  {node.node}: {node.failed}", "warn") for node in failed]
     document = {
         "complete": not failed,
         "damaged": damaged,
         "nodes": [dict(zip((column.name for column in SCRUB_COLUMNS), row, strict=True)) for row in rows],
     }
-    return Report(blocks=blocks, document=document, exit_code=NOT_ALL if failed else DIFFERENT if damaged else 0)
+    return ReportResult(blocks=blocks, document=document, exit_code=NOT_ALL if failed else DIFFERENT if damaged else 0)
 
 
 def _scrub_row(node: "ScrubResult") -> tuple[Any, ...]:
@@ -137,19 +142,21 @@ HINT_COLUMNS = (
 )
 
 
-def hints(context: Context, parsed: Parsed) -> Result:
+def hints(context: Context, parsed: Parsed) -> CliResult:
     answered = [report for report in context.client.status().nodes if "groups" in report]
     reports = sorted(answered, key=lambda report: natural_order(report["node"]))
     rows = [row for report in reports for row in _hint_rows(report)]
     totals = {name: sum(report["hints"][name] for report in reports) for name in ("returned", "dropped", "refused")}
-    table = Table(columns=HINT_COLUMNS, rows=rows, one="line", many="lines")
+    table = TableResult(columns=HINT_COLUMNS, rows=rows, one="line", many="lines")
     message = f"{totals['returned']:,} returned, {totals['dropped']:,} dropped since the nodes started"
-    blocks: list[Line | Table] = [table, Line()] if rows else [Line("no pending hints")]
-    blocks.append(Line(message, "warn" if totals["dropped"] else "faint"))
+    blocks: list[StyledLine | TableResult] = [table, StyledLine()] if rows else [StyledLine("no pending hints")]
+    blocks.append(StyledLine(message, "warn" if totals["dropped"] else "faint"))
     if totals["dropped"]:
-        blocks.append(Line("  anti-entropy replaces dropped hints; kvstore cluster repair does so immediately", "warn"))
+        blocks.append(
+            StyledLine("  anti-entropy replaces dropped hints; kvstore cluster repair does so immediately", "warn")
+        )
     named = [dict(zip((column.name for column in HINT_COLUMNS), row, strict=True)) for row in rows]
-    return Report(blocks=blocks, document={"hints": named} | totals)
+    return ReportResult(blocks=blocks, document={"hints": named} | totals)
 
 
 def _hint_rows(report: Mapping[str, Any]) -> Iterator[tuple[Any, ...]]:
@@ -169,13 +176,13 @@ GC_STATES = {
 }
 
 
-def why_not_gc(context: Context, parsed: Parsed) -> Result:
+def why_not_gc(context: Context, parsed: Parsed) -> CliResult:
     found = context.db.why_not_gc(context.key(parsed.word("key")), **_timeout_option(context))
-    blocks = [Line(GC_STATES.get(found.state, found.state), "warn" if found.objections else "good")]
-    blocks += [Line(f"  {node} {why}", "warn") for node, why in found.objections.items()]
+    blocks = [StyledLine(GC_STATES.get(found.state, found.state), "warn" if found.objections else "good")]
+    blocks += [StyledLine(f"  {node} {why}", "warn") for node, why in found.objections.items()]
     document = {"state": found.state, "objections": found.objections}
     raw = "\n".join([found.state, *(f"{node} {why}" for node, why in found.objections.items())])
-    return Report(blocks=[*blocks], document=document, exit_code=DIFFERENT if found.objections else 0, raw=raw)
+    return ReportResult(blocks=[*blocks], document=document, exit_code=DIFFERENT if found.objections else 0, raw=raw)
 
 
 def _timeout_option(context: Context) -> dict[str, Any]:
@@ -184,12 +191,12 @@ def _timeout_option(context: Context) -> dict[str, Any]:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("why-not-gc",),
         "show why the tombstone of a deleted key is kept, or remove it",
         why_not_gc,
         section="inspection and repair",
-        arguments=(Argument("key", Kind.KEY),),
+        arguments=(Argument("key", ArgumentType.KEY),),
         examples=(Example("why-not-gc cart:42 -k carts"),),
         about="In leaderless keyspaces the tombstone of a deleted key is removed when all its replicas are up and\n"
         "have stored the delete, at least a minute later ([leaderless] collect_after_ms). This command removes\n"
@@ -198,7 +205,7 @@ COMMANDS = (
         "Exit code 0: no tombstone is kept; 1: it is kept, or the state is unknown, and the reasons are\n"
         "printed.",
     ),
-    Command(
+    CliCommand(
         ("cluster", "hints"),
         "show the hints that nodes keep for unavailable nodes",
         hints,
@@ -208,29 +215,31 @@ COMMANDS = (
         "fallback node, which holds no replica itself, because too few replicas were up (sloppy quorum). Both\n"
         "are delivered when the target node is up again.",
     ),
-    Command(
+    CliCommand(
         ("cluster", "scrub"),
         "check every row on the nodes' disks; damaged rows are restored from other replicas",
         scrub,
         section="inspection and repair",
-        arguments=(Argument("node", Kind.NODE, required=False, help="only this node (default: all nodes)"),),
+        arguments=(Argument("node", ArgumentType.NODE, required=False, help="only this node (default: all nodes)"),),
         examples=(Example("cluster scrub"), Example("cluster scrub n2 --timeout 10m")),
         about="Nodes also do this automatically once a day ([storage] scrub_interval_s, scrub_bytes_per_s). A node\n"
         "that has not finished after 60 s, or --timeout, continues in the background; status shows its\n"
         "findings.\n"
         "Exit code 0: no damage found; 1: some rows were damaged; 5: a node was down or has not finished.",
     ),
-    Command(
+    CliCommand(
         ("cluster", "repair"),
         "compare the replicas of leaderless keyspaces and repair differences",
         repair,
         section="inspection and repair",
         arguments=(
-            Argument("name", Kind.KEYSPACE, "KEYSPACE", required=False, help="only this keyspace (default: all)"),
+            Argument(
+                "name", ArgumentType.KEYSPACE, "KEYSPACE", required=False, help="only this keyspace (default: all)"
+            ),
         ),
         options=(
-            Option("partition", kind=Kind.NUMBER, help="only the partition with this number"),
-            Option("check", kind=Kind.FLAG, help="compare without changing anything"),
+            Option("partition", kind=ArgumentType.NUMBER, help="only the partition with this number"),
+            Option("check", kind=ArgumentType.FLAG, help="compare without changing anything"),
         ),
         examples=(Example("cluster repair"), Example("cluster repair carts --partition 3 --check")),
         about="Replicas also do this automatically in the background (anti-entropy). Each pair of replicas is\n"

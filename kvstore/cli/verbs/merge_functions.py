@@ -3,14 +3,14 @@
 from typing import Any
 
 from kvstore.cli.context import Context
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Line, Report, Result, Table
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, ReportResult, StyledLine, TableResult
 
 BROKEN = 1
 COLUMNS = (Column("function"), Column("form"), Column("from"), Column("reference", is_optional=True), Column("problem"))
 
 
-def list_all(context: Context, parsed: Parsed) -> Result:
+def list_all(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.server.merge_functions import find_all
 
     rows = [
@@ -19,10 +19,10 @@ def list_all(context: Context, parsed: Parsed) -> Result:
         else (str(each.function), each.function.form.value, each.origin, each.reference, None)
         for each in find_all(_configured(parsed))
     ]
-    return Table(columns=COLUMNS, rows=rows, one="function", many="functions")
+    return TableResult(columns=COLUMNS, rows=rows, one="function", many="functions")
 
 
-def check(context: Context, parsed: Parsed) -> Result:
+def check(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.server.merge_functions import find_by_name, run_trials
 
     found = find_by_name(str(parsed.word("name")), _configured(parsed))
@@ -39,13 +39,15 @@ def check(context: Context, parsed: Parsed) -> Result:
     }
     if trial.broken is None:
         laws = "commutative, associative, idempotent, deterministic and bounded"
-        return Report(blocks=[Line(f"OK  {found.function} is {laws} in all tests: {tried}", "good")], document=document)
+        return ReportResult(
+            blocks=[StyledLine(f"OK  {found.function} is {laws} in all tests: {tried}", "good")], document=document
+        )
     shown = trial.broken.shown
     width = max(map(len, shown), default=0)
-    lines = [Line(f"    {name.ljust(width)}  {text}") for name, text in shown.items()]
+    lines = [StyledLine(f"    {name.ljust(width)}  {text}") for name, text in shown.items()]
     document |= {"law": trial.broken.law, "counterexample": shown}
-    message = Line(f"a node would reject {found.function}: {trial.broken.law}", "bad")
-    return Report(blocks=[message, *lines], document=document, exit_code=BROKEN)
+    message = StyledLine(f"a node would reject {found.function}: {trial.broken.law}", "bad")
+    return ReportResult(blocks=[message, *lines], document=document, exit_code=BROKEN)
 
 
 def _configured(parsed: Parsed) -> tuple[str, ...]:
@@ -56,11 +58,13 @@ def _configured(parsed: Parsed) -> tuple[str, ...]:
     return () if file is None else read_config(file).merge.functions
 
 
-_CONFIG = Option("config", kind=Kind.FILE, metavar="FILE", help="also include the functions of this node configuration")
+_CONFIG = Option(
+    "config", kind=ArgumentType.FILE, metavar="FILE", help="also include the functions of this node configuration"
+)
 _ADVICE = {"ConfigError": "kvstore merge list shows all merge functions, and errors of those that cannot be used"}
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("merge", "list"),
         "list the merge functions installed on this machine",
         list_all,
@@ -73,7 +77,7 @@ COMMANDS = (
             "configuration."
         ),
     ),
-    Command(
+    CliCommand(
         ("merge", "check"),
         "test a merge function as a node does before using it",
         check,

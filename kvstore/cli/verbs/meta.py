@@ -3,9 +3,9 @@
 import sys
 
 from kvstore.cli import help as helping
-from kvstore.cli.context import Context, Refused
-from kvstore.cli.registry import Argument, Availability, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Line, Report, Result, Text
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, ReportResult, StyledLine, TextResult
 
 SHELLS = ("bash", "zsh", "fish")
 PARTS = ("grpcio", "protobuf", "lmdb", "mmh3", "msgspec", "click", "prompt-toolkit", "rich", "uvloop")
@@ -16,27 +16,27 @@ WHERE_TO = {
 }  # fmt: skip
 
 
-def show_help(context: Context, parsed: Parsed) -> Result:
+def show_help(context: Context, parsed: Parsed) -> CliResult:
     words = tuple(str(word) for word in parsed.words("topic"))
     where = Availability.SHELL if context.shell is not None else Availability.CLI
     text = helping.help_about(words, context.registry, where, context.terminal.paint)
     if text is None:
-        raise Refused(
+        raise CommandRefused(
             f"there is no help page for {' '.join(words)}", "help without arguments lists all commands and topics"
         )
-    return Text(text=context.terminal.fold(text))
+    return TextResult(text=context.terminal.fold(text))
 
 
-def completion(context: Context, parsed: Parsed) -> Result:
+def completion(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.cli.commandline import Verbs
     from kvstore.cli.completion import completion_script
 
     shell = str(parsed.word("shell")).lower()
     context.note(f"add to {WHERE_TO[shell]}")
-    return Text(text=completion_script(shell, Verbs(context.registry, lambda *_: 0)))
+    return TextResult(text=completion_script(shell, Verbs(context.registry, lambda *_: 0)))
 
 
-def version(context: Context, parsed: Parsed) -> Result:
+def version(context: Context, parsed: Parsed) -> CliResult:
     # the package `kvstore` belongs to a higher layer and must not be imported
     document = {"kvstore": str(sys.modules["kvstore"].__version__)}
     if parsed.flag("all"):
@@ -45,10 +45,10 @@ def version(context: Context, parsed: Parsed) -> Result:
         document |= {"python": platform.python_version(), "system": platform.platform()}
         document |= {part: installed(part) or "not installed" for part in PARTS}
     blocks = [
-        Line(f"{name.ljust(15)}{number}" if len(document) > 1 else f"{name} {number}")
+        StyledLine(f"{name.ljust(15)}{number}" if len(document) > 1 else f"{name} {number}")
         for name, number in document.items()
     ]
-    return Report(blocks=list(blocks), document=document, raw="\n".join(line.text for line in blocks))
+    return ReportResult(blocks=list(blocks), document=document, raw="\n".join(line.text for line in blocks))
 
 
 def installed(name: str) -> str | None:
@@ -60,7 +60,7 @@ def installed(name: str) -> str | None:
         return None
 
 
-def shell(context: Context, parsed: Parsed) -> Result:
+def shell(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.cli.shell import start
 
     url = parsed.text("url")
@@ -71,44 +71,44 @@ def shell(context: Context, parsed: Parsed) -> Result:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("shell",),
         "start the interactive shell, like kvstore without a verb",
         shell,
         section="general",
         where=Availability.CLI,
-        arguments=(Argument("url", Kind.ADDRESS, metavar="URL|NAME", required=False, help="where to connect"),),
+        arguments=(Argument("url", ArgumentType.ADDRESS, metavar="URL|NAME", required=False, help="where to connect"),),
         options=(
-            Option("execute", "-e", Kind.LINE, metavar="CMD", many=True, group="source",
+            Option("execute", "-e", ArgumentType.LINE, metavar="CMD", many=True, group="source",
                    help="run this command and exit; can be repeated"),
-            Option("file", "-f", Kind.FILE, metavar="FILE", group="source", help="run the commands of a file"),
-            Option("no_history", kind=Kind.FLAG, help="do not store the history of this session"),
+            Option("file", "-f", ArgumentType.FILE, metavar="FILE", group="source", help="run the commands of a file"),
+            Option("no_history", kind=ArgumentType.FLAG, help="do not store the history of this session"),
         ),
         examples=(Example("shell -e 'put a 1' -e 'get a'"), Example("shell < commands.txt")),
         about="With -e, -f or a pipe the exit code is that of the last command that failed.",
     ),
-    Command(
+    CliCommand(
         ("help",),
         "explain a command or a topic",
         show_help,
         section="general",
-        arguments=(Argument("topic", Kind.COMMAND, many=True, required=False),),
+        arguments=(Argument("topic", ArgumentType.COMMAND, many=True, required=False),),
         examples=(Example("help put"), Example("help quoting")),
     ),
-    Command(
+    CliCommand(
         ("completion",),
         "print the completion script for bash, zsh or fish",
         completion,
         section="general",
         where=Availability.CLI,
-        arguments=(Argument("shell", Kind.CHOICE, choices=SHELLS),),
+        arguments=(Argument("shell", ArgumentType.CHOICE, choices=SHELLS),),
         examples=(Example("completion bash", 'eval "$(kvstore completion bash)" in ~/.bashrc'),),
     ),
-    Command(
+    CliCommand(
         ("version",),
         "print the version",
         version,
         section="general",
-        options=(Option("all", kind=Kind.FLAG, help="also the versions of Python and of all packages"),),
+        options=(Option("all", kind=ArgumentType.FLAG, help="also the versions of Python and of all packages"),),
     ),
 )  # fmt: skip

@@ -8,11 +8,11 @@ from typing import Any
 
 import msgspec
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import with_plain_keys
 from kvstore.cli.formats import format_count, size
-from kvstore.cli.registry import Argument, Availability, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Done, Line, Report, Result, Table
+from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine, TableResult
 
 DAMAGED = 1
 INLINE_COLUMNS_MAX = 100
@@ -26,7 +26,7 @@ else (grpcio 1.85, 3 nodes on 2 cores).
 ADVICE = {"ConfigError": "correct the file, then: kvstore node check-config FILE", "Unavailable": ""}
 
 
-def run(context: Context, parsed: Parsed) -> Result:
+def run(context: Context, parsed: Parsed) -> CliResult:
     from importlib.metadata import version
 
     if poller := GRPC_EXPERIMENTS.get(version("grpcio").rpartition(".")[0]):
@@ -36,26 +36,26 @@ def run(context: Context, parsed: Parsed) -> Result:
     from kvstore.server.main import run as run_node
 
     if not __debug__:
-        raise Refused("a node cannot run with python -O: its assertions protect the data", "run it without -O")
+        raise CommandRefused("a node cannot run with python -O: its assertions protect the data", "run it without -O")
     file = parsed.text("config")
     if file is None:
-        raise Refused("node run needs --config FILE", "kvstore node show-config prints an example")
-    return Result(exit_code=run_node(read_config(file)))
+        raise CommandRefused("node run needs --config FILE", "kvstore node show-config prints an example")
+    return CliResult(exit_code=run_node(read_config(file)))
 
 
-def check_config(context: Context, parsed: Parsed) -> Result:
+def check_config(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.server.config_file import read_config
 
     file = str(parsed.word("file"))
     config = read_config(file)
     whole = f"cluster {config.cluster.id} of {format_count(len(config.cluster.nodes), 'node')}"
     message = f"{file} is valid: node {config.node.id} in {whole}"
-    return Done(
+    return DoneResult(
         message=message, facts={"file": file, "node": config.node.id, "cluster": config.cluster.id, "valid": True}
     )
 
 
-def show_config(context: Context, parsed: Parsed) -> Result:
+def show_config(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.server.config_file import read_config
 
     file = parsed.text("file")
@@ -63,7 +63,7 @@ def show_config(context: Context, parsed: Parsed) -> Result:
     text = f"# {file}, with all defaults\n" if file is not None else "# A single node, with all defaults\n"
     document = {field.name: _plain(getattr(config, field.name)) for field in fields(config)}
     lines = text + "\n".join(_tables(document))
-    return Report(blocks=[Line(line) for line in lines.split("\n")], document=document, raw=lines)
+    return ReportResult(blocks=[StyledLine(line) for line in lines.split("\n")], document=document, raw=lines)
 
 
 def _example() -> Any:
@@ -102,7 +102,7 @@ def _toml(value: Any) -> str:
     return msgspec.json.encode(value).decode()  # strings, integers and booleans are written alike in JSON and TOML
 
 
-def verify(context: Context, parsed: Parsed) -> Result:
+def verify(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.server.storage.verify import verify_directory
 
     folder = str(parsed.word("dir"))
@@ -112,13 +112,13 @@ def verify(context: Context, parsed: Parsed) -> Result:
     manifest = found.manifest
     whose = f"node {manifest.node} of cluster {manifest.cluster}" if manifest is not None else "unknown node"
     tables = ", ".join(f"{count:,} {name}" for name, count in rows.items()) or "no rows"
-    findings = [Line(with_plain_keys(f"  {finding}"), "bad") for finding in found.findings]
+    findings = [StyledLine(with_plain_keys(f"  {finding}"), "bad") for finding in found.findings]
     if found.omitted:
-        findings.append(Line(f"  and {found.omitted:,} more", "bad"))
+        findings.append(StyledLine(f"  and {found.omitted:,} more", "bad"))
     verdict = (
-        Line("OK: no problems found", "good")
+        StyledLine("OK: no problems found", "good")
         if found.is_sound
-        else Line(f"{format_count(len(found.findings) + found.omitted, 'problem')} found", "bad")
+        else StyledLine(f"{format_count(len(found.findings) + found.omitted, 'problem')} found", "bad")
     )
     document = {
         "dir": folder,
@@ -130,50 +130,60 @@ def verify(context: Context, parsed: Parsed) -> Result:
         ],
         "omitted": found.omitted,
     }
-    blocks: list[Line | Table] = [Line(f"{folder}: {whose}, {size(found.size_bytes)}: {tables}"), *findings, verdict]
-    return Report(blocks=blocks, document=document, exit_code=0 if found.is_sound else DAMAGED)
+    blocks: list[StyledLine | TableResult] = [
+        StyledLine(f"{folder}: {whose}, {size(found.size_bytes)}: {tables}"),
+        *findings,
+        verdict,
+    ]
+    return ReportResult(blocks=blocks, document=document, exit_code=0 if found.is_sound else DAMAGED)
 
 
-def accept_older(context: Context, parsed: Parsed) -> Result:
+def accept_older(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.server.storage.data_directory import accept_older_data
 
     folder = str(parsed.word("dir"))
     accepted = accept_older_data(Path(folder))
     message = f"{folder}: {format_count(len(accepted), 'replica')} will vote and serve with the present data"
-    return Report(blocks=[Line(message)], document={"dir": folder, "groups": [int(group) for group in accepted]})
+    return ReportResult(
+        blocks=[StyledLine(message)], document={"dir": folder, "groups": [int(group) for group in accepted]}
+    )
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("node", "run"),
         "run a node in this process until SIGTERM or Ctrl-C",
         run,
         section="nodes",
         where=Availability.CLI,
         advice=ADVICE,
-        options=(Option("config", kind=Kind.FILE, metavar="FILE", help="configuration of the node (required)"),),
+        options=(
+            Option("config", kind=ArgumentType.FILE, metavar="FILE", help="configuration of the node (required)"),
+        ),
         examples=(Example("node run --config n1.toml"),),
     ),
-    Command(
+    CliCommand(
         ("node", "check-config"),
         "check a configuration file",
         check_config,
         section="nodes",
         where=Availability.CLI,
         advice=ADVICE,
-        arguments=(Argument("file", Kind.FILE),),
+        arguments=(Argument("file", ArgumentType.FILE),),
     ),
-    Command(
+    CliCommand(
         ("node", "show-config"),
         "print a configuration with all defaults",
         show_config,
         section="nodes",
         where=Availability.CLI,
         advice=ADVICE,
-        arguments=(Argument("file", Kind.FILE, required=False, help="a configuration file (default: an example)"),),
+        arguments=(
+            Argument("file", ArgumentType.FILE, required=False, help="a configuration file (default: an example)"),
+        ),
         examples=(Example("node show-config > n1.toml"),),
     ),
-    Command(
+    CliCommand(
         ("node", "verify"),
         "check all stored data of a stopped node",
         verify,
@@ -182,13 +192,16 @@ COMMANDS = (
         advice=ADVICE,
         arguments=(
             Argument(
-                "dir", Kind.FOLDER, metavar="DIR", help="data directory of the node: node.data in its configuration"
+                "dir",
+                ArgumentType.FOLDER,
+                metavar="DIR",
+                help="data directory of the node: node.data in its configuration",
             ),
         ),
         examples=(Example("node verify ./n1"),),
         about="Reads every record and verifies its checksum. Changes nothing. The node must not be running.",
     ),
-    Command(
+    CliCommand(
         ("node", "accept-older"),
         "allow a stopped node to serve an older copy of its data",
         accept_older,
@@ -197,7 +210,10 @@ COMMANDS = (
         advice=ADVICE,
         arguments=(
             Argument(
-                "dir", Kind.FOLDER, metavar="DIR", help="data directory of the node: node.data in its configuration"
+                "dir",
+                ArgumentType.FOLDER,
+                metavar="DIR",
+                help="data directory of the node: node.data in its configuration",
             ),
         ),
         examples=(Example("node accept-older ./n1"),),

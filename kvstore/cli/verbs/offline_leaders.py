@@ -8,8 +8,8 @@ from typing import Any
 from kvstore.cli.cluster_view import ClusterView
 from kvstore.cli.context import Context
 from kvstore.cli.formats import local_time
-from kvstore.cli.registry import Argument, Command, Example, Parsed
-from kvstore.cli.results import Column, Done, Result, Shape, Table
+from kvstore.cli.registry import Argument, CliCommand, Example, Parsed
+from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult
 
 COLUMNS = (
     Column("name", title="offline leader"),
@@ -21,7 +21,7 @@ COLUMNS = (
 )
 
 
-def offline_leaders_table(view: ClusterView) -> Table:
+def offline_leaders_table(view: ClusterView) -> TableResult:
     """Return a table of the offline leaders with their replication lag and last contact."""
     rows = [
         (
@@ -34,7 +34,7 @@ def offline_leaders_table(view: ClusterView) -> Table:
         )
         for leader in view.offline_leaders
     ]
-    return Table(columns=COLUMNS, rows=rows, one="offline leader", many="offline leaders")
+    return TableResult(columns=COLUMNS, rows=rows, one="offline leader", many="offline leaders")
 
 
 def offline_leaders_document(view: ClusterView) -> list[dict[str, Any]]:
@@ -42,14 +42,14 @@ def offline_leaders_document(view: ClusterView) -> list[dict[str, Any]]:
     return [{name: getattr(leader, name) for name in leader.__slots__} for leader in view.offline_leaders]
 
 
-def forget(context: Context, parsed: Parsed) -> Result:
+def forget(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("name"))
     context.client.forget_leader(name)
-    return Done(message=f"OK  offline leader {name} was removed", facts={"forgotten": name})
+    return DoneResult(message=f"OK  offline leader {name} was removed", facts={"forgotten": name})
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("cluster", "forget"),
         "remove an offline leader that will not return",
         forget,

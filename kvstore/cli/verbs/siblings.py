@@ -2,18 +2,18 @@
 
 from typing import Any
 
-from kvstore.cli.context import Context, Refused
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Done, Report, Result
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, DoneResult, ReportResult
 from kvstore.cli.sibling_output import sibling_document, sibling_table
 from kvstore.cli.verbs.data import write_result
 from kvstore.core.errors import NotFound
 
 
-def show(context: Context, parsed: Parsed) -> Result:
+def show(context: Context, parsed: Parsed) -> CliResult:
     record = _read_existing(context, parsed)
     context.add_recent_key(record.key)
-    return Report(blocks=[sibling_table(record)], document=sibling_document(context, record))
+    return ReportResult(blocks=[sibling_table(record)], document=sibling_document(context, record))
 
 
 def _read_existing(context: Context, parsed: Parsed) -> Any:
@@ -25,10 +25,10 @@ def _read_existing(context: Context, parsed: Parsed) -> Any:
     return record
 
 
-def resolve(context: Context, parsed: Parsed) -> Result:
+def resolve(context: Context, parsed: Parsed) -> CliResult:
     pick, value, function = parsed.number("pick"), parsed.words("value"), parsed.text("merge")
     if pick is None and not value and function is None:
-        raise Refused(
+        raise CommandRefused(
             "resolve needs --pick, --value or --merge",
             "--pick N selects one of siblings KEY, --value V sets another value, --merge NAME merges all siblings",
         )
@@ -36,14 +36,16 @@ def resolve(context: Context, parsed: Parsed) -> Result:
     record = _read_existing(context, parsed)
     if pick is not None:
         if not 1 <= pick <= len(record.siblings):
-            raise Refused(f"there is no sibling {pick}: {context.key_text(record.key)} has {len(record.siblings)}")
+            raise CommandRefused(
+                f"there is no sibling {pick}: {context.key_text(record.key)} has {len(record.siblings)}"
+            )
         given = record.siblings[pick - 1].value
     elif function is not None:
         given = _merge(function, [one.value for one in record.siblings])
     written = context.db.write(record.key, given, context=record)
     result = write_result(context, record.key, written)
     shown = context.value_text(given)
-    return Done(message=f"OK  {shown}", facts=result.facts, raw=result.raw, response_info=result.response_info)
+    return DoneResult(message=f"OK  {shown}", facts=result.facts, raw=result.raw, response_info=result.response_info)
 
 
 def _merge(name: str, values: list[bytes]) -> bytes:
@@ -56,16 +58,18 @@ def _merge(name: str, values: list[bytes]) -> bytes:
     try:
         return merged_all(function, Steps(STEPS_MAX), values)
     except Failed as error:
-        raise Refused(f"{function} cannot merge the siblings: {error}", "resolve KEY --pick N | --value V") from error
+        raise CommandRefused(
+            f"{function} cannot merge the siblings: {error}", "resolve KEY --pick N | --value V"
+        ) from error
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("siblings",),
         "list the concurrent values of a key",
         show,
         section="data",
-        arguments=(Argument("key", Kind.KEY),),
+        arguments=(Argument("key", ArgumentType.KEY),),
         examples=(Example("siblings cart:42"), Example("siblings cart:42 -o json | jq .siblings[0].value")),
         about=(
             "In leaderless and multileader keyspaces, concurrent writes to a key create siblings, so that no value\n"
@@ -73,16 +77,18 @@ COMMANDS = (
             "them: a put with this version as --context replaces all siblings."
         ),
     ),
-    Command(
+    CliCommand(
         ("resolve",),
         "replace all siblings of a key by one value",
         resolve,
         section="data",
         writes=True,
-        arguments=(Argument("key", Kind.KEY),),
+        arguments=(Argument("key", ArgumentType.KEY),),
         options=(
-            Option("pick", kind=Kind.NUMBER, group="which", help="the sibling with this number in `siblings KEY`"),
-            Option("value", kind=Kind.VALUE, metavar="V|-|@FILE", group="which", help="a new value"),
+            Option(
+                "pick", kind=ArgumentType.NUMBER, group="which", help="the sibling with this number in `siblings KEY`"
+            ),
+            Option("value", kind=ArgumentType.VALUE, metavar="V|-|@FILE", group="which", help="a new value"),
             Option("merge", metavar="NAME", group="which", help="the result of this merge function (see merge list)"),
         ),
         examples=(

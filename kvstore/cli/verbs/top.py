@@ -8,8 +8,8 @@ from typing import Any
 
 from kvstore.cli.cluster_view import NodeView
 from kvstore.cli.context import Context
-from kvstore.cli.registry import Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Result, Shape, Table
+from kvstore.cli.registry import ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.cli.verbs.inspect import view_cluster
 
 # ── prometheus parser ────────────────────────────────────────────────────────────────────────────────────────────────
@@ -134,7 +134,7 @@ COLUMNS = (
 )
 
 
-def top(context: Context, parsed: Parsed) -> Result:
+def top(context: Context, parsed: Parsed) -> CliResult:
     interval = parsed.seconds("interval") or INTERVAL_S
     samples = _sample_all(context)
     if parsed.flag("once"):
@@ -146,10 +146,10 @@ def top(context: Context, parsed: Parsed) -> Result:
             table, samples = _table(context, samples)
             _show(context, table, interval)
     except KeyboardInterrupt:
-        return Result()
+        return CliResult()
 
 
-def _show(context: Context, table: Table, interval: float) -> None:
+def _show(context: Context, table: TableResult, interval: float) -> None:
     terminal = context.terminal
     if context.is_for_people and terminal.stdout_is_terminal:
         message = "; ".join([f"{time.strftime('%H:%M:%S')}  every {interval:g} s, Ctrl-C ends", *table.notes])
@@ -185,14 +185,14 @@ def _fetch(address: str) -> MetricsSample | None:
         connection.close()
 
 
-def _table(context: Context, before: Mapping[str, MetricsSample]) -> tuple[Table, dict[str, MetricsSample]]:
+def _table(context: Context, before: Mapping[str, MetricsSample]) -> tuple[TableResult, dict[str, MetricsSample]]:
     view, now = view_cluster(context), _sample_all(context)
     rows = [
         _row(node, rates(before[node.id], now[node.id]) if node.id in before and node.id in now else None)
         for node in view.nodes
     ]
     in_calls = any(sample.calls and not sample.operations for sample in now.values())
-    table = Table(columns=COLUMNS, rows=rows, one="node", many="nodes", notes=[IN_CALLS] if in_calls else [])
+    table = TableResult(columns=COLUMNS, rows=rows, one="node", many="nodes", notes=[IN_CALLS] if in_calls else [])
     return table, now
 
 
@@ -208,14 +208,14 @@ def _row(node: NodeView, done: Rates | None) -> tuple[Any, ...]:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("top",),
         "show request rates and latencies of each node, updated continuously",
         top,
         section="inspection and repair",
         options=(
-            Option("interval", kind=Kind.DURATION, default=INTERVAL_S, help="time between updates"),
-            Option("once", kind=Kind.FLAG, help="print one update after one interval, then exit"),
+            Option("interval", kind=ArgumentType.DURATION, default=INTERVAL_S, help="time between updates"),
+            Option("once", kind=ArgumentType.FLAG, help="print one update after one interval, then exit"),
         ),
         examples=(Example("top"), Example("top --once -o json")),
         about="Latencies are measured on the node, from the arrival of a request to its response, without the network.",

@@ -5,12 +5,12 @@ transaction.
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from kvstore.cli.context import Context, Refused, read_file
+from kvstore.cli.context import CommandRefused, Context, read_file
 from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import format_count
 from kvstore.cli.lexer import ENCODING, ERRORS, Word, lines_of
-from kvstore.cli.registry import Argument, Availability, Command, Example, Kind, Option, Parsed, Run
-from kvstore.cli.results import Done, Result, Table, Value
+from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed, Run
+from kvstore.cli.results import CliResult, DoneResult, TableResult, ValueResult
 from kvstore.cli.verbs.crdt import number_in, value_report
 from kvstore.cli.verbs.data import KEY, VALUE, scan_of
 from kvstore.core.errors import NotFound
@@ -33,44 +33,44 @@ def _begin_transaction(context: Context, parsed: Parsed) -> "Transaction[bytes]"
     words = [word.lower() for word in parsed.words("how")]
     unknown = [word for word in words if word not in (*LEVELS, *STRATEGIES)]
     if unknown:
-        raise Refused(f"{unknown[0]} is not one of {', '.join((*LEVELS, *STRATEGIES))}")
+        raise CommandRefused(f"{unknown[0]} is not one of {', '.join((*LEVELS, *STRATEGIES))}")
     level, strategy = [word for word in words if word in LEVELS], [word for word in words if word in STRATEGIES]
     if len(level) > 1 or len(strategy) > 1:
-        raise Refused(f"{' and '.join(level if len(level) > 1 else strategy)} cannot be combined")
+        raise CommandRefused(f"{' and '.join(level if len(level) > 1 else strategy)} cannot be combined")
     return context.db.transaction(level=(*level, LEVELS[0])[0], strategy=strategy[0] if strategy else None)
 
 
-def begin(context: Context, parsed: Parsed) -> Result:
+def begin(context: Context, parsed: Parsed) -> CliResult:
     shell = _shell(context)
     if shell.transaction is not None:
-        raise Refused("a transaction is already open", "end it with commit or rollback")
+        raise CommandRefused("a transaction is already open", "end it with commit or rollback")
     shell.transaction = _begin_transaction(context, parsed)
-    return Result()
+    return CliResult()
 
 
-def commit(context: Context, parsed: Parsed) -> Result:
+def commit(context: Context, parsed: Parsed) -> CliResult:
     return _commit(_pop_transaction(context))
 
 
-def _commit(tx: "Transaction[bytes]") -> Done:
+def _commit(tx: "Transaction[bytes]") -> DoneResult:
     tx.commit()
     facts = {"writes": tx.writes, "operation": str(tx.operation) if tx.operation else None}
-    return Done(message=f"OK  {format_count(tx.writes, 'write')}, 1 transaction", facts=facts, raw=str(tx.writes))
+    return DoneResult(message=f"OK  {format_count(tx.writes, 'write')}, 1 transaction", facts=facts, raw=str(tx.writes))
 
 
-def rollback(context: Context, parsed: Parsed) -> Result:
+def rollback(context: Context, parsed: Parsed) -> CliResult:
     _pop_transaction(context).rollback()
-    return Done(message="rolled back: nothing was written", facts={"writes": 0}, raw="0")
+    return DoneResult(message="rolled back: nothing was written", facts={"writes": 0}, raw="0")
 
 
 def _pop_transaction(context: Context) -> "Transaction[bytes]":
     """Remove the open transaction from the shell and return it."""
     shell = _shell(context)
     if shell.is_single_transaction:
-        raise Refused("txn commits automatically after its last command", "remove this command")
+        raise CommandRefused("txn commits automatically after its last command", "remove this command")
     tx, shell.transaction = shell.transaction, None
     if tx is None:
-        raise Refused("no transaction is open", "begin opens one")
+        raise CommandRefused("no transaction is open", "begin opens one")
     return tx
 
 
@@ -79,7 +79,7 @@ def _shell(context: Context) -> "Shell":
     return context.shell
 
 
-def txn(context: Context, parsed: Parsed) -> Result:
+def txn(context: Context, parsed: Parsed) -> CliResult:
     """Run all commands of a file in one transaction and commit it."""
     from kvstore.cli.shell.interpreter import Shell, complete_commands
 
@@ -87,7 +87,7 @@ def txn(context: Context, parsed: Parsed) -> Result:
     try:
         text = (context.terminal.stdin.read() if file == "-" else read_file(file)).decode(ENCODING, ERRORS)
     except KeyboardInterrupt:
-        raise Refused("interrupted: nothing was written", exit_code=INTERRUPTED) from None
+        raise CommandRefused("interrupted: nothing was written", exit_code=INTERRUPTED) from None
     tx = _begin_transaction(context, parsed)
     shell = Shell(context, timing=False, reads_stdin=file == "-", transaction=tx, is_single_transaction=True)
     try:
@@ -95,7 +95,7 @@ def txn(context: Context, parsed: Parsed) -> Result:
             code = shell.run(command)
             if code not in CONTINUE_CODES:
                 tx.rollback()
-                return Result(exit_code=code, notes=["nothing was written: a command of the transaction failed"])
+                return CliResult(exit_code=code, notes=["nothing was written: a command of the transaction failed"])
         return _commit(tx)
     finally:
         context.shell = None
@@ -104,7 +104,7 @@ def txn(context: Context, parsed: Parsed) -> Result:
 # ── verbs within a transaction ────────────────────────────────────────────────────────────────────────────────────────
 
 
-def as_transaction_verb(command: Command, *, is_whole: bool) -> Command:
+def as_transaction_verb(command: CliCommand, *, is_whole: bool) -> CliCommand:
     """Return a verb as part of a transaction. Raises Refused if it is not supported there.
 
     `is_whole` is set for txn, where the transaction contains all commands.
@@ -114,7 +114,9 @@ def as_transaction_verb(command: Command, *, is_whole: bool) -> Command:
     run = TRANSACTION_VERBS.get(command.name)
     if run is None:
         end = "remove this command" if is_whole else "end the transaction with commit or rollback"
-        raise Refused(f"{command.name} cannot be part of a transaction; only {', '.join(TRANSACTION_VERBS)} can", end)
+        raise CommandRefused(
+            f"{command.name} cannot be part of a transaction; only {', '.join(TRANSACTION_VERBS)} can", end
+        )
     advice = {**command.advice, "WrongMode": "use a keyspace with a leader"}
     return replace(command, run=run, writes=False, advice=advice)  # nothing is written before the commit
 
@@ -126,10 +128,10 @@ def _space(context: Context) -> "TransactionSpace[bytes]":
     return tx.keyspace(context.connection.keyspace_name(context.settings))
 
 
-def _queued(context: Context) -> Result:
+def _queued(context: Context) -> CliResult:
     """Return the result of a write."""
     shows_message = context.is_for_people and not _shell(context).is_single_transaction
-    return Done(message="queued") if shows_message else Result()
+    return DoneResult(message="queued") if shows_message else CliResult()
 
 
 _CHECKS = "read the key with get instead: the commit fails if the key has changed since"
@@ -145,43 +147,43 @@ def _refuse(parsed: Parsed, *names: str) -> None:
     for name in names:
         if name in parsed:
             flag = "--" + name.replace("_", "-")
-            raise Refused(f"{flag} cannot be part of a transaction", REFUSAL_HINTS.get(name, ""))
+            raise CommandRefused(f"{flag} cannot be part of a transaction", REFUSAL_HINTS.get(name, ""))
 
 
-def _get(context: Context, parsed: Parsed) -> Result:
+def _get(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "meta", "as_of")
     keys, tx = [context.key(word) for word in parsed.words("keys")], _space(context)
     if len(keys) > 1:
-        return Table(columns=(KEY, VALUE), rows=[(key, tx.get(key)) for key in keys], one="key", many="keys")
+        return TableResult(columns=(KEY, VALUE), rows=[(key, tx.get(key)) for key in keys], one="key", many="keys")
     value = tx.get(keys[0])
     if value is None:
         raise NotFound(f"there is no key {context.key_text(keys[0])}", key=keys[0])
-    return Value(key=keys[0], value=value, bare=parsed.flag("raw"))
+    return ValueResult(key=keys[0], value=value, bare=parsed.flag("raw"))
 
 
-def _put(context: Context, parsed: Parsed) -> Result:
+def _put(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "if_absent", "if_version", "context")
     key, value = context.key(parsed.word("key")), context.value(parsed.word("value"))
     _space(context).put(key, value, ttl=parsed.seconds("ttl"))
     return _queued(context)
 
 
-def _delete(context: Context, parsed: Parsed) -> Result:
+def _delete(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "if_version", "context")
     keys, prefix, tx = [context.key(word) for word in parsed.words("keys")], parsed.words("prefix"), _space(context)
     if bool(keys) == bool(prefix):
-        raise Refused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
+        raise CommandRefused("del takes keys, or --prefix and no keys", "del KEY...  or  del --prefix P")
     for key in keys or list(tx.scan(context.key(prefix[0]), keys_only=True)):
         tx.delete(key)
     return _queued(context)
 
 
-def _scan(context: Context, parsed: Parsed) -> Result:
+def _scan(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "as_of")
     return scan_of(context, parsed, _space(context))
 
 
-def _counter(context: Context, parsed: Parsed) -> Result:
+def _counter(context: Context, parsed: Parsed) -> CliResult:
     _refuse(parsed, "field")
     key, does = context.key(parsed.word("key")), parsed.text("does")
     counter = _space(context).counter(key)
@@ -196,7 +198,7 @@ TRANSACTION_VERBS: dict[str, Run] = {"get": _get, "put": _put, "del": _delete, "
 
 _HOW = Argument(
     "how",
-    Kind.CHOICE,
+    ArgumentType.CHOICE,
     metavar="LEVEL|STRATEGY",
     many=True,
     required=False,
@@ -214,7 +216,7 @@ _ABOUT = (
 )
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("begin",),
         "begin a transaction",
         begin,
@@ -224,12 +226,12 @@ COMMANDS = (
         examples=(Example("begin"), Example("begin snapshot pessimistic")),
         about=_ABOUT,
     ),
-    Command(
+    CliCommand(
         ("commit",), "commit the transaction: write all its changes, or none", commit, section="data",
         where=Availability.SHELL, writes=True,
     ),
-    Command(("rollback",), "discard the transaction", rollback, section="data", where=Availability.SHELL),
-    Command(
+    CliCommand(("rollback",), "discard the transaction", rollback, section="data", where=Availability.SHELL),
+    CliCommand(
         ("txn",),
         "run commands as one transaction",
         txn,
@@ -238,7 +240,8 @@ COMMANDS = (
         writes=True,
         creates_database=True,
         arguments=(_HOW,),
-        options=(Option("file", "-f", Kind.FILE, metavar="FILE|-", help="the commands (default: standard input)"),),
+        options=(Option("file", "-f", ArgumentType.FILE, metavar="FILE|-",
+                        help="the commands (default: standard input)"),),
         examples=(Example("txn -f transfer.txt"), Example("txn snapshot < transfer.txt")),
         about=f"The commands are written as in the shell; {', '.join(TRANSACTION_VERBS)} are allowed. "
         "If a command fails,\nnothing is written. Reading a key that does not exist is not a failure.\n" + _ABOUT,

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any
 
-from kvstore.cli.context import Context, Refused
+from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import for_people, format_count, json_bytes, span
-from kvstore.cli.registry import Argument, Command, Example, Kind, Option, Parsed
-from kvstore.cli.results import Column, Result, Shape, Table
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.cli.verbs.data import pattern_hint
 
 COLUMNS = (
@@ -24,10 +24,10 @@ STYLES = {"put": "good", "delete": "bad", "conflict": "warn", "lagging": "warn",
 WIDTH = max(map(len, STYLES))
 
 
-def watch(context: Context, parsed: Parsed) -> Result:
+def watch(context: Context, parsed: Parsed) -> CliResult:
     key, prefix = [context.key(word) for word in parsed.words("key")], parsed.words("prefix")
     if key and prefix:
-        raise Refused("watch takes a KEY or --prefix, not both")
+        raise CommandRefused("watch takes a KEY or --prefix, not both")
     if hint := pattern_hint("watch --prefix", (key or [b""])[0]):
         context.note(hint)
     events = context.db.watch(
@@ -49,10 +49,10 @@ def watch(context: Context, parsed: Parsed) -> Result:
                 raise
             context.terminal.discard_output()
             what = "the watch has ended because standard output was closed"
-            raise Refused(what, f"to resume: --since {events.cursor}", exit_code=1) from error
+            raise CommandRefused(what, f"to resume: --since {events.cursor}", exit_code=1) from error
         if parsed.text("group") is None:
             context.note(f"to resume from here: --since {events.cursor}")
-    return Result()
+    return CliResult()
 
 
 def _show(context: Context, events: Iterator[Any]) -> None:
@@ -61,7 +61,7 @@ def _show(context: Context, events: Iterator[Any]) -> None:
             _print_event(context, event)
     else:
         rows = (_row(event) for event in _flush_each(context, events))
-        context.renderer().show(Table(columns=COLUMNS, rows=rows))
+        context.renderer().show(TableResult(columns=COLUMNS, rows=rows))
 
 
 def _until_interrupted(events: Any, count: int | None) -> Iterator[Any]:
@@ -84,7 +84,9 @@ def _run_for_each(command: str, events: Iterator[Any], cursor: str) -> Iterator[
         environment = os.environb | {b"KVSTORE_" + name.encode(): word for name, word in words.items()}
         code, _ = run_line(command, event.value or b"", environment)
         if code:
-            raise Refused(f"{command!r} failed with exit code {code}", f"to resume: --since {cursor}", exit_code=1)
+            raise CommandRefused(
+                f"{command!r} failed with exit code {code}", f"to resume: --since {cursor}", exit_code=1
+            )
         cursor = event.cursor
         yield event
 
@@ -118,18 +120,18 @@ def _print_event(context: Context, event: Any) -> None:
 
 
 COMMANDS = (
-    Command(
+    CliCommand(
         ("watch",),
         "print changes as they happen",
         watch,
         section="data",
-        arguments=(Argument("key", Kind.KEY, required=False, help="only this key (default: all keys)"),),
+        arguments=(Argument("key", ArgumentType.KEY, required=False, help="only this key (default: all keys)"),),
         options=(
-            Option("prefix", kind=Kind.KEY, metavar="P", help="only keys with this prefix"),
+            Option("prefix", kind=ArgumentType.KEY, metavar="P", help="only keys with this prefix"),
             Option("since", metavar="CURSOR", help="resume after the event with this cursor"),
-            Option("snapshot", kind=Kind.FLAG, help="first print all current keys; not with --group"),
+            Option("snapshot", kind=ArgumentType.FLAG, help="first print all current keys; not with --group"),
             Option("group", metavar="NAME", help="share the events with all watches of this group"),
-            Option("count", kind=Kind.NUMBER, help="end after this number of events"),
+            Option("count", kind=ArgumentType.NUMBER, help="end after this number of events"),
             Option("exec", metavar="CMD", help="run this command for each event, with the value on its standard input"),
         ),
         examples=(

@@ -25,7 +25,7 @@ from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.retry_policy import delay_s
 from kvstore.client.rpc.write_requests import SingleWrites, UnretriableWrites
 from kvstore.core.causality import Versions, encode_context
-from kvstore.core.commands import Condition, Kind, Status, Stored
+from kvstore.core.commands import Condition, Kind, Status, StoredValue
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.maps import TypeDiffers, value_at
 from kvstore.core.crdt.state import EMPTY_STATE, MAGIC, Refusal, State, apply_and_encode, decode, error_of, would_change
@@ -181,7 +181,7 @@ def state_of(key: bytes, row: Row | None) -> State:
         raise wrong_type_error(key) from None
 
 
-def updated_value(key: bytes, row: Stored | None, data: bytes) -> bytes:
+def updated_value(key: bytes, row: StoredValue | None, data: bytes) -> bytes:
     """Apply an encoded update to a row of a keyspace with a leader, as the nodes do it. Raises WrongType and the other
     errors of updates.
     """

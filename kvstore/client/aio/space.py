@@ -72,7 +72,7 @@ from kvstore.client.rpc.scan import Range, ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions, encode_context
-from kvstore.core.commands import Kind, Stored
+from kvstore.core.commands import Kind, StoredValue
 from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,
@@ -550,7 +550,9 @@ class AsyncSpace(KeyspaceView[V]):
         route, stored, rows = await self._read_rows(given, options, timeout)
         if not route.is_leaderless:
             decode = self._decode
-            return {key: decode(row.value) for key, row in zip(given, rows, strict=True) if isinstance(row, Stored)}
+            return {
+                key: decode(row.value) for key, row in zip(given, rows, strict=True) if isinstance(row, StoredValue)
+            }
         found: dict[K, V] = {}
         for key, inner, row in zip(given, stored, rows, strict=True):
             for value in self._resolved_values(route, inner, row, options):

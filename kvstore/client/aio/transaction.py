@@ -17,7 +17,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt
 from kvstore.client.transactions.read_write_set import Remaining, TransactionScan
-from kvstore.core.commands import Command, Kind, Stored
+from kvstore.core.commands import Command, Kind, StoredValue
 from kvstore.core.crdt.maps import value_at
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import InvalidRequest
@@ -173,7 +173,7 @@ class AsyncTransactionSpace(KeyspaceView[V]):
     def convert_row(self, row: PageRow, keys_only: bool) -> Any:
         """Convert a row of a scan to the key, or to key and value."""
         key, found = row
-        assert isinstance(found, Stored), "there is a leader"
+        assert isinstance(found, StoredValue), "there is a leader"
         inner = key[len(self._prefix) :]
         return inner if keys_only else (inner, self._decode(found.value))
 

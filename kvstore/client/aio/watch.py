@@ -22,7 +22,7 @@ from kvstore.client.rpc.read_requests import FeedPage, Row
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
-from kvstore.core.change_feed import Change, Cursor, RecentWrites, Source, session_position
+from kvstore.core.change_feed import Cursor, FeedChange, RecentWrites, Source, session_position
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import ClientId, OperationId
@@ -191,14 +191,16 @@ class AsyncWatch(KeyspaceView[V]):
             before = after
         return events
 
-    def _is_new(self, key: bytes, row: Row | Change) -> bool:
+    def _is_new(self, key: bytes, row: Row | FeedChange) -> bool:
         """Whether this change has not been received from another replica yet."""
         assert isinstance(row, Versions), "leaderless replicas return siblings"
         return self._recent_writes.is_new(key, row.context)
 
-    def _event(self, stored: bytes, row: Row | Change, place: Callable[[], Cursor], *, more: bool = False) -> Event[V]:
+    def _event(
+        self, stored: bytes, row: Row | FeedChange, place: Callable[[], Cursor], *, more: bool = False
+    ) -> Event[V]:
         key, route = stored[len(self._prefix) :], self._route_found
-        if isinstance(row, Change):
+        if isinstance(row, FeedChange):
             version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
             operation = OperationId(ClientId(row.client), row.sequence) if row.client else None
             if row.value is None:

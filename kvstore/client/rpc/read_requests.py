@@ -15,8 +15,8 @@ from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, single_sibling
-from kvstore.core.change_feed import Change, decode_changes, decode_records
-from kvstore.core.commands import Result, Stored, StoredRow, StoredVersion
+from kvstore.core.change_feed import FeedChange, decode_changes, decode_records
+from kvstore.core.commands import Result, StoredRow, StoredValue, StoredVersion
 from kvstore.core.crdt.state import merge_siblings
 from kvstore.core.errors import Corruption, KvError, MalformedFrame
 from kvstore.core.ids import GroupId, OperationId
@@ -24,7 +24,7 @@ from kvstore.v1 import kv_pb2 as pb
 
 FEED_DELAY_S_MAX: Final = 2.0
 """Seconds by which a node's response may exceed the wait time of a feed request."""
-Row = Stored | Versions
+Row = StoredValue | Versions
 """The value of a key. In a leaderless keyspace it is a Versions with all siblings, except that single reads without
 `full` get a Stored for a single sibling, as in a keyspace with a leader.
 """
@@ -32,10 +32,10 @@ FullRow = tuple[Row | None, Receipt]
 """A row and the receipt of its read."""
 PageRow = tuple[bytes, Row]
 """A row of a scan: key and value."""
-FeedRow = tuple[bytes, Change | Versions]
+FeedRow = tuple[bytes, FeedChange | Versions]
 """A row of a change feed: key and change."""
 
-_ROWS = msgspec.msgpack.Decoder(list[Stored | None])
+_ROWS = msgspec.msgpack.Decoder(list[StoredValue | None])
 _SIBLINGS = msgspec.msgpack.Decoder(list[bytes | None])
 _PAGE = msgspec.msgpack.Decoder(list[StoredRow])
 _HISTORY = msgspec.msgpack.Decoder(list[StoredVersion])
@@ -66,7 +66,7 @@ def decode_value(known: bytes | None) -> Row | None:
     only = single_sibling(known)
     if only is None:
         return decode_siblings(known)
-    return None if only.value is None else Stored(only.stamp, only.value)
+    return None if only.value is None else StoredValue(only.stamp, only.value)
 
 
 def reads_may_span(route: Route, mode: ReadMode) -> bool:
@@ -221,7 +221,9 @@ class ScanPageCall(RequestBatch):
                 decode = decode_merged if self.route.info.merges else decode_siblings
                 rows = [(key, decode(known)) for key, known in _SIBLINGS_PAGE.decode(reply.page.rows)]
             else:
-                rows = [(row.key, Stored(row.stamp, row.value, row.expires)) for row in _PAGE.decode(reply.page.rows)]
+                rows = [
+                    (row.key, StoredValue(row.stamp, row.value, row.expires)) for row in _PAGE.decode(reply.page.rows)
+                ]
         except msgspec.DecodeError as error:
             raise MalformedFrame(f"invalid page of a scan: {error}") from error
         if reply.page.more and not rows:

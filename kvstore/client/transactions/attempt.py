@@ -20,7 +20,7 @@ from kvstore.client.transactions.requests import (
     commit_request,
     validate_reads,
 )
-from kvstore.core.commands import Command, Kind, Result, Status, Stored, encode
+from kvstore.core.commands import Command, Kind, Result, Status, StoredValue, encode
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -150,7 +150,7 @@ class Attempt:
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
-    async def get(self, route: Route, key: bytes, deadline: float, *, exclusive: bool = False) -> Stored | None:
+    async def get(self, route: Route, key: bytes, deadline: float, *, exclusive: bool = False) -> StoredValue | None:
         """Return the value of a key as the transaction sees it. `exclusive` locks the key against other writers
         until the end.
         """
@@ -185,7 +185,9 @@ class Attempt:
             raise
         return row if own is None else apply_own_write(key, row, own)
 
-    async def _read(self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool) -> Stored | None:
+    async def _read(
+        self, route: Route, key: bytes, deadline: float, locks: bool, exclusive: bool
+    ) -> StoredValue | None:
         """Read a committed row. The first response determines the snapshot, or the age for locks, so concurrent reads
         wait for it.
         """
@@ -225,7 +227,7 @@ class Attempt:
 
     def _lock(
         self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool
-    ) -> "Future[tuple[Sequence[Stored | None], int]]":
+    ) -> "Future[tuple[Sequence[StoredValue | None], int]]":
         """Send a read that locks its key."""
         group = route.group_of(key)
         left_ms = max(1, int((self.expires_at - self.runtime.clock()) * 1000))

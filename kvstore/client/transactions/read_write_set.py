@@ -12,7 +12,7 @@ from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import PartitionPages, Range, ScanCursor
-from kvstore.core.commands import Command, Condition, Kind, Stored
+from kvstore.core.commands import Command, Condition, Kind, StoredValue
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.errors import HistoryGone, TransactionConflict, TransactionTooLarge
@@ -22,7 +22,7 @@ from kvstore.core.ranges import is_within
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, PrepareRequest, RangeCheck, digest_of
 from kvstore.v1 import kv_pb2 as pb
 
-KeyRow = tuple[bytes, Stored]
+KeyRow = tuple[bytes, StoredValue]
 RoutedKey = tuple[Route, bytes]
 """A key, and its keyspace."""
 _NONE, _STAMP, _ABSENT, _UPDATE = int(Condition.NONE), int(Condition.STAMP), int(Condition.ABSENT), int(Kind.UPDATE)
@@ -89,7 +89,7 @@ class ReadWriteSet:
         if before is None or before.kind == Kind.UPDATE:
             self.write(route, Command(0, Kind.UPDATE, key, data))
         else:
-            current = Stored(0, before.value) if before.kind == Kind.PUT else None
+            current = StoredValue(0, before.value) if before.kind == Kind.PUT else None
             self.write(route, Command(0, Kind.PUT, key, updated_value(key, current, data)))
 
     def _grow(self, operations: int, size: int) -> None:
@@ -157,18 +157,18 @@ def conflict_error(key: bytes) -> TransactionConflict:
 # --- own writes -------------------------------------------------------------------------------------------------------
 
 
-def apply_own_write(key: bytes, row: Stored | None, own: Command | None) -> Stored | None:
+def apply_own_write(key: bytes, row: StoredValue | None, own: Command | None) -> StoredValue | None:
     """Apply the transaction's own command to a committed row. Raises WrongType."""
     if own is None:
         return row
     if own.kind == Kind.UPDATE:
-        return Stored(0, updated_value(key, row, own.value))
-    return Stored(0, own.value) if own.kind == Kind.PUT else None
+        return StoredValue(0, updated_value(key, row, own.value))
+    return StoredValue(0, own.value) if own.kind == Kind.PUT else None
 
 
 def merge_own_writes(rows: Sequence[KeyRow], own: Sequence[Command]) -> list[KeyRow]:
     """Apply the transaction's own commands to the rows of a range. Returns the rows in the order of their keys."""
-    together: dict[bytes, Stored | None] = dict(rows)
+    together: dict[bytes, StoredValue | None] = dict(rows)
     for command in own:
         together[command.key] = apply_own_write(command.key, together.get(command.key), command)
     return sorted((key, row) for key, row in together.items() if row is not None)
@@ -186,7 +186,7 @@ class TrackedPages(PartitionPages):
         self._scan = scan
 
     def on_page(self, start: bytes, end: bytes) -> None:
-        rows = [(key, row.stamp) for key, row in self.rows if isinstance(row, Stored)]
+        rows = [(key, row.stamp) for key, row in self.rows if isinstance(row, StoredValue)]
         what = RangeCheck(start, end or self._scan._range.end, digest_of(rows))
         self._scan.attempt.read_write_set.read_range(self._scan.route, self.group, what)
 
@@ -242,7 +242,7 @@ class TransactionScan(ScanCursor):
 
     def _merge_own_writes(self, found: list[PageRow]) -> list[KeyRow]:
         """Merge own writes into the rows: those up to the last row, or all remaining ones if there are no more rows."""
-        rows = [(key, row) for key, row in found if isinstance(row, Stored)]
+        rows = [(key, row) for key, row in found if isinstance(row, StoredValue)]
         due = [command for command in self._own_writes if not rows or command.key <= rows[-1][0]]
         self._own_writes = self._own_writes[len(due) :]
         return merge_own_writes(rows, due)

@@ -18,12 +18,12 @@ from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.read_write_set import ReadWriteSet, conflict_error
-from kvstore.core.commands import Result, Stored, decode_results, encode
+from kvstore.core.commands import Result, StoredValue, decode_results, encode
 from kvstore.core.errors import HistoryGone, KvError, MalformedFrame, TransactionConflict
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.transaction_messages import (
-    Commit,
     CommitBatch,
+    CommitRequest,
     LockRequest,
     RangeCheck,
     Shares,
@@ -106,7 +106,7 @@ def commit_request(route: Route, shares: Shares, deadline: float, acks: int) -> 
     encoded: list[tuple[int, bytes]] = [(group, encode(share)) for group, share in shares.items()]
     message = encoded[0][1]
     if len(shares) > 1:
-        message = encode(Commit(first.client, first.answered_below, first.sequence, encoded))
+        message = encode(CommitRequest(first.client, first.answered_below, first.sequence, encoded))
     return TransactionEnd(route, anchor, deadline, _operation_of(shares), message, acks)
 
 
@@ -221,7 +221,7 @@ async def _validate_keys(attempt: "Attempt", route: Route, deadline: float, mode
     checks = {key: stamp for (its, key), stamp in attempt.read_write_set.checks.items() if its is route}
     rows = await Bulk(attempt.runtime, route, deadline).read(list(checks), mode)
     for (key, stamp), row in zip(checks.items(), rows, strict=True):
-        if stamp != (row.stamp if isinstance(row, Stored) else 0):
+        if stamp != (row.stamp if isinstance(row, StoredValue) else 0):
             raise conflict_error(key)
 
 

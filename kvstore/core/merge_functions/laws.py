@@ -45,7 +45,7 @@ class Counterexample(NamedTuple):
         return f"{self.law}: {shown}" if shown else self.law
 
 
-class Trial(NamedTuple):
+class LawCheck(NamedTuple):
     """The result of testing a function."""
 
     broken: Counterexample | None
@@ -56,16 +56,16 @@ class Trial(NamedTuple):
     """Checksums of merge(a, b) for each of `triples_for`. They must be the same in another process."""
 
 
-def check_laws(function: MergeFunction) -> Trial:
+def check_laws(function: MergeFunction) -> LawCheck:
     """Test a function on its samples and on similar values; a counter-example is shrunk as far as possible."""
     trial = _TestedFunction(function)
     prints: list[int] = []
     for broken in _find_violations(trial, prints):
-        return Trial(broken, trial.merges, trial.refused, prints)
+        return LawCheck(broken, trial.merges, trial.refused, prints)
     if trial.refused == trial.merges:
         broken = Counterexample("it refuses all tested values", {"help": "add samples that it accepts"})
-        return Trial(broken, trial.merges, trial.refused, prints)
-    return Trial(None, trial.merges, trial.refused, prints)
+        return LawCheck(broken, trial.merges, trial.refused, prints)
+    return LawCheck(None, trial.merges, trial.refused, prints)
 
 
 def triples_for(function: MergeFunction) -> list[tuple[Any, Any, Any]]:

@@ -8,7 +8,7 @@ a write did not happen if its key has an older row. If the row is newer, the wri
 one; then it is sent once more, followed by the write that replaced it. Anything else that cannot be determined any more
 ends with FeedCompacted: no change is ever left out silently.
 
-There is no event for a value that expires: `Change.expires` has its time.
+There is no event for a value that expires: `FeedChange.expires` has its time.
 
 Several requests often read the same part of a log, so decoded entries are cached (`DecodedEntries`, also used by the
 feeds of the other modes).
@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from typing import Generic, TypeVar
 
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import COMMANDS_OF_NEXT, Change, ChangeBatch, encode_row, log_position
+from kvstore.core.change_feed import COMMANDS_OF_NEXT, ChangeBatch, FeedChange, encode_row, log_position
 from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
 from kvstore.core.hybrid_clock import Stamp, wall_of
@@ -143,7 +143,7 @@ class LogFeed:
                         ChangeBatch(position, stamp - 1, [(each.key, encode_row(each)) for each in changes]),
                     )
 
-    def _changes_of_batch(self, batch: LogBatch, stamp: int, wall: Millis) -> Iterator[tuple[int, list[Change]]]:
+    def _changes_of_batch(self, batch: LogBatch, stamp: int, wall: Millis) -> Iterator[tuple[int, list[FeedChange]]]:
         """Yield the changes of a batch, in parts that must be delivered whole, and how many stamps each part took."""
         if not isinstance(batch, PLAIN_BATCHES):
             yield len(batch), list(self._changes_of_transaction(batch, stamp, wall))
@@ -159,7 +159,7 @@ class LogFeed:
         else:
             yield from ((1, changes) for changes in written)
 
-    def _changes_of_transaction(self, batch: TransactionBatch, stamp: int, wall: Millis) -> Iterator[Change]:
+    def _changes_of_transaction(self, batch: TransactionBatch, stamp: int, wall: Millis) -> Iterator[FeedChange]:
         """Yield the changes of a transaction. If it is only prepared there are none: its decision has them.
 
         A delete of a missing key does nothing, but may be sent all the same.
@@ -206,12 +206,12 @@ class LogFeed:
         stamps = [version[0] for version in self._state.versions_of(key)]
         return stamp in stamps or not stamps or min(stamps) > stamp
 
-    def _change(self, command: Command, stamp: int, wall: Millis, client: int, sequence: int) -> Change:
+    def _change(self, command: Command, stamp: int, wall: Millis, client: int, sequence: int) -> FeedChange:
         if command.kind == Kind.PUT:
             expires = wall + command.ttl_ms if command.ttl_ms else 0
-            return Change(command.key, stamp, command.value, expires, client, sequence)
+            return FeedChange(command.key, stamp, command.value, expires, client, sequence)
         value = self._crdt_after(command.key, stamp) if command.kind == Kind.UPDATE else None
-        return Change(command.key, stamp, value, 0, client, sequence)
+        return FeedChange(command.key, stamp, value, 0, client, sequence)
 
     def _crdt_after(self, key: bytes, stamp: int) -> bytes | None:
         """Return the CRDT after an update; if that state is not kept any more, the one after a later update."""

@@ -24,7 +24,7 @@ from kvstore.node.requests import Receipt
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.multileader.change_sets import Change, decode_commit
 from kvstore.replication.multileader.conflict_policies import SIBLINGS, build_versions, encode_record
-from kvstore.replication.multileader.log import Step
+from kvstore.replication.multileader.log import LoggedStep
 
 ACTOR_KEY, SENT_KEY = COMMANDS_OF_NEXT, -COMMANDS_OF_NEXT
 """Two entries of a position: the actor of the leader that sent it, whose log index is under LOG; and how many
@@ -95,7 +95,7 @@ class VectorFeed:
                 yield from (self._cache.get(number) or self._read(number, step, vector))[delivered:]
                 index, vector, delivered = number, step.vector, 0
 
-    def _read(self, number: Index, step: Step, before: Context) -> list[ChangeBatch]:
+    def _read(self, number: Index, step: LoggedStep, before: Context) -> list[ChangeBatch]:
         """Decode an entry: its writes, then the records merged from another leader's state. Each is a batch."""
         changes = [change for logged in step.commits for change in decode_commit(logged.data).changes]
         rows = [(change.key, self._record(change), change.sibling.stamp) for change in changes]

@@ -36,7 +36,7 @@ from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
 from kvstore.node.requests import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.replication.raft.effects import Propose
+from kvstore.replication.raft.effects import ProposalRequested
 
 if TYPE_CHECKING:
     from kvstore.node.leader.partition_group import PartitionGroup
@@ -130,7 +130,7 @@ class Proposals:
             group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
         first = self._clock.reserve(out.now.wall, max(1, count))
         payload = self._encode(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
-        effects = group.step_replica(out, Propose((payload,)))
+        effects = group.step_replica(out, ProposalRequested((payload,)))
         if effects.accepted is not None:
             term, index = effects.accepted
             self.entries[index] = ProposedEntry(term, writes, first)

@@ -32,7 +32,7 @@ from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
 
 
-class State(Protocol):
+class StateMachine(Protocol):
     """Interface of both kinds of state machines."""
 
     applied: LogPosition
@@ -86,7 +86,7 @@ class RaftGroup:
     # ── implemented by subclasses ─────────────────────────────────────────────────────────────────────────────────────
 
     @property
-    def state(self) -> State | None:
+    def state(self) -> StateMachine | None:
         """The state machine; None while a snapshot is being installed."""
         raise NotImplementedError
 

@@ -51,7 +51,7 @@ needed.
 """
 
 
-class Superseded(NamedTuple):
+class SupersededVersion(NamedTuple):
     """An older version of a key, still packed, or FORGOTTEN. `by_tombstone`: its successor was a delete."""
 
     key: bytes
@@ -130,10 +130,10 @@ def pack_all_superseded(keys: list[bytes], records: list[bytes]) -> list[bytes]:
     return list(map(b"".join, zip(heads, keys, records, strict=True)))
 
 
-def unpack_superseded(row: bytes) -> Superseded:
+def unpack_superseded(row: bytes) -> SupersededVersion:
     """Split a row. Raises Corruption if that is impossible; the record inside is verified when it is read."""
     if len(row) < _SUPERSEDED.size:
         raise Corruption(f"a superseded version has only {len(row)} bytes")
     flags, length = _SUPERSEDED.unpack_from(row)
     start = _SUPERSEDED.size + length
-    return Superseded(row[_SUPERSEDED.size : start], row[start:], bool(flags & _BY_TOMBSTONE))
+    return SupersededVersion(row[_SUPERSEDED.size : start], row[start:], bool(flags & _BY_TOMBSTONE))

@@ -22,7 +22,7 @@ from kvstore.core.commands import Result, Status, decode_results
 from kvstore.core.errors import DeadlineExceeded, KvError, OutcomeUnknown, TransactionConflict, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis
-from kvstore.core.transaction_messages import Commit, Decision, DecisionForgotten, DecisionQuery
+from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import Answer, Failure, Receipt, WriteRequest, Written
 from kvstore.node.step_output import StepOutput
@@ -77,7 +77,7 @@ class TransactionCoordinators:
 
     # ── requests of clients ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def begin(self, out: StepOutput, handle: int, group: GroupId, commit: Commit, deadline: Millis) -> None:
+    def begin(self, out: StepOutput, handle: int, group: GroupId, commit: CommitRequest, deadline: Millis) -> None:
         """Run a transaction, and answer when it is decided. Raises MalformedFrame or InvalidRequest."""
         coordinator = Coordinator.of(group, commit)
         known = self._running.get(coordinator.id)

@@ -36,7 +36,7 @@ from kvstore.storage.keys import rounds_key
 _ENCODER = msgspec.msgpack.Encoder()
 
 
-class Step(msgspec.Struct, array_like=True, frozen=True):
+class LoggedStep(msgspec.Struct, array_like=True, frozen=True):
     """Content of one entry. `removed`: keys removed before the records were put. `rounds`: None if unchanged."""
 
     records: list[Record]
@@ -45,7 +45,7 @@ class Step(msgspec.Struct, array_like=True, frozen=True):
     rounds: tuple[int, int] | None = None
 
 
-_DECODER = msgspec.msgpack.Decoder(Step)
+_DECODER = msgspec.msgpack.Decoder(LoggedStep)
 
 
 def log_payload(
@@ -66,7 +66,7 @@ def read_payload(payload: bytes) -> tuple[list[Record], list[Operation]]:
     return step.records, step.operations
 
 
-def read_step(payload: bytes) -> Step:
+def read_step(payload: bytes) -> LoggedStep:
     """Decode an entry. Raises Corruption."""
     try:
         return _DECODER.decode(payload)

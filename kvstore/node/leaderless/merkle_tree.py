@@ -15,7 +15,7 @@ from collections.abc import Collection, Sequence
 
 from kvstore.node.leaderless.state import Change, QuorumState
 from kvstore.placement.hashing import digest_change, key_hash, record_digest
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.merkle import Tree
 from kvstore.replication.page_reader import readable_page
 from kvstore.storage.engine import Batch
@@ -85,7 +85,7 @@ class QuorumTree:
         self._cursor = upto or None
         return len(records) + len(unread)
 
-    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> Page:
+    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         """Return the digests of a page of records, for exchanges with other replicas, without damaged rows."""
         records, upto, unread = readable_page(self._state, start, b"", limit, PAGE_BYTES)
         hashed = [(key, key_hash(key), record) for key, record in records]
@@ -93,4 +93,4 @@ class QuorumTree:
             mask = (1 << self.tree.bits) - 1
             hashed = [each for each in hashed if each[1] & mask in leaves]
         entries = [(key, record_digest(whole, record)) for key, whole, record in hashed]
-        return Page(entries, upto, len(records) + len(unread))
+        return DigestPage(entries, upto, len(records) + len(unread))

@@ -51,7 +51,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import majority_of
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
 from kvstore.replication.leaderless.effects import (
     Answer,
     Compared,
@@ -311,7 +311,7 @@ class LeaderlessPartition(CausalPartition):
             entry_log.compact(out.batch, self.group, Index(self.state.flushed.index))
 
 
-def _comparison_result(outcome: Outcome) -> ComparedPeer:
+def _comparison_result(outcome: ExchangeResult) -> ComparedPeer:
     return ComparedPeer(
         outcome.peer,
         outcome.failed,

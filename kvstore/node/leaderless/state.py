@@ -37,7 +37,7 @@ from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.client_table import PARTS_PER_ROW, SWEEP_ROWS_MIN, WINDOW_STAMPS, Answer, ClientTable, expired
 from kvstore.node.leader.flush import PartitionMeta, load_meta
-from kvstore.node.leaderless.log import Step, load_rounds, log_payload, put_rounds, read_step
+from kvstore.node.leaderless.log import LoggedStep, load_rounds, log_payload, put_rounds, read_step
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation, Record
@@ -407,7 +407,7 @@ class QuorumState:
     def replay(self, entry: Entry) -> None:
         """Apply the next entry of the log at a start. Raises Corruption if it cannot be decoded."""
         assert entry.index > self.applied.index, f"entry {entry.index} after {self.applied}"
-        step = read_step(entry.payload) if entry.payload else Step([], [])
+        step = read_step(entry.payload) if entry.payload else LoggedStep([], [])
         self.gc_rounds = step.rounds or self.gc_rounds
         for key in step.removed:
             self.remove(key)

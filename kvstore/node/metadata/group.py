@@ -68,7 +68,7 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.replication.raft.effects import Effects, Propose, ReadRequested, Received
+from kvstore.replication.raft.effects import Effects, ProposalRequested, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Batch, Engine, Reader
@@ -344,7 +344,7 @@ class MetadataGroup(RaftGroup):
         self._propose(out, handle, change)
 
     def _propose(self, out: StepOutput, handle: int, change: Change) -> None:
-        effects = self.step_replica(out, Propose((encode_change(change),)))
+        effects = self.step_replica(out, ProposalRequested((encode_change(change),)))
         if effects.accepted is not None:
             term, index = effects.accepted
             self._proposed[index] = (term, handle, change)

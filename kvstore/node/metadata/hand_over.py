@@ -26,7 +26,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.placement.keyspaces import Partition
 from kvstore.placement.ring_plan import choose_target, groups_on, plan_groups, single_partitions
-from kvstore.placement.spreading import Move, SpreadPolicy
+from kvstore.placement.spreading import PartitionMove, SpreadPolicy
 
 STAGE_MS_MAX: Final = {Stage.PREPARING: 60_000, Stage.SEALING: 2_000}
 """A hand-over is cancelled if a stage takes longer. After the decision it waits for every replica."""
@@ -126,7 +126,7 @@ class HandOverCoordinator:
         if metadata.trial is None and not self._spreading.has_news:
             return None
         step = self._spreading.next_step(out.now.monotonic, metadata.ring(), metadata.trial)
-        if not isinstance(step, Move):
+        if not isinstance(step, PartitionMove):
             return None if step == metadata.trial else SetTrial(step)
         return BeginHandOver(step.partition.group, step.target) if self._may_begin(out, step.partition) else None
 

@@ -19,10 +19,10 @@ from kvstore.node.config import LimitsConfig
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
-from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, Home, NodeInfo, OfflineLeader, with_session
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, HomeCluster, NodeInfo, OfflineLeader, with_session
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import CarrierGroup, NodeLoad, choose_groups, plan_groups, plan_rows
-from kvstore.placement.spreading import Trial
+from kvstore.placement.spreading import SpreadTrial
 
 DEFAULT_KEYSPACE = "default"
 
@@ -43,7 +43,7 @@ class Metadata(msgspec.Struct, frozen=True):
     """The groups that carry many partitions. A partition in none of them has a group with its own number."""
     hand_over: HandOver | None = None
     next_hand_over: int = 1
-    trial: Trial | None = None
+    trial: SpreadTrial | None = None
     """The keyspace that spreads under load."""
     spreads_kept: int = 0
     spreads_undone: int = 0
@@ -79,7 +79,7 @@ class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):
     settings: Settings
     plan: tuple[tuple[NodeId, ...], ...]
     if_absent: bool = False
-    home: Home | None = None
+    home: HomeCluster | None = None
 
 
 class CreateGroups(msgspec.Struct, frozen=True, tag="groups"):
@@ -123,7 +123,7 @@ class CancelHandOver(msgspec.Struct, frozen=True, tag="cancel"):
 class SetTrial(msgspec.Struct, frozen=True, tag="trial"):
     """Begin to spread a keyspace, or to bring it back. None ends the trial."""
 
-    trial: Trial | None
+    trial: SpreadTrial | None
 
 
 class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
@@ -150,7 +150,7 @@ class ChangeHome(msgspec.Struct, frozen=True, tag="home"):
     """Record, in an embedded database, the home cluster of a keyspace that it leads."""
 
     keyspace: str
-    home: Home
+    home: HomeCluster
 
 
 class RaiseLevel(msgspec.Struct, frozen=True, tag="raise"):
@@ -382,7 +382,7 @@ def _with_partition_in(state: Metadata, partition: GroupId, target: GroupId) -> 
     return msgspec.structs.replace(state, groups=_resized(state, [partitions[place.number]], [place.partition]))
 
 
-def _with_trial(state: Metadata, trial: Trial | None) -> Metadata:
+def _with_trial(state: Metadata, trial: SpreadTrial | None) -> Metadata:
     ended = state.trial if trial is None and state.trial and state.keyspaces.by_id(state.trial.keyspace) else None
     return msgspec.structs.replace(
         state,
@@ -401,7 +401,7 @@ def _resized(state: Metadata, added: Iterable[Partition], removed: Iterable[Part
 
 
 def _add_keyspace(
-    state: Metadata, settings: Settings, partitions: tuple[Partition, ...], home: Home | None
+    state: Metadata, settings: Settings, partitions: tuple[Partition, ...], home: HomeCluster | None
 ) -> Metadata:
     keyspace = Keyspace(KeyspaceId(state.next_keyspace), settings, partitions, home=home)
     return msgspec.structs.replace(

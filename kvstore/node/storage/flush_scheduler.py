@@ -37,7 +37,7 @@ PAUSE_MS_MAX: Final = 100
 """The longest pause, because slow disks need the time."""
 
 
-class Pace:
+class SlicePacer:
     """Pauses between slices. Without them, requests wait for the disk and the cores, all at the same time.
 
     At 5,000 writes a second, the slowest percent takes twice as long without pauses (`bench watch`).
@@ -97,7 +97,7 @@ class FlushScheduler:
         """Groups of the slice that is being written to disk."""
         self._groups_to_free: dict[GroupId, None] = {}
         """Groups that may have flushed rows to free."""
-        self._pauses = Pace(config.flush_interval_ms)
+        self._pauses = SlicePacer(config.flush_interval_ms)
         self._is_hurried = False
         """Whether this step must not pause."""
         self._is_short_of_space = False

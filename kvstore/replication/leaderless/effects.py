@@ -12,7 +12,7 @@ from kvstore.core.errors import KvError
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
 from kvstore.replication.leaderless.messages import Message, Record
 
 # ── client requests ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -119,7 +119,7 @@ class PageDone(NamedTuple):
 class Compared(NamedTuple):
     """The outcome of each comparison."""
 
-    outcomes: list[Outcome]
+    outcomes: list[ExchangeResult]
 
 
 class TombstoneKept(NamedTuple):

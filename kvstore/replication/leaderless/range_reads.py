@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
 
-class Page:
+class PageRead:
     """One page request in progress."""
 
     __slots__ = ("counts_self", "request", "requested", "responses", "sent_at")
@@ -28,7 +28,7 @@ class Pages:
     """All page requests of clients that one coordinator has in progress."""
 
     def __init__(self) -> None:
-        self._open: dict[int, Page] = {}
+        self._open: dict[int, PageRead] = {}
 
     def __len__(self) -> int:
         return len(self._open)
@@ -47,13 +47,15 @@ class Pages:
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
             return
-        page = Page(request, now.monotonic, counts_self=counts_self)
+        page = PageRead(request, now.monotonic, counts_self=counts_self)
         number = replica.next_number()
         self._open[number] = page
         self._send_requests(replica, now, number, page, out)
         self._finish_if_complete(replica, number, page, out)
 
-    def _send_requests(self, replica: "LeaderlessReplica", now: Instant, number: int, page: Page, out: Effects) -> None:
+    def _send_requests(
+        self, replica: "LeaderlessReplica", now: Instant, number: int, page: PageRead, out: Effects
+    ) -> None:
         """Query as many replicas as are missing, and repeat unanswered requests. The first responses count."""
         request = page.request
         page.sent_at = now.monotonic
@@ -72,7 +74,7 @@ class Pages:
             page.responses[peer] = reply
             self._finish_if_complete(replica, reply.id, page, out)
 
-    def _finish_if_complete(self, replica: "LeaderlessReplica", number: int, page: Page, out: Effects) -> None:
+    def _finish_if_complete(self, replica: "LeaderlessReplica", number: int, page: PageRead, out: Effects) -> None:
         request = page.request
         answered = page.counts_self + len(page.responses)
         if answered < request.needed:

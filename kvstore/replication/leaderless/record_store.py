@@ -1,12 +1,12 @@
 """Record store of a leaderless replica: the interface of its table, merging of received records, and the log of a step.
 
-Nodes implement the table (`Table`) over their disk, tests in memory.
+Nodes implement the table (`RecordTable`) over their disk, tests in memory.
 
 Records of other replicas are merged so that replaced writes do not come back through retries. If a client retries at a
 coordinator that has not received the first attempt, the operation gets a second dot: a twin. Twins that are both
 siblings count as one write to clients. But if one of them was replaced before it met the other, the other one would
-reappear beside its replacement; a deleted value would come back. So replicas store operations (`Table.outcome`): a
-stored operation that is not among the siblings was replaced.
+reappear beside its replacement; a deleted value would come back. So replicas store operations (`RecordTable.outcome`):
+a stored operation that is not among the siblings was replaced.
 
 The changes of one step (`StepLog`) are in the table at once, and in one log entry at the end of the step.
 """
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
 
-class Table(Protocol):
+class RecordTable(Protocol):
     """Records by key. A change is visible at once; the log entry that is written with it makes it durable."""
 
     gc_rounds: tuple[int, int]
@@ -111,7 +111,7 @@ class Table(Protocol):
 # ── merging received records ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-def merge_versions(table: Table, known: Versions, theirs: Versions, new_writes: list[Sibling]) -> Versions:
+def merge_versions(table: RecordTable, known: Versions, theirs: Versions, new_writes: list[Sibling]) -> Versions:
     """Merge `theirs` into `known`, without replaced writes. Return `theirs` itself if `known` adds nothing to it.
 
     `known` must be the complete record of the key: operations of a damaged row are remembered although nothing replaced
@@ -130,7 +130,7 @@ def new_writes_in(versions: Versions, known: Versions) -> list[Sibling]:
     return [each for each in versions.siblings if each.client and seen.get(each.actor, 0) < each.counter]
 
 
-def _was_replaced(table: Table, sibling: Sibling, known: Versions) -> bool:
+def _was_replaced(table: RecordTable, sibling: Sibling, known: Versions) -> bool:
     try:
         if table.outcome(sibling.client, sibling.sequence) is None:
             return False

@@ -42,7 +42,7 @@ from kvstore.replication.leaderless.messages import (
 )
 from kvstore.replication.leaderless.range_reads import Pages, ReplicaRebuild, other_replicas_needed
 from kvstore.replication.leaderless.reads import QuorumReads
-from kvstore.replication.leaderless.record_store import LOG_TERM, StepLog, Table, merge_versions, new_writes_in
+from kvstore.replication.leaderless.record_store import LOG_TERM, RecordTable, StepLog, merge_versions, new_writes_in
 from kvstore.replication.leaderless.settings import LeaderlessSettings
 from kvstore.replication.leaderless.staleness import SiblingCounter
 from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
@@ -71,7 +71,7 @@ class LeaderlessReplica:
         me: NodeId,
         replicas: tuple[NodeId, ...],
         settings: LeaderlessSettings,
-        table: Table,
+        table: RecordTable,
         last: Index,
         clock: HybridClock,
         actor: int,

@@ -41,7 +41,7 @@ _NOT_EXECUTED = int(Status.NOT_EXECUTED)
 _NOTHING_SEEN = encode_context({})
 
 
-class Decision(NamedTuple):
+class CommandEffect(NamedTuple):
     """The effect of one command. Without a `sibling` it writes nothing: it was refused, or is a retry."""
 
     result: Result
@@ -85,7 +85,7 @@ class Write:
         return now.monotonic >= self.deadline
 
 
-class Writes:
+class WriteGroup:
     """Write requests that are replicated in the same message."""
 
     __slots__ = ("_waiting",)
@@ -135,7 +135,7 @@ def on_writes_requested(
         replica.step_log.log(changed)
         sloppy = any(write.sloppy for write in waiting)
         superseded = Superseded(replaced.digests, replaced.runs, most > 1) if all_batched else None
-        writes = Writes(waiting)
+        writes = WriteGroup(waiting)
         replica.write_replicator.begin(
             replica, now, changed, replica.peers, writes, out, sloppy=sloppy, replaced=superseded
         )
@@ -219,7 +219,7 @@ def _advance_clock(replica: "LeaderlessReplica", known: list[Versions]) -> None:
 
 def _decide_all(
     replica: "LeaderlessReplica", now: Instant, request: WriteRequested, contexts: list[Context], known: list[Versions]
-) -> list[Decision]:
+) -> list[CommandEffect]:
     """Decide each command, given the result of those before it. Nothing is changed yet.
 
     If some writes of an atomic batch are known already, another coordinator has accepted the whole batch. Then the
@@ -229,7 +229,7 @@ def _decide_all(
     was_taken = request.atomic and any(replica.table.outcome(request.client, each.sequence) for each in commands)
     first, counter = replica.clock.reserve(now.wall, len(commands)), replica.counter
     latest: dict[bytes, Versions] = {}
-    decisions: list[Decision] = []
+    decisions: list[CommandEffect] = []
     for stamp, (command, context, before) in enumerate(zip(commands, contexts, known, strict=True), first):
         before = latest.get(command.key, before)
         decision = _decide(replica, request.client, command, context, before, Stamp(stamp), counter)
@@ -241,7 +241,7 @@ def _decide_all(
         decisions.append(decision)
     if request.atomic and not was_taken and any(each.result[0] != _WRITTEN for each in decisions):
         return [
-            each if each.result[0] != _WRITTEN else Decision((_NOT_EXECUTED, 0, stamp, _NOTHING_SEEN), before)
+            each if each.result[0] != _WRITTEN else CommandEffect((_NOT_EXECUTED, 0, stamp, _NOTHING_SEEN), before)
             for stamp, (each, before) in enumerate(zip(decisions, known, strict=True), first)
         ]
     return decisions
@@ -255,14 +255,14 @@ def _decide(
     known: Versions,
     stamp: Stamp,
     counter: int,
-) -> Decision:
+) -> CommandEffect:
     """Decide one command, without the sibling and size limits. `counter` is that of this replica's last write before
     it.
     """
     key, lost = command.key, list[DroppedValue]()
     first = replica.table.outcome(client, command.sequence)
     if first is not None:
-        return Decision(_retry_result(known, client, command.sequence, first[1]), known)
+        return CommandEffect(_retry_result(known, client, command.sequence, first[1]), known)
     is_delete = command.kind == _DELETE
     if is_delete and not command.context:
         # delete what is there; a retry at another coordinator may delete what replaced the first attempt
@@ -272,7 +272,7 @@ def _decide(
         dot = (replica.actor, counter + 1)
         replacement = replacement_for(known, command, context, dot, stamp, replica.settings.value_bytes_max)
         if isinstance(replacement, Refusal):
-            return Decision((*replacement, stamp, _NOTHING_SEEN), known)
+            return CommandEffect((*replacement, stamp, _NOTHING_SEEN), known)
         value, context, expires = replacement
     sibling = Sibling(replica.actor, counter + 1, stamp, value, client, command.sequence, expires)
     if replica.settings.lww:
@@ -286,16 +286,16 @@ def _decide(
     if merger is not None:
         after = merger.merge_surplus(written, sibling.dot, wall_of(stamp))
         lost += dropped_by_merge(key, known, written) + dropped_by_merge(key, written, after)
-    return Decision((_WRITTEN, stamp, stamp, encode_context(seen)), after, sibling, lost)
+    return CommandEffect((_WRITTEN, stamp, stamp, encode_context(seen)), after, sibling, lost)
 
 
-def _refuse_sibling(key: bytes, known: Versions, sibling: Sibling) -> Decision:
+def _refuse_sibling(key: bytes, known: Versions, sibling: Sibling) -> CommandEffect:
     """Refuse a write that would exceed the sibling or size limit."""
     lost = [DroppedValue(key, Reason.TOO_MANY_SIBLINGS, sibling)] if sibling.value is not None else []
-    return Decision((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
+    return CommandEffect((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
 
 
-def _apply(replica: "LeaderlessReplica", key: bytes, decision: Decision, records: dict[bytes, bytes]) -> None:
+def _apply(replica: "LeaderlessReplica", key: bytes, decision: CommandEffect, records: dict[bytes, bytes]) -> None:
     """Apply a decision. The record of a written key, also of a retry, is added to `records`."""
     replica.step_log.lost += decision.lost
     after, sibling = decision.after, decision.sibling

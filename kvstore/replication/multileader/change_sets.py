@@ -10,7 +10,8 @@ and the other leaders apply them in this order without gaps. So "all writes of t
 how much of its log a leader has applied. A *vector* is one `Context` with these numbers for the whole partition: what
 is in the vector is applied, and duplicates are recognised by two numbers, whichever way they arrive.
 
-Commits change the records of a leader in its table (`Table`). Nodes implement it over their disk, tests in memory.
+Commits change the records of a leader in its table (`RecordTable`). Nodes implement it over their disk, tests in
+memory.
 """
 
 from collections.abc import Sequence
@@ -86,7 +87,7 @@ def is_ready(commit: Commit, vector: Context) -> bool:
 # ── records of a leader ───────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Table(Protocol):
+class RecordTable(Protocol):
     """Records by key. A change is visible at once; the log entry that is written with it makes it durable."""
 
     def known(self, key: bytes) -> Versions:

@@ -1,8 +1,8 @@
 """Log of a leader: everything that it has applied, its own writes and those of others, one entry for each step.
 
 The log restores the state after a crash (rows are written to disk later), and it is what other leaders are sent: each
-may continue from its own vector. An entry is a `Step` and contains the vector after it. So the position for a vector is
-found by binary search, and a restart reads one entry to restore the vector.
+may continue from its own vector. An entry is a `LoggedStep` and contains the vector after it. So the position for a
+vector is found by binary search, and a restart reads one entry to restore the vector.
 
 At a start the entries are replayed into the table, which may contain some of them already.
 """
@@ -16,7 +16,7 @@ import msgspec
 from kvstore.core.causality import Context, decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
-from kvstore.replication.multileader.change_sets import Logged, Record, Table, decode_commit
+from kvstore.replication.multileader.change_sets import Logged, Record, RecordTable, decode_commit
 from kvstore.replication.multileader.conflict_policies import Policy, encode_record
 
 TAIL_BYTES: Final = 1 << 20
@@ -25,7 +25,7 @@ CHECK_INTERVAL_BYTES: Final = 1 << 18
 """Check which entries may leave the memory after this many more bytes."""
 
 
-class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class LoggedStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """One entry: what a leader applied in one step, first commits, then records merged from other leaders.
 
     `actor`: the actor as which the leader writes. `vector`: what it has applied after the step. `position`: the bytes
@@ -41,18 +41,18 @@ class Step(msgspec.Struct, array_like=True, frozen=True, gc=False):
     records: list[Record] = []
 
 
-EMPTY_STEP: Final = Step(0, {}, 0, 0, [])
+EMPTY_STEP: Final = LoggedStep(0, {}, 0, 0, [])
 """The step before the first entry."""
 
 _ENCODER = msgspec.msgpack.Encoder()
-_STEPS = msgspec.msgpack.Decoder(Step)
+_STEPS = msgspec.msgpack.Decoder(LoggedStep)
 
 
-def encode_step(step: Step) -> bytes:
+def encode_step(step: LoggedStep) -> bytes:
     return _ENCODER.encode(step)
 
 
-def decode_step(payload: bytes) -> Step:
+def decode_step(payload: bytes) -> LoggedStep:
     """Decode an entry. Raise Corruption."""
     try:
         return _STEPS.decode(payload)
@@ -60,7 +60,7 @@ def decode_step(payload: bytes) -> Step:
         raise Corruption(f"invalid entry in a leader's log: {error}") from error
 
 
-Numbered = tuple[Index, Step]
+Numbered = tuple[Index, LoggedStep]
 ReadLog = Callable[[Index, int], list[Numbered]]
 """Reads at most the given number of entries after an index from the disk. Raises Corruption."""
 LastStored = Callable[[], Index]
@@ -78,7 +78,7 @@ class Log:
         self,
         begins: Index,
         last: Index,
-        step: Step,
+        step: LoggedStep,
         read: ReadLog,
         last_stored: LastStored,
         tail_bytes: int = TAIL_BYTES,
@@ -93,7 +93,7 @@ class Log:
         self._tail: deque[Numbered] = deque()
         self._tail_bytes = 0
 
-    def append(self, step: Step) -> Index:
+    def append(self, step: LoggedStep) -> Index:
         """Append an entry and return its index."""
         self._tail_bytes += step.position - self.step.position
         self.last, self.step = Index(self.last + 1), step
@@ -130,7 +130,7 @@ class Log:
             raise Corruption(f"log entry {index + 1} is missing")
         return found
 
-    def at(self, index: Index) -> Step:
+    def at(self, index: Index) -> LoggedStep:
         """Return the entry with this index. Raise Corruption."""
         if index == self.last:
             return self.step
@@ -181,7 +181,7 @@ def _find_last(holds: Callable[[Index], bool], low: Index, high: Index) -> Index
 # ── replay ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def replay(table: Table, step: Step, policy: Policy) -> None:
+def replay(table: RecordTable, step: LoggedStep, policy: Policy) -> None:
     """Apply one entry. A damaged row stays damaged unless the entry has the whole record. Raise Corruption if the
     entry is damaged.
     """
@@ -202,7 +202,7 @@ def replay(table: Table, step: Step, policy: Policy) -> None:
                 table.put(change.key, encode_record(after))
 
 
-def _remember(table: Table, client: int, sequence: int, stamp: int) -> None:
+def _remember(table: RecordTable, client: int, sequence: int, stamp: int) -> None:
     """Remember an operation unless it is remembered already."""
     if not client:
         return

@@ -49,7 +49,7 @@ _STEPS_PER_TURN = 1_024
 """Log entries that are scanned before other work gets a turn: most may contain nothing that the other leader lacks."""
 
 
-class Share(IntEnum):
+class ShippingScope(IntEnum):
     """Whose writes one leader sends to another at once."""
 
     NOTHING = 0
@@ -112,7 +112,7 @@ class Link:
         """
         self.actor = 0
         """The actor as which it writes; 0: unknown. These writes are not sent to it."""
-        self.share = Share.OWN
+        self.share = ShippingScope.OWN
         """Whose writes the topology assigns to this link."""
         self._sends_all = False
         """Whether that is all writes and the log has all that it needs."""
@@ -189,12 +189,12 @@ class Link:
         self.has_sent_vector = False
         self.request_vector(replica, out)
 
-    def set_share(self, share: Share, replica: "MultileaderReplica", out: Effects) -> None:
+    def set_share(self, share: ShippingScope, replica: "MultileaderReplica", out: Effects) -> None:
         """Change whose writes are sent to it. If they become more, request first which of them it has."""
         if share > self.share and self.has_sent_vector and self.peer not in replica.down:
             self.on_up(replica, out)
         self.share = share
-        self._sends_all &= share is Share.ALL
+        self._sends_all &= share is ShippingScope.ALL
 
     def on_applied(self, replica: "MultileaderReplica", message: Applied, out: Effects) -> None:
         """Handle the message with its vector."""
@@ -304,7 +304,9 @@ class Link:
         log, actors = replica.log, self._actors(replica)
         try:
             others = replica.vector.keys() - {self.actor}
-            place = log.find_position(self.vector, others, replica.persisted) if self.share is Share.ALL else None
+            place = (
+                log.find_position(self.vector, others, replica.persisted) if self.share is ShippingScope.ALL else None
+            )
             self._sends_all = place is not None
             if place is None:
                 place = log.find_position(self.vector, actors, replica.persisted)
@@ -392,7 +394,7 @@ def notify_origins(replica: "MultileaderReplica", sender: NodeId, origins: set[i
 
 def shares(
     me: NodeId, leaders: Sequence[NodeId], unavailable: Collection[NodeId], *, topology: str, hub: str = ""
-) -> dict[NodeId, Share]:
+) -> dict[NodeId, ShippingScope]:
     """Return what the leader `me` sends to each of the others. `leaders` must have the same order everywhere.
 
     `unavailable`: leaders that forward nothing, perhaps including `me`: they are down or catching up. If the hub is one
@@ -405,7 +407,7 @@ def shares(
         return _ring(me, leaders, unavailable)
     if topology == STAR:
         return _star(me, leaders, unavailable, hub)
-    return {peer: Share.OWN for peer in leaders if peer != me}
+    return {peer: ShippingScope.OWN for peer in leaders if peer != me}
 
 
 def current_hub(me: NodeId, leaders: Sequence[NodeId], unavailable: Collection[NodeId], hub: str) -> NodeId:
@@ -414,22 +416,24 @@ def current_hub(me: NodeId, leaders: Sequence[NodeId], unavailable: Collection[N
     return next((leader for leader in first if leader not in unavailable), me)
 
 
-def _ring(me: NodeId, leaders: Sequence[NodeId], unavailable: Collection[NodeId]) -> dict[NodeId, Share]:
+def _ring(me: NodeId, leaders: Sequence[NodeId], unavailable: Collection[NodeId]) -> dict[NodeId, ShippingScope]:
     """Send everything to the next leader that forwards, and to the unavailable ones before it, which have no other
     source.
     """
     place = leaders.index(me)
-    share = Share.OWN if me in unavailable else Share.ALL
+    share = ShippingScope.OWN if me in unavailable else ShippingScope.ALL
     found = {}
     for peer in (*leaders[place + 1 :], *leaders[:place]):
         found[peer] = share
         if peer not in unavailable:
-            share = Share.NOTHING
+            share = ShippingScope.NOTHING
     return found
 
 
-def _star(me: NodeId, leaders: Sequence[NodeId], unavailable: Collection[NodeId], hub: str) -> dict[NodeId, Share]:
+def _star(
+    me: NodeId, leaders: Sequence[NodeId], unavailable: Collection[NodeId], hub: str
+) -> dict[NodeId, ShippingScope]:
     centre = current_hub(me, leaders, unavailable, hub)
     if me == centre:
-        return {peer: Share.ALL for peer in leaders if peer != me}
-    return {peer: Share.OWN if peer == centre else Share.NOTHING for peer in leaders if peer != me}
+        return {peer: ShippingScope.ALL for peer in leaders if peer != me}
+    return {peer: ShippingScope.OWN if peer == centre else ShippingScope.NOTHING for peer in leaders if peer != me}

@@ -16,7 +16,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
-from kvstore.replication.multileader.change_sets import Table, decode_commit, is_ready
+from kvstore.replication.multileader.change_sets import RecordTable, decode_commit, is_ready
 from kvstore.replication.multileader.effects import (
     Answer,
     Effects,
@@ -51,7 +51,7 @@ from kvstore.replication.multileader.state_transfer import (
 )
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
-from kvstore.replication.multileader.writes import Writes
+from kvstore.replication.multileader.writes import OpenWrites
 from kvstore.replication.page_reader import readable_page
 
 
@@ -115,7 +115,7 @@ class MultileaderReplica:
         me: NodeId,
         replicas: tuple[NodeId, ...],
         settings: MultileaderSettings,
-        table: Table,
+        table: RecordTable,
         log: Log,
         clock: HybridClock,
         rng: Random,
@@ -143,7 +143,7 @@ class MultileaderReplica:
         self.down: set[NodeId] = set()
         self.set_offline_leaders(offline_relations or {})
         self.causal_buffer, self._applies_left = CausalBuffer(settings.inbox_bytes_max), COMMITS_PER_STEP
-        self.writes, self.reads, self.row_repair = Writes(), LocalReads(), RowRepair()
+        self.writes, self.reads, self.row_repair = OpenWrites(), LocalReads(), RowRepair()
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
         """Whether the state is not causally consistent, so that no client is served."""
         self.state_transfer = StateTransfer() if self.is_recovering else None

@@ -8,10 +8,10 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
-from kvstore.replication.multileader.change_sets import Change, Commit, Logged, Record, Table, encode_commit
+from kvstore.replication.multileader.change_sets import Change, Commit, Logged, Record, RecordTable, encode_commit
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, concurrent, encode_record
 from kvstore.replication.multileader.effects import Effects
-from kvstore.replication.multileader.log import Step, encode_step
+from kvstore.replication.multileader.log import LoggedStep, encode_step
 from kvstore.replication.multileader.writes import are_plain, row_after
 
 if TYPE_CHECKING:
@@ -188,7 +188,7 @@ def _remember_all(replica: "MultileaderReplica", changes: list[Change]) -> None:
     replica.clock.observe(Stamp(max((change.sibling.stamp for change in changes), default=0)))
 
 
-def _remember(table: Table, client: int, first: int, count: int, stamp: int) -> None:
+def _remember(table: RecordTable, client: int, first: int, count: int, stamp: int) -> None:
     if client and table.is_new(client, first):
         table.remember_all(client, first, count, stamp)
     elif client:
@@ -215,7 +215,7 @@ def _log(
     log = replica.log
     position = log.step.position + sum(len(commit.data) for commit in commits)
     whole_from = log.last + 1 if lacks else log.step.whole_from
-    step = Step(replica.actor, vector, position, whole_from, commits, records)
+    step = LoggedStep(replica.actor, vector, position, whole_from, commits, records)
     index: Index = log.append(step)
     out.append.append(Entry(LOG_TERM, index, encode_step(step)))
 

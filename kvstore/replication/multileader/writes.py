@@ -132,7 +132,7 @@ class Write(NamedTuple):
     extent: Context
 
 
-class Decision(NamedTuple):
+class CommandEffect(NamedTuple):
     """The effect of one command. Without a `change` it writes nothing: it was refused, or is a retry."""
 
     result: Result
@@ -149,7 +149,7 @@ class DeferredWrite(NamedTuple):
     times_out_at: Millis
 
 
-class Writes:
+class OpenWrites:
     """All write requests that one leader has in progress."""
 
     def __init__(self) -> None:
@@ -309,7 +309,7 @@ def _context_of(replica: "MultileaderReplica", command: Command) -> Context:
 
 def _decide_all(
     replica: "MultileaderReplica", now: Instant, request: WriteRequested, contexts: list[Context]
-) -> list[Decision]:
+) -> list[CommandEffect]:
     """Decide each command, given the result of those before it. Nothing is changed yet.
 
     If some writes of an atomic batch are known already, another leader has accepted the whole batch. Then the sibling
@@ -319,7 +319,7 @@ def _decide_all(
     was_taken = request.atomic and any(table.outcome(request.client, each.sequence) for each in request.rows)
     first, counter = replica.clock.reserve(now.wall, len(request.rows)), replica.counter
     latest: dict[bytes, Versions] = {}
-    decisions: list[Decision] = []
+    decisions: list[CommandEffect] = []
     for stamp, (command, context) in enumerate(zip(request.rows, contexts, strict=True), first):
         known = latest[command.key] if command.key in latest else table.known(command.key)
         decision = _decide(replica, request.client, command, context, known, Stamp(stamp), counter)
@@ -333,7 +333,7 @@ def _decide_all(
         return [
             each
             if each.result[0] != _WRITTEN
-            else Decision((_NOT_EXECUTED, 0, stamp, _NOTHING_SEEN), table.known(command.key))
+            else CommandEffect((_NOT_EXECUTED, 0, stamp, _NOTHING_SEEN), table.known(command.key))
             for stamp, (each, command) in enumerate(zip(decisions, request.rows, strict=True), first)
         ]
     return decisions
@@ -347,14 +347,14 @@ def _decide(
     known: Versions,
     stamp: Stamp,
     counter: int,
-) -> Decision:
+) -> CommandEffect:
     """Decide one command, without the sibling and size limits. `counter` is that of this leader's last write before
     it.
     """
     settings = replica.settings
     first = replica.table.outcome(client, command.sequence)
     if first is not None:
-        return Decision(_retry_result(known, client, command.sequence, first[1]), known)
+        return CommandEffect(_retry_result(known, client, command.sequence, first[1]), known)
     is_delete = command.kind == _DELETE
     if is_delete and not command.context:
         context = known.context  # delete whatever is there
@@ -363,23 +363,23 @@ def _decide(
     intent = ProposedWrite(command, context, sibling, replica.vector)
     change = settings.policy.change(known, intent, settings.value_bytes_max)
     if isinstance(change, Refusal):
-        return Decision((change.status, change.detail, stamp, _NOTHING_SEEN), known)
+        return CommandEffect((change.status, change.detail, stamp, _NOTHING_SEEN), known)
     after = settings.policy.after(known, change)
     seen = settings.policy.seen_by_writer(after, sibling.dot)
     if not covers(seen, sibling.dot):  # nothing of the write is left, yet its client has seen it
         seen = {**seen, -sibling.actor: sibling.counter}
     lost = dropped_by_merge(command.key, known, after) if settings.merger is not None else []
-    return Decision((_WRITTEN, stamp, stamp, encode_context(seen)), after, change, lost)
+    return CommandEffect((_WRITTEN, stamp, stamp, encode_context(seen)), after, change, lost)
 
 
-def _refuse_sibling(known: Versions, change: Change) -> Decision:
+def _refuse_sibling(known: Versions, change: Change) -> CommandEffect:
     """Refuse a write that would exceed the sibling or size limit."""
     sibling = change.sibling
     lost = [DroppedValue(change.key, Reason.TOO_MANY_SIBLINGS, sibling)] if sibling.value is not None else []
-    return Decision((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
+    return CommandEffect((_TOO_MANY, len(known.siblings), sibling.stamp, _NOTHING_SEEN), known, lost=lost)
 
 
-def _apply(replica: "MultileaderReplica", decision: Decision) -> None:
+def _apply(replica: "MultileaderReplica", decision: CommandEffect) -> None:
     replica.step_log.lost += decision.lost
     if decision.change is not None:
         replica.step_log.write(replica, decision.change, decision.after)

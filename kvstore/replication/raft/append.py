@@ -17,8 +17,8 @@ from kvstore.replication.raft import (
     recovery,
     snapshot,
 )
-from kvstore.replication.raft.effects import Effects, Propose, VoterStatus
-from kvstore.replication.raft.leader import LeaderState, Pace, Progress, ProgressEvent
+from kvstore.replication.raft.effects import Effects, ProposalRequested, VoterStatus
+from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState
 from kvstore.replication.raft.messages import AppendReply, AppendRequest, Heartbeat, HeartbeatReply
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 # --- leader -----------------------------------------------------------------------------------------------------------
 
 
-def on_propose(replica: "RaftReplica", now: Millis, proposal: Propose, out: Effects) -> None:
+def on_propose(replica: "RaftReplica", now: Millis, proposal: ProposalRequested, out: Effects) -> None:
     """Append payloads to the log and send them; the leader's own disk writes in parallel (§10.2.1)."""
     leadership = replica.leader_state
     if leadership is None or leadership.transfer is not None or replica.damaged:
@@ -61,7 +61,7 @@ def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, prog
     """Send a follower the entries that it lacks, as far as its pace and window allow."""
     log, settings = replica.log, replica.settings
     last = log.last.index
-    if progress.pace is Pace.STREAM:
+    if progress.pace is ProgressState.STREAM:
         while (
             progress.next <= last
             and len(progress.window) < settings.inflight_appends_max
@@ -71,7 +71,7 @@ def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, prog
                 snapshot.begin(replica, now, progress, out)
                 return
             progress.sent(now, *_send(replica, now, leadership, progress, out))
-    elif progress.pace is Pace.PROBE and progress.probed_at is None:
+    elif progress.pace is ProgressState.PROBE and progress.probed_at is None:
         if progress.next <= log.start.index:
             snapshot.begin(replica, now, progress, out)
             return
@@ -114,7 +114,7 @@ def on_append_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: 
         on_match(replica, now, progress, reply.match, out)
     if reply.needs_snapshot is not None:
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
-    if progress.next <= replica.log.last.index or progress.pace is Pace.PROBE:
+    if progress.next <= replica.log.last.index or progress.pace is ProgressState.PROBE:
         send_more(replica, now, leadership, progress, out)
 
 
@@ -126,10 +126,10 @@ def on_match(replica: "RaftReplica", now: Millis, progress: Progress, match: Ind
         progress.accept(now, match)
         if match > replica.commit and not progress.recovering:
             commitment.advance(replica, now, out)
-        if progress.pace is Pace.SNAPSHOT:
+        if progress.pace is ProgressState.SNAPSHOT:
             snapshot.close_if_caught_up(replica, progress, out)
         leader_transfer.send_timeout_now(replica, progress, out)
-    elif progress.pace is Pace.PROBE:
+    elif progress.pace is ProgressState.PROBE:
         progress.change_pace(ProgressEvent.ACCEPTED)
 
 
@@ -137,11 +137,11 @@ def _step_back(replica: "RaftReplica", progress: Progress, reply: AppendReply) -
     """Go back to where the logs may match, since they differ at `rejected` (§5.3), and probe there."""
     if progress.recovering:
         progress.match = Index(0)
-    if reply.rejected <= progress.match or progress.pace is Pace.SNAPSHOT:
+    if reply.rejected <= progress.match or progress.pace is ProgressState.SNAPSHOT:
         return  # outdated: the match is known by now
-    if progress.pace is Pace.PROBE and reply.rejected != progress.next - 1:
+    if progress.pace is ProgressState.PROBE and reply.rejected != progress.next - 1:
         return  # outdated: an answer to an earlier probe, or to what was sent before it
-    if progress.pace is Pace.STREAM and reply.match < progress.match:
+    if progress.pace is ProgressState.STREAM and reply.match < progress.match:
         # outdated: the follower has more since; otherwise each message after a lost one would restart the stream
         return
     progress.change_pace(ProgressEvent.REJECTED)
@@ -299,7 +299,7 @@ def on_heartbeat_reply(
             read_index.conclude_round(replica, now, leadership, out)
     _repair_lost_appends(replica, now, progress, reply, out)
     quiesce.on_reply(replica, now, leadership, progress, reply, out)
-    if progress.next <= replica.log.last.index or progress.pace is Pace.PROBE:
+    if progress.next <= replica.log.last.index or progress.pace is ProgressState.PROBE:
         send_more(replica, now, leadership, progress, out)
 
 
@@ -307,12 +307,12 @@ def _repair_lost_appends(
     replica: "RaftReplica", now: Millis, progress: Progress, reply: HeartbeatReply, out: Effects
 ) -> None:
     """Detect lost appends and replies from a follower's log position, and probe again from there."""
-    if reply.persisted > progress.match and progress.pace is not Pace.PROBE:
+    if reply.persisted > progress.match and progress.pace is not ProgressState.PROBE:
         on_match(replica, now, progress, reply.persisted, out)
     if reply.needs_snapshot is not None:
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
     stalled = progress.window and now - progress.moved_at >= replica.settings.append_retry_ms
-    if progress.pace is Pace.STREAM and (reply.missing or stalled) and reply.sent_at > progress.lost_at:
+    if progress.pace is ProgressState.STREAM and (reply.missing or stalled) and reply.sent_at > progress.lost_at:
         progress.change_pace(ProgressEvent.LOST)
         progress.lost_at = now  # everything sent until now is covered by this; replies to it must not restart the probe
         progress.next = Index(min(max(progress.match, reply.received), replica.log.last.index) + 1)

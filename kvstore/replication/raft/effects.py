@@ -41,7 +41,7 @@ class Received(msgspec.Struct, frozen=True, gc=False):
     message: Message
 
 
-class Propose(msgspec.Struct, frozen=True, gc=False):
+class ProposalRequested(msgspec.Struct, frozen=True, gc=False):
     """Append these to the log, one entry per payload. Payloads are not empty: an empty one is a leader's first
     entry.
     """
@@ -111,7 +111,7 @@ class Damaged(msgspec.Struct, frozen=True, gc=False):
 Event = (
     TimePassed
     | Received
-    | Propose
+    | ProposalRequested
     | Persisted
     | ReadRequested
     | TransferLeadership

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState
-from kvstore.replication.quorum import Verdict, verdict
+from kvstore.replication.quorum import VoteResult, verdict
 from kvstore.replication.raft import follower, quiesce
 from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
@@ -28,7 +28,7 @@ class Campaign:
         self.transfer = transfer
         self.votes: dict[NodeId, bool] = {me: True}
 
-    def verdict(self, voters: int) -> Verdict:
+    def verdict(self, voters: int) -> VoteResult:
         yes = sum(self.votes.values())
         return verdict(yes, len(self.votes) - yes, voters)
 
@@ -59,13 +59,13 @@ def count(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     attempt = replica.campaign
     assert attempt is not None, "only a candidate counts votes"
     match attempt.verdict(len(replica.voters)):
-        case Verdict.WON if attempt.pre:
+        case VoteResult.WON if attempt.pre:
             campaign(replica, now, out, pre=False)
-        case Verdict.WON:
+        case VoteResult.WON:
             replica.become_leader(now, out)
-        case Verdict.LOST:
+        case VoteResult.LOST:
             replica.become_follower(now, out, replica.hard_state.term, None)
-        case Verdict.PENDING:
+        case VoteResult.PENDING:
             pass
 
 

@@ -64,7 +64,7 @@ class LeaderState:
         self.round_requesters: list[ReadRequester] = []  # requesters that the present round will answer
         self.next_requesters: list[ReadRequester] = []  # later requesters, which need the next round
 
-        self.transfer: LeaderTransfer | None = None
+        self.transfer: PendingTransfer | None = None
         self.preferred_since = now  # since when the preferred leader has kept up
         self.preferred_upto = Index(0)  # index that it must reach by the next tick to have kept up
         self.disk_mark = first_index  # an entry that this disk has not confirmed yet …
@@ -74,7 +74,7 @@ class LeaderState:
         self.quiescing_since: Millis | None = None
 
 
-class LeaderTransfer:
+class PendingTransfer:
     """A leader transfer in progress (thesis §3.10)."""
 
     __slots__ = ("deadline", "target")
@@ -97,7 +97,7 @@ class ReadRequester:
 # ── progress of a follower ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-class Pace(Enum):
+class ProgressState(Enum):
     """How to send to a follower."""
 
     PROBE = "probe"
@@ -116,19 +116,19 @@ class ProgressEvent(Enum):
     GIVEN_UP = "it does not answer"
 
 
-_NEXT_PACE: dict[tuple[Pace, ProgressEvent], Pace] = {
-    (Pace.PROBE, ProgressEvent.ACCEPTED): Pace.STREAM,
-    (Pace.STREAM, ProgressEvent.REJECTED): Pace.PROBE,
-    (Pace.STREAM, ProgressEvent.LOST): Pace.PROBE,
-    (Pace.PROBE, ProgressEvent.BEHIND): Pace.SNAPSHOT,
-    (Pace.STREAM, ProgressEvent.BEHIND): Pace.SNAPSHOT,
-    (Pace.SNAPSHOT, ProgressEvent.INSTALLED): Pace.PROBE,
-    (Pace.SNAPSHOT, ProgressEvent.GIVEN_UP): Pace.PROBE,
+_NEXT_PACE: dict[tuple[ProgressState, ProgressEvent], ProgressState] = {
+    (ProgressState.PROBE, ProgressEvent.ACCEPTED): ProgressState.STREAM,
+    (ProgressState.STREAM, ProgressEvent.REJECTED): ProgressState.PROBE,
+    (ProgressState.STREAM, ProgressEvent.LOST): ProgressState.PROBE,
+    (ProgressState.PROBE, ProgressEvent.BEHIND): ProgressState.SNAPSHOT,
+    (ProgressState.STREAM, ProgressEvent.BEHIND): ProgressState.SNAPSHOT,
+    (ProgressState.SNAPSHOT, ProgressEvent.INSTALLED): ProgressState.PROBE,
+    (ProgressState.SNAPSHOT, ProgressEvent.GIVEN_UP): ProgressState.PROBE,
 }
 """Combinations that are not in the table change nothing."""
 
 
-class PeerStatus(NamedTuple):
+class FollowerStatus(NamedTuple):
     """A follower's progress for status reports."""
 
     peer: NodeId
@@ -168,7 +168,7 @@ class Progress:
 
     def __init__(self, peer: NodeId, next_index: Index, now: Millis) -> None:
         self.peer = peer
-        self.pace = Pace.PROBE
+        self.pace = ProgressState.PROBE
         self.match = Index(0)  # on the follower's disk and equal to the leader's log
         self.next = next_index  # the next to send
         self.commit = Index(0)  # the follower's commit index
@@ -217,7 +217,7 @@ class Progress:
             self.window_bytes -= window.popleft()[1]
         if self.next <= match:
             self.next = Index(match + 1)
-        if self.pace is Pace.PROBE:
+        if self.pace is ProgressState.PROBE:
             self.change_pace(ProgressEvent.ACCEPTED)
 
     def reset(self) -> None:
@@ -230,8 +230,10 @@ class Progress:
         self.heartbeat_sent_at = Millis(0)
         self.context = 0
 
-    def status(self, down: bool) -> PeerStatus:
-        return PeerStatus(self.peer, self.pace.value, self.match, self.next, len(self.window), self.recovering, down)
+    def status(self, down: bool) -> FollowerStatus:
+        return FollowerStatus(
+            self.peer, self.pace.value, self.match, self.next, len(self.window), self.recovering, down
+        )
 
 
 class Transfer:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.raft.effects import Effects, TransferLeadership
-from kvstore.replication.raft.leader import LeaderState, LeaderTransfer, Pace, Progress
+from kvstore.replication.raft.leader import LeaderState, PendingTransfer, Progress, ProgressState
 from kvstore.replication.raft.messages import TimeoutNow
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def best_follower(replica: "RaftReplica", leadership: LeaderState) -> NodeId | N
 
 def begin(replica: "RaftReplica", now: Millis, leadership: LeaderState, target: NodeId, out: Effects) -> None:
     """Start a transfer: from now on proposals are refused and the lease is not used."""
-    leadership.transfer = LeaderTransfer(target, Millis(now + replica.settings.election_timeout_ms_max))
+    leadership.transfer = PendingTransfer(target, Millis(now + replica.settings.election_timeout_ms_max))
     send_timeout_now(replica, leadership.progress[target], out)
 
 
@@ -96,7 +96,7 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
     if preferred not in leadership.progress or leadership.lease_forfeited:
         return
     progress = leadership.progress[preferred]
-    has_kept_up = progress.pace is Pace.STREAM and progress.match >= leadership.preferred_upto
+    has_kept_up = progress.pace is ProgressState.STREAM and progress.match >= leadership.preferred_upto
     leadership.preferred_upto = replica.log.last.index
     if not has_kept_up or not can_lead(replica, progress):
         leadership.preferred_since = now

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.ids import Index, Millis
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft.effects import Effects
-from kvstore.replication.raft.leader import LeaderState, Pace, Progress, ProgressEvent
+from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState
 from kvstore.replication.raft.messages import AppendReply, Heartbeat, HeartbeatReply, SnapshotReply
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ def broadcast_heartbeat(replica: "RaftReplica", now: Millis, leadership: LeaderS
     quiesce = leadership.quiescing_since is not None
     fresh = replica.has_lease(now)
     for progress in leadership.followers:
-        sent = progress.next - 1 if progress.pace is Pace.STREAM else progress.match
+        sent = progress.next - 1 if progress.pace is ProgressState.STREAM else progress.match
         echo = progress.follower_clock if fresh else None
         message = Heartbeat(term, commit, Index(sent), now, context, quiesce, echo)
         out.send.append((progress.peer, message))
@@ -52,7 +52,7 @@ def on_lost_disk(replica: "RaftReplica", now: Millis, leadership: LeaderState, p
     if not progress.recovering:
         progress.reset()
         progress.change_pace(ProgressEvent.LOST)
-        if progress.pace is Pace.PROBE:
+        if progress.pace is ProgressState.PROBE:
             # its log may not be empty: probe before resending everything
             progress.next = Index(replica.log.last.index + 1)
         renew_lease(replica, now, leadership)

@@ -27,7 +27,7 @@ from kvstore.replication.raft.effects import (
     PeerDown,
     PeerUp,
     Persisted,
-    Propose,
+    ProposalRequested,
     ReadRequested,
     Received,
     TimePassed,
@@ -36,7 +36,7 @@ from kvstore.replication.raft.effects import (
 )
 from kvstore.replication.raft.election import Campaign
 from kvstore.replication.raft.follower import FollowerState
-from kvstore.replication.raft.leader import LeaderState, PeerStatus
+from kvstore.replication.raft.leader import FollowerStatus, LeaderState
 from kvstore.replication.raft.log import Log
 from kvstore.replication.raft.messages import (
     AppendReply,
@@ -218,7 +218,7 @@ class RaftReplica:
         state = self.follower_state
         return None if state.fresh_at is None else (state.fresh_at, state.fresh_index)
 
-    def followers(self) -> list[PeerStatus]:
+    def followers(self) -> list[FollowerStatus]:
         """Leader: return its view of the followers, in voter order."""
         if self.leader_state is None:
             return []
@@ -252,7 +252,7 @@ class RaftReplica:
                 self._on_time_passed(now, out)
             case Persisted():
                 self._on_persisted(now, event.end, out)
-            case Propose():
+            case ProposalRequested():
                 append.on_propose(self, now, event, out)
             case ReadRequested():
                 read_index.on_read_requested(self, now, event, out)

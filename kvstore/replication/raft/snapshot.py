@@ -12,7 +12,7 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.raft import commitment, follower, lease, quiesce, recovery
 from kvstore.replication.raft.effects import ChunkRead, Effects, SnapshotChunkRequest, VoterStatus
-from kvstore.replication.raft.leader import LeaderState, Pace, Progress, ProgressEvent, Transfer
+from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState, Transfer
 from kvstore.replication.raft.messages import AppendReply, SnapshotChunk, SnapshotReply
 
 if TYPE_CHECKING:
@@ -96,7 +96,11 @@ def close_if_caught_up(replica: "RaftReplica", progress: Progress, out: Effects)
     """Close a transfer that the follower does not need any more, perhaps because the reply to the last chunk was
     lost.
     """
-    if progress.pace is Pace.SNAPSHOT and progress.needs_snapshot is None and progress.match >= replica.log.start.index:
+    if (
+        progress.pace is ProgressState.SNAPSHOT
+        and progress.needs_snapshot is None
+        and progress.match >= replica.log.start.index
+    ):
         close(progress, ProgressEvent.INSTALLED, out)
 
 

@@ -14,7 +14,7 @@ from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import Reason
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, NodeId, OperationId
-from kvstore.node.conflict_ledger import LedgerEntry, Page
+from kvstore.node.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.node.requests import AdminResult, ConflictsRequest
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.ring import Ring
@@ -23,10 +23,10 @@ from kvstore.v1 import admin_pb2 as pb
 
 PAGE_MS_MAX = 2_000
 """Milliseconds for a node to answer with one page. Nodes that are down are not waited for."""
-_PAGES = msgspec.msgpack.Decoder(Page)
+_PAGES = msgspec.msgpack.Decoder(LedgerPage)
 
 
-class NodeEntry(NamedTuple):
+class NodeLedgerEntry(NamedTuple):
     """A lost value and the node whose ledger has it."""
 
     node: NodeId
@@ -59,16 +59,18 @@ async def list_conflicts(
     )
 
 
-def merge_pages(pages: Mapping[NodeId, Page], limit: int) -> tuple[list[NodeEntry], int]:
+def merge_pages(pages: Mapping[NodeId, LedgerPage], limit: int) -> tuple[list[NodeLedgerEntry], int]:
     """Merge pages. Return about `limit` values (0: all) and the stamp at which to continue (0: there are no more).
 
     The newest value comes first, and each is included once. The result ends where the shortest page ends. Values with
     the same stamp, which may come from different nodes, are never split between two pages.
     """
     upto = max((page.upto for page in pages.values()), default=0)
-    named = [NodeEntry(name, entry) for name, page in pages.items() for entry in page.noted if entry.stamp >= upto]
+    named = [
+        NodeLedgerEntry(name, entry) for name, page in pages.items() for entry in page.noted if entry.stamp >= upto
+    ]
     named.sort(key=lambda value: (-value.noted.stamp, value.noted.lost.reason.is_refusal, value.node))
-    found: dict[OperationId, NodeEntry] = {}
+    found: dict[OperationId, NodeLedgerEntry] = {}
     last = 0
     for value in named:
         if limit and len(found) >= limit and value.noted.stamp < last:
@@ -106,7 +108,7 @@ async def count_conflicts(
     return pb.CountConflictsReply(reasons=Counter(map(str, reasons.values())), silent=silent)
 
 
-async def _fetch_page(handle: NodeHandle, request: ConflictsRequest, left_ms: int) -> Page | None:
+async def _fetch_page(handle: NodeHandle, request: ConflictsRequest, left_ms: int) -> LedgerPage | None:
     """Return a page of a node's ledger, or None if the node did not answer."""
     answer = await handle.request(request, max(1, min(PAGE_MS_MAX, left_ms)))
     return _PAGES.decode(answer.json) if isinstance(answer, AdminResult) else None
@@ -123,7 +125,7 @@ def _parse_operation(text: str) -> OperationId:
         raise InvalidRequest(str(error)) from error
 
 
-def _encode_value(keyspace: Keyspace, value: NodeEntry) -> pb.LostValue:
+def _encode_value(keyspace: Keyspace, value: NodeLedgerEntry) -> pb.LostValue:
     entry, lost = value.noted, value.noted.lost
     return pb.LostValue(
         operation=str(lost.id),

@@ -18,8 +18,8 @@ from kvstore.core.causality import (
     encode_context,
     fully_expired_at,
 )
-from kvstore.core.change_feed import Change
-from kvstore.core.commands import Condition, Result, Status, Stored, StoredRow, StoredVersion
+from kvstore.core.change_feed import FeedChange
+from kvstore.core.commands import Condition, Result, Status, StoredRow, StoredValue, StoredVersion
 from kvstore.core.crdt.state import Refusal, error_of, merge_siblings, to_plain_value
 from kvstore.core.crdt.updates import Scalar, Update, check
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
@@ -38,12 +38,12 @@ WHOLE_BYTES_MAX: Final = 3 << 20
 cursor.
 """
 
-KeyState = Stored | Versions | None
+KeyState = StoredValue | Versions | None
 """The value of a key; in a leaderless keyspace all its versions, including tombstones."""
 _WriteCondition = tuple[int, int, bytes]
 """Condition of a command, the stamp that the condition compares, and the context."""
 
-_ROWS = msgspec.msgpack.Decoder(list[Stored | None])
+_ROWS = msgspec.msgpack.Decoder(list[StoredValue | None])
 _KNOWN = msgspec.msgpack.Decoder(list[bytes | None])
 _PAGE = msgspec.msgpack.Decoder(list[StoredRow])
 _HISTORY = msgspec.msgpack.Decoder(list[StoredVersion])
@@ -74,16 +74,16 @@ class RecordEncoder:
         """Decode a page of a scan. In a leaderless keyspace it includes deleted keys."""
         if self.is_leaderless:
             return [(key, self.versions(known)) for key, known in _KNOWN_PAGE.decode(rows)]
-        return [(row.key, Stored(row.stamp, row.value, row.expires)) for row in _PAGE.decode(rows)]
+        return [(row.key, StoredValue(row.stamp, row.value, row.expires)) for row in _PAGE.decode(rows)]
 
     def history(self, key: bytes, rows: bytes) -> list[pb.Record]:
         """Decode a page of a key's history, newest first."""
         return [self.history_record(key, found) for found in _HISTORY.decode(rows)]
 
-    def history_record(self, key: bytes, found: StoredVersion | Change) -> pb.Record:
+    def history_record(self, key: bytes, found: StoredVersion | FeedChange) -> pb.Record:
         """Return the record of one write to a key, which may be a deletion."""
         if found.value is not None:
-            return self.record(key, Stored(found.stamp, found.value, found.expires))
+            return self.record(key, StoredValue(found.stamp, found.value, found.expires))
         return pb.Record(key=key, version=self.version(key, found.stamp), written_ms=wall_of(Stamp(found.stamp)))
 
     def snapshot_stamp(self, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> int:

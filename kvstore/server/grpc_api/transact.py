@@ -15,7 +15,7 @@ from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, Tr
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, Commit, PrepareRequest
+from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, PrepareRequest
 from kvstore.core.versions import Version
 from kvstore.node.requests import Answer, Failure, WriteRequest, Written
 from kvstore.server.grpc_api.errors import write_error
@@ -59,9 +59,9 @@ class TransactCall:
         client, sequence = self.name(self.request.operation)
         shares = self._shares(client, sequence)
         anchor, first = shares[0]
-        message: PrepareRequest | Commit = first
+        message: PrepareRequest | CommitRequest = first
         if len(shares) > 1:
-            message = Commit(client, 0, sequence, [(group, encode(share)) for group, share in shares])
+            message = CommitRequest(client, 0, sequence, [(group, encode(share)) for group, share in shares])
         answer = await self.write(WriteRequest(anchor, encode(message)))
         if isinstance(answer, Failure):
             raise write_error(answer, repeatable=self.request.operation.client != 0)

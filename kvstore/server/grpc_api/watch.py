@@ -18,8 +18,8 @@ from typing import Final
 
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.change_feed import (
-    Change,
     Cursor,
+    FeedChange,
     RecentWrites,
     Source,
     Sources,
@@ -269,7 +269,9 @@ class WatchCall:
         if events:
             yield self._reply(events, behind_ms=found.behind_ms)
 
-    def _changes(self, source: Source, feed: bytes) -> Iterator[tuple[bytes, list[tuple[bytes, Change | Versions]]]]:
+    def _changes(
+        self, source: Source, feed: bytes
+    ) -> Iterator[tuple[bytes, list[tuple[bytes, FeedChange | Versions]]]]:
         """Yield changes that no other replica has sent: the rows that were written together, and the position after
         them.
         """
@@ -278,7 +280,7 @@ class WatchCall:
                 self._changed_keys.update(key for key, _ in rows if key > self._cursor.scanned)
             yield position, rows
 
-    def _decode(self, source: Source, feed: bytes) -> Iterator[tuple[bytes, list[tuple[bytes, Change | Versions]]]]:
+    def _decode(self, source: Source, feed: bytes) -> Iterator[tuple[bytes, list[tuple[bytes, FeedChange | Versions]]]]:
         if not self._encoder.is_leaderless:
             for position, changes in decode_changes(feed):
                 yield position, [(change.key, change) for change in changes]
@@ -290,8 +292,8 @@ class WatchCall:
                 [row for row in known if not source[1] or self._recent_writes.is_new(row[0], row[1].context)],
             )
 
-    def _event(self, key: bytes, row: Change | Versions) -> pb.Event:
-        if isinstance(row, Change):
+    def _event(self, key: bytes, row: FeedChange | Versions) -> pb.Event:
+        if isinstance(row, FeedChange):
             record = self._encoder.history_record(key, row)
             operation = pb.OperationId(client=row.client, sequence=row.sequence) if row.client else None
         else:

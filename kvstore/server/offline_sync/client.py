@@ -22,7 +22,7 @@ from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.node.effects import OfflineLeaderConnected, PeerRefused
 from kvstore.node.requests import ChangeHomeRequest
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, Home
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.offline_sync.service import SyncStream
@@ -84,7 +84,7 @@ class HomeClusterClient:
         for name in self._tasks.keys() - joined:
             self._tasks.pop(name).cancel()
 
-    def _keyspace(self, name: str) -> tuple[Keyspace, Home]:
+    def _keyspace(self, name: str) -> tuple[Keyspace, HomeCluster]:
         ring = self._runtime.node.ring
         assert ring is not None, "only called for a keyspace of the ring"
         keyspace = ring.keyspace(name)
@@ -108,7 +108,7 @@ class HomeClusterClient:
             _, home = self._keyspace(name)
             self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why))
 
-    async def _begin_session(self, name: str) -> Home:
+    async def _begin_session(self, name: str) -> HomeCluster:
         """Begin a new session. Keep the current one if the cluster has never accepted it and the folder was not
         copied or moved.
         """
@@ -119,7 +119,7 @@ class HomeClusterClient:
                 f"the folder of {home.name} was copied or moved: {JOIN_FROM_EMPTY_FOLDER}", node=home.name
             )
 
-        def with_session(home: Home) -> Home:
+        def with_session(home: HomeCluster) -> HomeCluster:
             if home.session not in home.before and home.place == place:
                 return home
             before = home.before if home.session in home.before or not home.before else (*home.before, home.session)
@@ -135,7 +135,7 @@ class HomeClusterClient:
                 log.debug("%s: no new session yet: %s", name, error)
                 await asyncio.sleep(REDIAL_S_MIN)
 
-    async def _change_home(self, name: str, change: Callable[[Home], Home]) -> Home:
+    async def _change_home(self, name: str, change: Callable[[HomeCluster], HomeCluster]) -> HomeCluster:
         """Change the stored data of a home cluster; it is durable on return. Changes run one after the other."""
         async with self._change_lock:
             _, home = self._keyspace(name)
@@ -178,7 +178,7 @@ class HomeClusterClient:
                 _with_refusals(stream.read), stream.write
             )
 
-    def _hello(self, home: Home) -> pb.SyncHello:
+    def _hello(self, home: HomeCluster) -> pb.SyncHello:
         return pb.SyncHello(
             cluster=home.cluster,
             timeline=home.timeline,
@@ -284,7 +284,7 @@ class SyncBarrier:
         )
 
 
-def _as_accepted(home: Home) -> Home:
+def _as_accepted(home: HomeCluster) -> HomeCluster:
     """Record that the cluster has accepted the session: only this one has to be named next time."""
     return home if home.session in home.before else msgspec.structs.replace(home, before=(home.session,))
 

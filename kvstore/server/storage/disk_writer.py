@@ -35,7 +35,7 @@ from kvstore.server.storage.lmdb_writer import DataFile
 from kvstore.server.storage.write_jobs import (
     Completion,
     Job,
-    Waiting,
+    QueuedBatch,
     Worker,
     dependent_error,
     next_job,
@@ -66,8 +66,8 @@ class DiskWriter:
         """Without a journal everything goes to the data file. The journal is closed with the writer."""
         self._engine, self._journal = engine, journal
         self._on_done, self._on_rows_done = on_done, on_rows_done or on_done
-        self._batches: deque[Waiting] = deque()
-        self._rows: deque[Waiting] = deque()
+        self._batches: deque[QueuedBatch] = deque()
+        self._rows: deque[QueuedBatch] = deque()
         self._waiting_bytes = 0
         self._order = 0
         self._job: Job | None = None
@@ -105,11 +105,11 @@ class DiskWriter:
         self._rows.append(self._enqueued(rows, ticket, for_journal=False))
         self._start()
 
-    def _enqueued(self, batch: Batch, ticket: int, for_journal: bool) -> Waiting:
+    def _enqueued(self, batch: Batch, ticket: int, for_journal: bool) -> QueuedBatch:
         if self._is_closed:
             raise Unavailable("the disk writer is closed")
         self._order += 1
-        return Waiting(self._order, batch, ticket, for_journal)
+        return QueuedBatch(self._order, batch, ticket, for_journal)
 
     @property
     def waiting(self) -> int:
@@ -231,7 +231,7 @@ class DiskWriter:
     def _refuse_waiting(self, first: KvError) -> list[Completion]:
         """Refuse waiting batches that rely on a refused one. Batches that only delete stay."""
         refused = []
-        kept: deque[Waiting] = deque()
+        kept: deque[QueuedBatch] = deque()
         for write in self._batches:
             if write.batch.has_puts():
                 self._waiting_bytes -= write.batch.size_bytes

@@ -107,7 +107,7 @@ _DATA_KEY_BYTES = len(meta_key(0))
 _META_KEYS = (b"", rounds_key(0)[_DATA_KEY_BYTES:], seal_key(0)[_DATA_KEY_BYTES:])
 """The possible endings of a key of `META`, after the data id."""
 FINDINGS_MAX = 1_000
-"""Number of findings that are kept; `Report.omitted` counts the rest."""
+"""Number of findings that are kept; `VerifyReport.omitted` counts the rest."""
 
 
 class Finding(NamedTuple):
@@ -120,7 +120,7 @@ class Finding(NamedTuple):
         return f"{self.place}: {self.problem}"
 
 
-class Report:
+class VerifyReport:
     """The result of a verification. The data is sound if `findings` is empty."""
 
     def __init__(self, path: Path) -> None:
@@ -143,7 +143,7 @@ class Report:
             self.omitted += 1
 
 
-def verify_directory(path: Path | str, pages: bool = True) -> Report:
+def verify_directory(path: Path | str, pages: bool = True) -> VerifyReport:
     """Verify a data directory that is not in use. `pages=False` skips the pages (about 200 MiB/s).
 
     Raises ConfigError if the directory does not exist or has no data, and Unavailable if a node has it open.
@@ -153,7 +153,7 @@ def verify_directory(path: Path | str, pages: bool = True) -> Report:
     if not (path / MANIFEST_FILE).exists() and not (rows / DATA_FILE).exists():
         raise ConfigError(f"{path} is not a data directory: it has neither {MANIFEST_FILE} nor {ENGINE_FOLDER}/")
     with _locked(path):
-        report = Report(path)
+        report = VerifyReport(path)
         _verify_manifest(report, path / MANIFEST_FILE)
         if not (rows / DATA_FILE).exists():
             if report.manifest is not None and report.manifest.is_founded:
@@ -186,7 +186,7 @@ def _locked(path: Path) -> Iterator[None]:
         os.close(lock)
 
 
-def _verify_manifest(report: Report, file: Path) -> None:
+def _verify_manifest(report: VerifyReport, file: Path) -> None:
     try:
         report.manifest = manifests.parse(file.read_bytes(), str(file))
     except FileNotFoundError:
@@ -195,7 +195,7 @@ def _verify_manifest(report: Report, file: Path) -> None:
         report.add(MANIFEST_FILE, str(error))
 
 
-def _verify_pages(report: Report, rows: Path) -> bool:
+def _verify_pages(report: VerifyReport, rows: Path) -> bool:
     """Check the pages of the data file. Return False if its tree is damaged."""
     try:
         problems: list[str] = walk_pages(str(rows))  # type: ignore[no-untyped-call]
@@ -208,7 +208,7 @@ def _verify_pages(report: Report, rows: Path) -> bool:
     return not problems
 
 
-def _verify_rows(report: Report, rows: Path) -> None:
+def _verify_rows(report: VerifyReport, rows: Path) -> None:
     try:
         with closing(LmdbEngine.open(rows, readonly=True)) as engine:
             report.size_bytes = engine.size_bytes()
@@ -220,7 +220,7 @@ def _verify_rows(report: Report, rows: Path) -> None:
         report.add("rows", f"reading stopped: {error}")
 
 
-def _verify_journal(report: Report, reader: Reader, file: Path) -> Batch:
+def _verify_journal(report: VerifyReport, reader: Reader, file: Path) -> Batch:
     """Check the journal and return its rows that the data file does not have yet. After an orderly end there are
     none.
     """
@@ -243,7 +243,7 @@ def _verify_journal(report: Report, reader: Reader, file: Path) -> Batch:
     return batch
 
 
-def _verify_row(report: Report, key: bytes, value: bytes) -> None:
+def _verify_row(report: VerifyReport, key: bytes, value: bytes) -> None:
     table = key[:1]
     name = TABLES.get(table)
     if name is None:
@@ -292,7 +292,7 @@ _CHECKS: dict[bytes, Callable[[bytes, bytes], object]] = {
 }
 
 
-def _verify_logs(report: Report, reader: Reader, journaled: Batch) -> None:
+def _verify_logs(report: VerifyReport, reader: Reader, journaled: Batch) -> None:
     """Check that each group's log begins directly after its log start and has no holes. Only keys are compared here."""
     starts: dict[int, int] = {}
     for key, value in reader.scan(GROUP_METADATA, bytes([GROUP_METADATA[0] + 1])):

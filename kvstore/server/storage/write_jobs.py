@@ -33,7 +33,7 @@ class Completion(NamedTuple):
     error: KvError | None = None
 
 
-class Waiting(NamedTuple):
+class QueuedBatch(NamedTuple):
     """A batch whose writing has not started. `order` numbers everything that was submitted."""
 
     order: int
@@ -90,7 +90,7 @@ class Job:
         return [Completion(ticket, duration_s, error) for ticket in self.tickets]
 
 
-def next_job(waiting: deque[Waiting], before: int) -> Job:
+def next_job(waiting: deque[QueuedBatch], before: int) -> Job:
     """Remove the first waiting batch and those behind it that can be written with it: for the same file, submitted
     before the order `before`, and together within the size limits.
     """

@@ -5,7 +5,7 @@ from typing import cast
 
 from kvstore.cli.commands import make_registry
 from kvstore.cli.context import Context
-from kvstore.cli.global_options import Settings
+from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.shell.interpreter import Shell
 from tests.cli.fake_client import CommandLine
 
@@ -16,7 +16,7 @@ class ShellDriver:
     def __init__(self, line: CommandLine | None = None, is_terminal: bool = False, color: bool = False) -> None:
         self.line = line or CommandLine()
         terminal = self.line.terminal(is_terminal=is_terminal, color=color)
-        self.shell = Shell(Context(Settings(), terminal, make_registry(), self.line.connect))
+        self.shell = Shell(Context(GlobalOptions(), terminal, make_registry(), self.line.connect))
         self.shell.timing = False
         self.code = 0
 

@@ -13,7 +13,7 @@ from kvstore.cli.verbs import local
 from kvstore.core.errors import InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster as processes
 from kvstore.local import clusters
-from kvstore.local.clusters import ClusterStatus, NodeStatus
+from kvstore.local.clusters import LocalClusterStatus, LocalNodeStatus
 from tests.cli.fake_client import CommandLine
 from tests.cli.shell.fake_shell import ShellDriver
 
@@ -316,8 +316,8 @@ def test_ls_and_rm(kvstore: CommandLine, cluster: Cluster, monkeypatch: pytest.M
 
 def test_status(kvstore: CommandLine, cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     states = {"n1": "up", "n2": "killed"}
-    nodes = tuple(NodeStatus(n, "z1", s, 1.7e9, "c:1", "h:2", 7, None) for n, s in states.items())
-    monkeypatch.setattr(clusters, "status", lambda cluster: ClusterStatus("demo", "kv://c:1", "dir", nodes))
+    nodes = tuple(LocalNodeStatus(n, "z1", s, 1.7e9, "c:1", "h:2", 7, None) for n, s in states.items())
+    monkeypatch.setattr(clusters, "status", lambda cluster: LocalClusterStatus("demo", "kv://c:1", "dir", nodes))
     run = kvstore("local", "status")
     assert run.code == 5
     assert run.text.splitlines()[0] == "demo: 1 of 2 nodes up"

@@ -10,7 +10,7 @@ import pytest
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import parse_config
 from kvstore.server.storage import verify
-from kvstore.server.storage.verify import Report
+from kvstore.server.storage.verify import VerifyReport
 from tests.cli.fake_client import CommandLine
 
 
@@ -66,7 +66,7 @@ def test_run_ends_with_the_nodes_exit_code(
 
 
 def test_verify(kvstore: CommandLine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    found = Report(tmp_path)
+    found = VerifyReport(tmp_path)
     found.rows.update({"values": 1200, "ballots": 9})
     found.size_bytes = 4096
     monkeypatch.setattr(verify, "verify_directory", lambda folder: found)

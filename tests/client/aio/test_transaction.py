@@ -20,7 +20,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
-from kvstore.core.transaction_messages import Commit, PrepareRequest, Release
+from kvstore.core.transaction_messages import CommitRequest, PrepareRequest, Release
 from tests.client.transactions.fake_store import TransactionalCluster
 from tests.client.virtual_client import play
 
@@ -101,7 +101,7 @@ def test_keyspaces_prefixes_and_codecs_in_one_transaction() -> None:
             assert await tx.get("17") is None
         assert await db.get("user:1") == b'{"name":"Ada"}' and await db.keyspace("orders").get("17") == b"tea"
         (end,) = cluster.ended
-        assert isinstance(end, Commit) and len(end.shares) == len(dict(end.shares))
+        assert isinstance(end, CommitRequest) and len(end.shares) == len(dict(end.shares))
 
     run_scenario(scenario)
 

@@ -9,7 +9,7 @@ import msgspec
 
 from kvstore.core.commands import Command, Kind, Result, Status, encode
 from kvstore.core.errors import TransactionConflict
-from kvstore.core.transaction_messages import Commit, LockRequest, PrepareRequest, Release, decode_any, digest_of
+from kvstore.core.transaction_messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
 from kvstore.node.leader.crdt_values import value_after
 from kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode, page_of
@@ -54,7 +54,7 @@ class TransactionalCluster(FakeCluster):
     def __init__(self, partitions: int = 4) -> None:
         self.now = 1_000
         self.locks = LockTable()
-        self.ended: list[PrepareRequest | Commit | Release] = []
+        self.ended: list[PrepareRequest | CommitRequest | Release] = []
         """The commits and releases that transactions sent, in order."""
         super().__init__(partitions=partitions)
 
@@ -91,7 +91,7 @@ class TransactionalCluster(FakeCluster):
 
     def _write(self, node: FakeNode, group: FakeGroup, call: pb.Call) -> pb.Reply:
         batch = decode_any(call.write.commands)
-        if not isinstance(batch, PrepareRequest | Commit | Release):
+        if not isinstance(batch, PrepareRequest | CommitRequest | Release):
             group.stamp = self.now
             reply = super().execute(node, group, call)
             self.now = group.stamp
@@ -107,7 +107,7 @@ class TransactionalCluster(FakeCluster):
         reply.results = encode([group.answers[name]])
         return reply
 
-    def _end(self, group: FakeGroup, batch: PrepareRequest | Commit) -> Result:
+    def _end(self, group: FakeGroup, batch: PrepareRequest | CommitRequest) -> Result:
         shares = [(group, batch)] if isinstance(batch, PrepareRequest) else self._shares(batch)
         for place, share in shares:
             found = judged(place, share)
@@ -121,7 +121,7 @@ class TransactionalCluster(FakeCluster):
                     return refusal
         return Result(Status.WRITTEN, self.now)
 
-    def _shares(self, commit: Commit) -> list[tuple[FakeGroup, PrepareRequest]]:
+    def _shares(self, commit: CommitRequest) -> list[tuple[FakeGroup, PrepareRequest]]:
         return [
             (self.groups[group], msgspec.msgpack.decode(data, type=PrepareRequest)) for group, data in commit.shares
         ]

@@ -8,7 +8,7 @@ from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.ids import GroupId, Instant, Millis
 from kvstore.node.config import ConflictsConfig
-from kvstore.node.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, Page
+from kvstore.node.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage
 from kvstore.node.requests import ConflictsRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.storage.engine import Batch
@@ -63,7 +63,7 @@ class LedgerHarness:
         while len(self.pending) > left:
             self.engine.commit(self.pending.popleft())
 
-    def page(self, limit: int = 0, **more: object) -> Page:
+    def page(self, limit: int = 0, **more: object) -> LedgerPage:
         return self.ledger.read_page(self.tick(), ConflictsRequest("n1", [GROUP], limit=limit, **more))  # type: ignore[arg-type]
 
     def numbers(self, **more: object) -> list[int]:
@@ -110,7 +110,7 @@ def test_a_refused_value_that_another_node_accepted_and_lost_is_listed_for_both_
     harness.step(lost(1))
     found = harness.page(operation=(77, 1)).noted
     assert [each.lost.reason for each in found] == [Reason.LAST_WRITER_WINS, Reason.CLOCK_AHEAD]
-    assert harness.page(operation=(77, 2)) == Page([], 0)
+    assert harness.page(operation=(77, 2)) == LedgerPage([], 0)
 
 
 @pytest.mark.parametrize("delay", [0, 2, 1_000])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.change_feed import Change, decode_changes
+from kvstore.core.change_feed import FeedChange, decode_changes
 from kvstore.core.commands import Command, Condition, Kind, batch_of, encode
 from kvstore.core.crdt import updates
 from kvstore.core.errors import FeedCompacted, InvalidRequest
@@ -61,7 +61,7 @@ class Watched:
         return [(change.key, change.value) for change in changes(found)]
 
 
-def changes(found: FeedFound) -> list[Change]:
+def changes(found: FeedFound) -> list[FeedChange]:
     return [change for _, together in decode_changes(found.feed) for change in together]
 
 

@@ -23,13 +23,13 @@ from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader import client_table
 from kvstore.node.leader.client_table import WINDOW_STAMPS
-from kvstore.node.leader.raft_group import State
+from kvstore.node.leader.raft_group import StateMachine
 from kvstore.node.leaderless import state as quorum_state
 from kvstore.node.leaderless.log import log_payload, read_payload
 from kvstore.node.leaderless.state import Change, QuorumState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation
-from kvstore.replication.leaderless.record_store import Table
+from kvstore.replication.leaderless.record_store import RecordTable
 from kvstore.storage.engine import Batch
 from kvstore.storage.keys import OUTCOME, VALUE, outcome_key, table_range, value_prefix
 from kvstore.storage.memory_engine import MemoryEngine
@@ -550,8 +550,8 @@ def test_damaged_answers_fail_their_readers_and_stop_no_flush(replica: Replica) 
 
 
 def test_the_state_is_a_table_to_its_replica_and_a_state_to_the_flush_scheduler(replica: Replica) -> None:
-    table: Table = replica.state
-    state: State = replica.state
+    table: RecordTable = replica.state
+    state: StateMachine = replica.state
     table.put(b"a", encode(one(b"1")))
     assert state.flushed == state.applied
     assert read_payload(table.log_payload([(b"a", table.record(b"a"))], [])) == ([(b"a", encode(one(b"1")))], [])

@@ -7,7 +7,7 @@ from kvstore.core.causality import Sibling, Versions, decode, encode, merged
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.placement.hashing import key_hash, record_digest
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome, Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.messages import Exchange, Record
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
@@ -38,7 +38,7 @@ class Map:
     def accepts(self, tag: int) -> bool:
         return tag >= self.collected
 
-    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> Page:
+    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         keys = sorted(key for key in self.records if key >= start)
         looked, upto = keys[:limit], keys[limit] if len(keys) > limit else b""
         hashed = [(key, key_hash(key)) for key in looked]
@@ -47,7 +47,7 @@ class Map:
             for k, h in hashed
             if leaves is None or self.tree.leaf_of(h) in leaves
         ]
-        return Page(found, upto, len(looked))
+        return DigestPage(found, upto, len(looked))
 
     def record(self, key: bytes) -> bytes:
         return self.records.get(key, b"")
@@ -79,7 +79,7 @@ class ExchangeCluster:
         self.in_flight: list[tuple[int, int, NodeId, NodeId, Exchange]] = []
         self.sent = 0
         self.message_counts: list[Exchange] = []
-        self.outcomes: list[tuple[NodeId, Outcome]] = []
+        self.outcomes: list[tuple[NodeId, ExchangeResult]] = []
 
     def _made(self, name: NodeId) -> ExchangeScheduler:
         peers = [peer for peer in self.names if peer != name]
@@ -100,7 +100,7 @@ class ExchangeCluster:
                     late = self.rng.randrange(4_000) if self.rng.random() < self.lateness else 0
                     self.in_flight.append((self.now + DELAY_MS + late, self.sent, name, peer, message))
 
-    def request_exchanges(self, name: NodeId = N1, *, check: bool = False) -> list[Outcome]:
+    def request_exchanges(self, name: NodeId = N1, *, check: bool = False) -> list[ExchangeResult]:
         """Request exchanges, and run until every peer has an outcome."""
         ticket, before = self.sent + 1, len(self.outcomes)
         self.execute_effects(name, self.exchangers[name].request_exchanges(self.instant, ticket, check=check))

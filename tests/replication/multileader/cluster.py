@@ -30,7 +30,7 @@ from kvstore.replication.multileader.effects import (
     WriteRequested,
     WritesRequested,
 )
-from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, Step, decode_step, replay
+from kvstore.replication.multileader.log import EMPTY_STEP, Log, LoggedStep, Numbered, decode_step, replay
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.messages import Message
 from kvstore.replication.multileader.replica import MultileaderReplica
@@ -290,7 +290,7 @@ class MultileaderCluster:
         vector = self.replicas[name].vector
         return sum(write.bit for write in self.writes.values() if covers(vector, write.dot))
 
-    def _note_writes(self, name: NodeId, step: Step) -> None:
+    def _note_writes(self, name: NodeId, step: LoggedStep) -> None:
         """What a leader writes was caused by what it shows."""
         changes = [
             change

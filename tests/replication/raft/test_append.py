@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.replication.raft.effects import Propose, Received, TransferLeadership
+from kvstore.replication.raft.effects import ProposalRequested, Received, TransferLeadership
 from kvstore.replication.raft.messages import AppendReply, AppendRequest
 from kvstore.replication.raft.settings import RaftSettings
 from tests.raft_cluster import RaftCluster
@@ -187,7 +187,7 @@ def test_one_reply_acknowledges_all_earlier_entries() -> None:
 
 def test_an_empty_proposal_is_accepted_and_does_nothing() -> None:
     cluster = led_by_n1()
-    effects = cluster.step("n1", Propose(()))
+    effects = cluster.step("n1", ProposalRequested(()))
     assert effects.accepted == (1, 2) and not effects.append and not effects.send
 
 

@@ -9,7 +9,7 @@ from kvstore.core import errors
 from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.conflict_ledger import LedgerEntry, Page
+from kvstore.node.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.server.grpc_api.conflicts import merge_pages
 from kvstore.v1 import admin_pb2 as pb
@@ -24,30 +24,30 @@ def noted(stamp: int, number: int, reason: Reason = Reason.LAST_WRITER_WINS) -> 
     return LedgerEntry(stamp, GroupId(7), DroppedValue(b"k", reason, Sibling(1, number, 0, b"v", 77, number)))
 
 
-def found(pages: dict[NodeId, Page], limit: int = 0) -> tuple[list[tuple[str, int]], int]:
+def found(pages: dict[NodeId, LedgerPage], limit: int = 0) -> tuple[list[tuple[str, int]], int]:
     values, upto = merge_pages(pages, limit)
     return [(value.node, value.noted.lost.loser.sequence) for value in values], upto
 
 
 def test_each_value_is_listed_once_with_the_node_that_dropped_it_last() -> None:
-    pages = {N1: Page([noted(9, 1), noted(5, 2)], 0), N2: Page([noted(8, 2), noted(7, 1)], 0)}
+    pages = {N1: LedgerPage([noted(9, 1), noted(5, 2)], 0), N2: LedgerPage([noted(8, 2), noted(7, 1)], 0)}
     assert found(pages) == ([(N1, 1), (N2, 2)], 0)
 
 
 def test_nothing_is_listed_beyond_the_reach_of_a_page() -> None:
-    pages = {N1: Page([noted(9, 1), noted(5, 2)], 5), N2: Page([noted(8, 3), noted(4, 4)], 0)}
+    pages = {N1: LedgerPage([noted(9, 1), noted(5, 2)], 5), N2: LedgerPage([noted(8, 3), noted(4, 4)], 0)}
     assert found(pages) == ([(N1, 1), (N2, 3), (N1, 2)], 5)
-    assert found({N1: Page([], 6), N2: Page([noted(4, 4)], 0)}) == ([], 6)
+    assert found({N1: LedgerPage([], 6), N2: LedgerPage([noted(4, 4)], 0)}) == ([], 6)
 
 
 def test_a_page_does_not_end_between_equal_stamps() -> None:
-    pages = {N1: Page([noted(9, 1), noted(5, 2)], 0), N2: Page([noted(9, 3), noted(4, 4)], 0)}
+    pages = {N1: LedgerPage([noted(9, 1), noted(5, 2)], 0), N2: LedgerPage([noted(9, 3), noted(4, 4)], 0)}
     assert found(pages, limit=1) == ([(N1, 1), (N2, 3)], 9)
     assert found(pages, limit=4) == ([(N1, 1), (N2, 3), (N1, 2), (N2, 4)], 0)
 
 
 def test_a_refused_value_that_was_later_lost_is_no_refusal() -> None:
-    pages = {N1: Page([noted(9, 1, Reason.CLOCK_AHEAD)], 0), N2: Page([noted(9, 1)], 0)}
+    pages = {N1: LedgerPage([noted(9, 1, Reason.CLOCK_AHEAD)], 0), N2: LedgerPage([noted(9, 1)], 0)}
     assert found(pages) == ([(N2, 1)], 0)
 
 

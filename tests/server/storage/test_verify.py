@@ -11,7 +11,7 @@ from kvstore.core.ids import ClusterId, GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
 from kvstore.node.leader.row_format import pack_superseded
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, JOURNAL_FILE, MANIFEST_FILE, DataDirectory
-from kvstore.server.storage.verify import FINDINGS_MAX, Report, verify_directory
+from kvstore.server.storage.verify import FINDINGS_MAX, VerifyReport, verify_directory
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Batch
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
@@ -76,7 +76,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def reported(report: Report) -> list[str]:
+def reported(report: VerifyReport) -> list[str]:
     return [str(finding) for finding in report.findings]
 
 

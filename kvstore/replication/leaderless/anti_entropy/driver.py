@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
-from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Outcome, Page
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts, Exchanged, ExchangeScheduler
 from kvstore.replication.leaderless.effects import Compared, Effects, RepairRequested
 from kvstore.replication.leaderless.messages import CompareTrees, Exchange, Record
@@ -40,7 +40,7 @@ class CountedTree(Protocol):
         """Add up to `limit` further records to the tree. Return how many were inspected. Raise Corruption."""
         ...
 
-    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> Page:
+    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         """See `ReplicaView.page`."""
         ...
 
@@ -70,7 +70,7 @@ class ReplicaViewAdapter:
     def accepts(self, tag: int) -> bool:
         return self._replica.gc_epochs.accepts(tag)
 
-    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> Page:
+    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         return self._counted.page(leaves, start, limit)
 
     def record(self, key: bytes) -> bytes:
@@ -92,7 +92,7 @@ class PendingRepair:
 
     def __init__(self, peers: Collection[NodeId], deadline: Millis) -> None:
         self.waiting, self.deadline = list(peers), deadline
-        self.outcomes: list[Outcome] = []
+        self.outcomes: list[ExchangeResult] = []
 
 
 class AntiEntropyDriver:
@@ -150,7 +150,10 @@ class AntiEntropyDriver:
         failed.
         """
         repair = self._repairs.pop(handle)
-        late = [Outcome(peer, now, handle, failed="it was not finished before the deadline") for peer in repair.waiting]
+        late = [
+            ExchangeResult(peer, now, handle, failed="it was not finished before the deadline")
+            for peer in repair.waiting
+        ]
         if late and self._scheduler is not None:
             self._scheduler.cancel_requests(handle)
         out.replies.append((handle, Compared(repair.outcomes + late)))

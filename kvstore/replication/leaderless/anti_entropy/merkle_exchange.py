@@ -44,7 +44,7 @@ from kvstore.replication.leaderless.settings import ExchangeSettings
 from kvstore.replication.merkle import FIRST_BITS, Tree, children
 
 
-class Page(NamedTuple):
+class DigestPage(NamedTuple):
     """Keys in order, with their digests (`placement.hashing.record_digest`). They are complete up to `upto` (b"": the
     end).
 
@@ -78,7 +78,7 @@ class ReplicaView(Protocol):
     def accepts(self, tag: int) -> bool:
         """Return whether records with this tag may be merged."""
 
-    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> Page:
+    def page(self, leaves: Collection[int] | None, start: bytes, limit: int) -> DigestPage:
         """Return the keys in these leaves (None: all) from `start` on. Inspects at most `limit` keys, and at least
         one.
         """
@@ -109,7 +109,7 @@ INSPECTION_COST = 0.1
 """Cost of inspecting a key, relative to sending one."""
 
 
-class Pause(NamedTuple):
+class ExchangePause(NamedTuple):
     """No request; resume the exchange after this time."""
 
     ms: Millis
@@ -117,14 +117,14 @@ class Pause(NamedTuple):
 
 T = TypeVar("T")
 A = TypeVar("A", bound=Answer)
-Steps = Generator[Question | Pause, Answer | None, T]
+Steps = Generator[Question | ExchangePause, Answer | None, T]
 
 
 class InvalidExchangeReply(Exception):
     """The peer sent an impossible response. The text describes it."""
 
 
-class Outcome(msgspec.Struct):
+class ExchangeResult(msgspec.Struct):
     """The result of an exchange. `failed`: why it was aborted; "" if it was completed."""
 
     peer: NodeId
@@ -181,7 +181,9 @@ class Difference(NamedTuple):
 class Comparison:
     """One exchange between the replica behind `ours` and a peer. The driver sets `wall` before each step."""
 
-    def __init__(self, ours: ReplicaView, settings: ExchangeSettings, outcome: Outcome, *, thorough: bool) -> None:
+    def __init__(
+        self, ours: ReplicaView, settings: ExchangeSettings, outcome: ExchangeResult, *, thorough: bool
+    ) -> None:
         self.outcome = outcome
         self.wall = Millis(0)
         self.cost = 0.0
@@ -231,7 +233,7 @@ class Comparison:
         """
         if not leaves:
             return {}
-        yield Pause(self._settings.settle_ms)
+        yield ExchangePause(self._settings.settle_ms)
         snapshots = yield from self._fetch_differing(list(leaves))
         if self._thorough:
             return snapshots

@@ -21,9 +21,9 @@ from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import (
     Comparison,
+    ExchangePause,
+    ExchangeResult,
     InvalidExchangeReply,
-    Outcome,
-    Pause,
     ReplicaView,
     Steps,
 )
@@ -73,7 +73,7 @@ class Counts(msgspec.Struct):
     refused: int = 0
     """Invalid requests and responses of other replicas."""
 
-    def add(self, outcome: Outcome) -> None:
+    def add(self, outcome: ExchangeResult) -> None:
         """Add the outcome of an exchange."""
         self.exchanges += not outcome.failed
         self.equal += not outcome.failed and outcome.differing == 0
@@ -90,7 +90,7 @@ class Exchanged(msgspec.Struct):
     """Effects of one step of the scheduler. Messages in `send` may leave at once: none of them depends on the disk."""
 
     send: list[tuple[NodeId, Exchange]] = []
-    finished: list[Outcome] = []
+    finished: list[ExchangeResult] = []
     """Finished exchanges that this replica began."""
 
 
@@ -317,7 +317,7 @@ class ExchangeScheduler:
             peer = min(due)[1]
         self._exchange_counts[peer] += 1
         thorough = requested is not None or self._exchange_counts[peer] % self._settings.thorough_every == 0
-        outcome = Outcome(peer, now.monotonic)
+        outcome = ExchangeResult(peer, now.monotonic)
         if requested is not None:
             outcome.ticket, outcome.check = requested.ticket, requested.check
         self._active = _ActiveExchange(Comparison(self._ours, self._settings, outcome, thorough=thorough), requested)
@@ -360,7 +360,7 @@ class ExchangeScheduler:
             self._finish(now, f"{exchange.outcome.peer} sent an invalid response: {error}", out)
             return
         exchange.tries = 0
-        if isinstance(step, Pause):
+        if isinstance(step, ExchangePause):
             exchange.request, exchange.wake_at = None, Millis(now.monotonic + step.ms)
             return
         self._number += 1
@@ -396,7 +396,9 @@ class ExchangeScheduler:
         for requested in [each for each in self._requested if each.peer in self._down]:
             self._requested.remove(requested)
             failed = f"{requested.peer} is down"
-            out.finished.append(Outcome(requested.peer, now.monotonic, requested.ticket, requested.check, failed))
+            out.finished.append(
+                ExchangeResult(requested.peer, now.monotonic, requested.ticket, requested.check, failed)
+            )
 
     def _jitter(self, ms: Millis) -> int:
         """Vary a delay by up to a quarter, so that the replicas of a node do not act at the same time."""
