@@ -158,7 +158,7 @@ def visible_length(text: str) -> int:
 def fold_line(line: str, width: int) -> list[str]:
     """Return a line as lines of at most `width` columns. Text after a gap of two spaces stays in its column.
 
-    >>> folded("  put KEY     write a key, and say its version", 28)
+    >>> fold_line("  put KEY     write a key, and say its version", 28)
     ['  put KEY     write a key,', '              and say its', '              version']
     """
     if visible_length(line) <= width:

@@ -401,7 +401,7 @@ def shares(
     of them, or is no leader here, the first of the others is the hub.
 
     >>> shares("n3", ["n1", "n2", "n3"], ["n1"], topology="ring")
-    {'n1': <Share.ALL: 2>, 'n2': <Share.ALL: 2>}
+    {'n1': <ShippingScope.ALL: 2>, 'n2': <ShippingScope.ALL: 2>}
     """
     if topology == RING:
         return _ring(me, leaders, unavailable)
