@@ -15,10 +15,11 @@ The path of a request from a call to the wire (down) and of its response back to
       ▼ rpc/framed_transport.py   writes a SessionRequest                                       │ reads a SessionReply
     node
 
-Other files in `rpc` decide about failures: `rpc/retry_policy.py` whether to retry, `rpc/request_timeouts.py` how long
-to wait for a response. Requests about the cluster are in `rpc/admin_requests.py`. `rpc/connection_pool.py` also obtains
-the first ring. A session begins over gRPC (`rpc/grpc_transport.py`) and stays there if the node offers no framed TCP
-endpoint. An embedded node has a transport within the process.
+`rpc/runtime.py` creates and closes these components. Other files in `rpc` decide about failures: `rpc/retry_policy.py`
+whether to retry, `rpc/request_timeouts.py` how long to wait for a response. Requests about the cluster are in
+`rpc/admin_requests.py`. `rpc/connection_pool.py` also keeps the ring current. A session begins over gRPC
+(`rpc/grpc_transport.py`) and stays there if the node offers no framed TCP endpoint. An embedded node has a transport
+within the process.
 
 *Cost.* A `put` costs a hash, a small struct, a future and a few list entries. All other costs arise once per batch (the
 operations of one event-loop turn for one partition) or once per message (the batches for one node). A batch is normally

@@ -23,8 +23,7 @@ PACKAGE = Path("kvstore", "client", "sync")
 MARK = '"""Generated from kvstore/client/aio/'
 FIRST_LINE = MARK + '{}.py by tests/conventions/regenerate.py: do not edit."""\n'
 
-INTERNAL = {"begin", "begin_scan", "begin_transaction", "convert_row", "key_of", "pair_of", "pop_event", "range_of"}
-INTERNAL |= {"read_for_update", "record_of", "wait_for_event"}
+INTERNAL = {"begin", "begin_scan", "begin_transaction", "convert_row", "pop_event", "wait_for_event"}
 """Methods that only the client itself calls."""
 COPIED = {"watch"}
 """Methods whose body is copied because the class that they return depends on the arguments."""

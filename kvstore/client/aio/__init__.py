@@ -1,7 +1,7 @@
 """The asyncio client. The blocking client in `kvstore.client.sync` runs it on a thread of its own.
 
 `client`, `space`, `session`    a cluster; a keyspace or a prefix; a space with session guarantees
-`view`                          keyspace, prefix, codec and options: the base class of spaces and batches
+`view`                          keyspace, prefix, codec and options: the base class of spaces, transactions and batches
 `batch`, `outcomes`             writes sent together; whether a write has taken effect
 `transaction`, `lock`           transactions; locks with fencing numbers
 `crdt_values`, `conflicts`      handles of CRDTs; values that were dropped in conflicts

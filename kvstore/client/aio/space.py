@@ -68,7 +68,7 @@ from kvstore.client.rpc.admin_requests import call_admin
 from kvstore.client.rpc.bulk import Bulk, WriteColumns, acquire_capacity, in_slices, wait_for_capacity
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
-from kvstore.client.rpc.scan import Range, ScanCursor, read_history
+from kvstore.client.rpc.scan import ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions, encode_context
@@ -83,7 +83,6 @@ from kvstore.core.errors import (
     ValueTooLarge,
 )
 from kvstore.core.ids import OperationId
-from kvstore.core.ranges import range_after
 from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import admin_pb2
@@ -317,7 +316,7 @@ class AsyncSpace(KeyspaceView[V]):
         result replaces all of them. Values that are written concurrently remain as siblings.
         """
         with time_limit_of(self, timeout):
-            record, value = await self.read_for_update(key, read=read, resolver=resolver)
+            record, value = await self._read_for_update(key, read=read, resolver=resolver)
             if isinstance(record.version, CausalVersion):
                 value = change(value)
                 await self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
@@ -332,16 +331,6 @@ class AsyncSpace(KeyspaceView[V]):
                     return value
                 except PreconditionFailed as error:
                     record = current_record_of(error) or await self.read(key)
-
-    async def read_for_update(
-        self, key: Key, *, read: ReplicaCount | None = None, resolver: ConflictResolution | None = None
-    ) -> tuple[Record[V], V | None]:
-        """Return the record of a key and the value that `get` would return: the first half of `update`."""
-        options = self._options.changed(read=read, resolver=resolver)
-        data = self._stored_key(key)
-        route, row, receipt = await self._read_row_with_receipt(data, self._deadline(None), options)
-        values = self._resolved_values(route, data, row, options)
-        return self._record(route, data, row, receipt), values[0] if values else None
 
     async def _write_with_receipt(
         self, kind: int, key: Key, encoded: bytes, terms: WriteCondition, deadline: float, options: Options
@@ -712,9 +701,7 @@ class AsyncSpace(KeyspaceView[V]):
         In a leaderless keyspace a key with siblings raises ConflictError, unless there is a `resolver`. `scan_records`
         returns all siblings instead.
         """
-        what = self.range_of(prefix, start, end, limit, keys_only)
-        pages = self.begin_scan(
-            what,
+        options = self._options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -722,11 +709,10 @@ class AsyncSpace(KeyspaceView[V]):
             as_of=as_of,
             resolver=resolver,
         )
-        return (
-            self._iterate(pages, self.key_of)
-            if keys_only
-            else self._iterate(pages, lambda row: self.pair_of(pages, row))
-        )
+        scan = self._open_scan(self._range_of(prefix, start, end, limit, keys_only), options)
+        if keys_only:
+            return self._iterate(scan, self._key_of)
+        return self._iterate(scan, lambda row: self._pair_of(scan, row))
 
     def scan_records(
         self,
@@ -744,9 +730,7 @@ class AsyncSpace(KeyspaceView[V]):
         """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
         receipts.
         """
-        what = self.range_of(prefix, start, end, limit, False)
-        pages = self.begin_scan(
-            what,
+        options = self._options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -754,52 +738,8 @@ class AsyncSpace(KeyspaceView[V]):
             as_of=as_of,
             resolver="raise",
         )
-        return self._iterate(pages, lambda row: self.record_of(pages, row))
-
-    def begin_scan(
-        self,
-        what: Range,
-        *,
-        consistency: ConsistencyLevel | None = None,
-        read: ReplicaCount | None = None,
-        timeout: float | str | None = None,
-        max_staleness: float | str | None = None,
-        as_of: AsOf | None = None,
-        resolver: ConflictResolution | None = None,
-    ) -> ScanCursor:
-        """Begin a scan that is read in chunks. For internal use; applications use `scan`."""
-        options = self._options.changed(
-            consistency=consistency,
-            read=read,
-            timeout=timeout,
-            max_staleness=max_staleness,
-            as_of=as_of,
-            resolver=resolver,
-        )
-        return ScanCursor(self._runtime, self._route, what, options, lambda: self._deadline(options.timeout_s))
-
-    def range_of(
-        self, prefix: str | bytes, start: str | bytes, end: str | bytes, limit: int | None, keys_only: bool
-    ) -> Range:
-        """Return the range of stored keys that a scan of this space covers. Raises InvalidRequest."""
-        if prefix and (start or end):
-            raise InvalidRequest("a scan takes either a prefix, or start and end")
-        check_limit(limit)
-        if prefix:
-            first = self._prefix + encode_key_part(prefix)
-            return Range(first, range_after(first), limit or 0, keys_only)
-        last = self._prefix + encode_key_part(end) if end else range_after(self._prefix)
-        return Range(self._prefix + encode_key_part(start), last, limit or 0, keys_only)
-
-    def key_of(self, row: PageRow) -> bytes:
-        return row[0][len(self._prefix) :]
-
-    def pair_of(self, scan: ScanCursor, row: PageRow) -> tuple[bytes, V]:
-        (value,) = self._resolved_values(scan.route, *row, scan.options)  # a scan skips deleted keys
-        return row[0][len(self._prefix) :], value
-
-    def record_of(self, scan: ScanCursor, row: PageRow) -> Record[V]:
-        return self._record(scan.route, *row)
+        scan = self._open_scan(self._range_of(prefix, start, end, limit, False), options)
+        return self._iterate(scan, lambda row: self._record(scan.route, *row))
 
     async def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> AsyncIterator[T]:
         try:

@@ -11,23 +11,25 @@ from kvstore.client import codecs
 from kvstore.client.codecs import Codec
 from kvstore.client.deadlines import block_deadline
 from kvstore.client.deadlines import timeout as time_limit
-from kvstore.client.keys import Key, stored_key
-from kvstore.client.options import Options, seconds_of
+from kvstore.client.keys import Key, encode_key_part, stored_key
+from kvstore.client.options import ConflictResolution, Options, ReplicaCount, check_limit, seconds_of
 from kvstore.client.records import Receipt, Record, expiry_time
 from kvstore.client.rpc.admin_requests import find_route
 from kvstore.client.rpc.batching import ReadBatcher, WriteBatcher
 from kvstore.client.rpc.bulk import Bulk, acquire_capacity, in_slices
 from kvstore.client.rpc.direct_puts import DirectPut
-from kvstore.client.rpc.read_requests import Row
+from kvstore.client.rpc.read_requests import PageRow, Row
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
 from kvstore.core.crdt.state import MAGIC, to_plain_value
 from kvstore.core.errors import (
     DeadlineExceeded,
+    InvalidRequest,
     KvError,
     NotReady,
     NotYetAvailable,
@@ -36,6 +38,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
 
 V = TypeVar("V")
@@ -97,6 +100,8 @@ class KeyspaceView(Generic[V]):
             self._default_write_batcher = batcher
         return batcher
 
+    # --- embedded nodes -----------------------------------------------------------------------------------------------
+
     def _read_directly(self, key: Key, default: D | None) -> V | D | None:
         """Return the value of a key, or `default`, from a node in this process. May run on any thread.
 
@@ -130,6 +135,8 @@ class KeyspaceView(Generic[V]):
         deadline = min(now + self._timeout_s, until)
         return DirectPut(self._runtime, node, batcher.route, batcher.mode, stored, encoded, deadline)
 
+    # --- reads --------------------------------------------------------------------------------------------------------
+
     async def _read_row_with_receipt(
         self, stored: bytes, deadline: float, options: Options
     ) -> tuple[Route, Row | None, Receipt]:
@@ -158,6 +165,44 @@ class KeyspaceView(Generic[V]):
         way = options.read_mode(route.info, route.timeline)
         rows = await Bulk(self._runtime, route, deadline).read(stored, way) if keys else []
         return route, stored, rows
+
+    async def _read_for_update(
+        self, key: Key, *, read: ReplicaCount | None = None, resolver: ConflictResolution | None = None
+    ) -> tuple[Record[V], V | None]:
+        """Return the record of a key and the value that `get` would return: the first half of `update`."""
+        options = self._options.changed(read=read, resolver=resolver)
+        data = self._stored_key(key)
+        route, row, receipt = await self._read_row_with_receipt(data, self._deadline(None), options)
+        values = self._resolved_values(route, data, row, options)
+        return self._record(route, data, row, receipt), values[0] if values else None
+
+    # --- scans --------------------------------------------------------------------------------------------------------
+
+    def _open_scan(self, what: Range, options: Options) -> ScanCursor:
+        """Begin a scan. The timeout of the options applies to each page."""
+        return ScanCursor(self._runtime, self._route, what, options, lambda: self._deadline(options.timeout_s))
+
+    def _range_of(
+        self, prefix: str | bytes, start: str | bytes, end: str | bytes, limit: int | None, keys_only: bool
+    ) -> Range:
+        """Return the range of stored keys that a scan of this space covers. Raises InvalidRequest."""
+        if prefix and (start or end):
+            raise InvalidRequest("a scan takes either a prefix, or start and end")
+        check_limit(limit)
+        if prefix:
+            first = self._prefix + encode_key_part(prefix)
+            return Range(first, range_after(first), limit or 0, keys_only)
+        last = self._prefix + encode_key_part(end) if end else range_after(self._prefix)
+        return Range(self._prefix + encode_key_part(start), last, limit or 0, keys_only)
+
+    def _key_of(self, row: PageRow) -> bytes:
+        return row[0][len(self._prefix) :]
+
+    def _pair_of(self, scan: ScanCursor, row: PageRow) -> tuple[bytes, V]:
+        (value,) = self._resolved_values(scan.route, *row, scan.options)  # a scan skips deleted keys
+        return row[0][len(self._prefix) :], value
+
+    # --- keys, values and records -------------------------------------------------------------------------------------
 
     def _stored_key(self, key: Key) -> bytes:
         data = key.encode() if type(key) is str and key.isascii() else key

@@ -261,7 +261,7 @@ class Space(SpaceHandle[V]):
         result replaces all of them. Values that are written concurrently remain as siblings.
         """
         with time_limit_of(self._inner, timeout):
-            record, value = self._thread.run(self._inner.read_for_update(key, read=read, resolver=resolver))
+            record, value = self._thread.run(self._inner._read_for_update(key, read=read, resolver=resolver))
             if isinstance(record.version, CausalVersion):
                 value = change(value)
                 self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
@@ -596,9 +596,7 @@ class Space(SpaceHandle[V]):
         In a leaderless keyspace a key with siblings raises ConflictError, unless there is a `resolver`. `scan_records`
         returns all siblings instead.
         """
-        what = self._inner.range_of(prefix, start, end, limit, keys_only)
-        pages = self._inner.begin_scan(
-            what,
+        options = self._inner._options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -606,11 +604,10 @@ class Space(SpaceHandle[V]):
             as_of=as_of,
             resolver=resolver,
         )
-        return (
-            self._iterate(pages, self._inner.key_of)
-            if keys_only
-            else self._iterate(pages, lambda row: self._inner.pair_of(pages, row))
-        )
+        scan = self._inner._open_scan(self._inner._range_of(prefix, start, end, limit, keys_only), options)
+        if keys_only:
+            return self._iterate(scan, self._inner._key_of)
+        return self._iterate(scan, lambda row: self._inner._pair_of(scan, row))
 
     def scan_records(
         self,
@@ -628,9 +625,7 @@ class Space(SpaceHandle[V]):
         """Iterate like `scan`, but return records with version, siblings and time of the write. They have no
         receipts.
         """
-        what = self._inner.range_of(prefix, start, end, limit, False)
-        pages = self._inner.begin_scan(
-            what,
+        options = self._inner._options.changed(
             consistency=consistency,
             read=read,
             timeout=timeout,
@@ -638,7 +633,8 @@ class Space(SpaceHandle[V]):
             as_of=as_of,
             resolver="raise",
         )
-        return self._iterate(pages, lambda row: self._inner.record_of(pages, row))
+        scan = self._inner._open_scan(self._inner._range_of(prefix, start, end, limit, False), options)
+        return self._iterate(scan, lambda row: self._inner._record(scan.route, *row))
 
     def _iterate(self, scan: ScanCursor, shape: Callable[[PageRow], T]) -> Iterator[T]:
         try:

@@ -221,7 +221,7 @@ class TransactionScan(ScanCursor):
         return page
 
     async def chunk(self) -> list[PageRow]:
-        """Return the next rows, see `Scan.chunk`. Raises TransactionConflict if the snapshot is no longer available."""
+        """Return the next rows, see `ScanCursor.chunk`. Raises TransactionConflict if the snapshot is gone."""
         while self._limit != 0:
             self.attempt.check()
             try:
