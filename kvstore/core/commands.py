@@ -347,6 +347,10 @@ def check_key(key: bytes) -> None:
 
 def check_command(command: Command, value_bytes_max: int) -> None:
     """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
+    fits = 0 < len(command.key) <= KEY_BYTES_MAX and len(command.value) <= value_bytes_max
+    is_put = command.kind == _PUT and not command.ttl_ms and command.condition in (0, 1, 2)
+    if fits and is_put and 0 <= command.sequence <= SEQUENCE_MAX:
+        return  # the usual case
     check_key(command.key)
     if len(command.value) > value_bytes_max:
         raise ValueTooLarge(key=command.key, size=len(command.value), limit=value_bytes_max)

@@ -103,7 +103,9 @@ class JointCommit:
         for (number, share), answer in zip(shares.items(), answers, strict=True):
             if answer is None:
                 return None
-            self._by_number[number].admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
+            admission = self._by_number[number].admission
+            if is_first or admission.locks.owners:
+                admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
             status = answer[0]
             if status == _WRITTEN:
                 result = result or Result(status, answer[1])

@@ -97,7 +97,8 @@ class PartitionRows:
 
     def read(self, key: bytes) -> Row | None:
         """Return the current value; None if the key does not exist. Raises Corruption."""
-        version = self._dirty.get(key) or self._flushing.get(key)
+        table = self._dirty if key in self._dirty.newest else self._flushing
+        version = table.get(key) if key in table.newest else None
         if version is None:
             record = self._engine.get(self._prefix + key)
             if record is None:

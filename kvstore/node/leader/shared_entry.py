@@ -1,6 +1,6 @@
 """Applies the shares of one log entry to the partitions of a group that carries many."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
@@ -11,7 +11,8 @@ from kvstore.core.log_entries import Run, Share
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.leader.transactions import JointShare, apply_together
+from kvstore.node.leader.transactions import JointShare, apply_together, commit_puts, has_valid_puts
+from kvstore.node.leader.write_batches import as_puts
 
 if TYPE_CHECKING:
     from kvstore.node.leader.shared_state import SharedState
@@ -61,12 +62,13 @@ class SharedEntry:
         others: list[tuple[int, int, Answers | None]] = []
         for partition, count in runs:
             start, end, state = end, end + count, shared.to_append(partition)
-            if (
-                state is not None
-                and type(batch) is PutBatch
-                and state.applied.index < index + state.offset
-                and (size_bytes := state.apply_new_puts(index, stamp + start, batch, start, end))
-            ):
+            size_bytes = 0
+            if state is not None and state.applied.index < index + state.offset:
+                if isinstance(batch, PutBatch):
+                    size_bytes = state.apply_new_puts(index, stamp + start, batch, start, end)
+                elif puts := as_puts(state, batch.client, batch.commands[start:end]):
+                    size_bytes = state.apply_new_puts(index, stamp + start, puts, 0, count)
+            if state is not None and size_bytes:
                 shared.add_dirty(partition, state, count, size_bytes)
             else:
                 (found,) = self._apply_batches(partition, stamp + start, [batch.part(start, end)])
@@ -74,13 +76,12 @@ class SharedEntry:
         run = StampRun(stamp, end)
         if not others:
             return run
-        written: list[Answer] = list(run)  # type: ignore[arg-type]  # it has no contexts
-        answers = written.copy()
+        answers: list[Answer] = list(run)  # type: ignore[arg-type]  # it has no contexts
         for start, end, found in others:
             if found is None:
                 return None
             answers[start:end] = found  # type: ignore[assignment]
-        return run if answers == written else answers
+        return answers
 
     def _apply_batches(self, partition: GroupId, stamp: int, batches: list[LogBatch]) -> list[Answers | None]:
         state = self._shared.to_change(partition)
@@ -99,16 +100,20 @@ class SharedEntry:
         sizes = [state.dirty_size for state in behind.values()]
         for state in behind.values():
             state.begin_entry(index, shares[0].first_stamp)
-        for _, own in groupby(shares, key=_JOINT_OF):
-            parts, count = [], 0
-            for share in own:
+        usual = {each: state for each, state in behind.items() if not state.is_redoing and not state.open.locks}
+        for _, same in groupby(shares, key=_JOINT_OF):
+            own, is_usual = [], True
+            for share in same:
                 self._count(share)
-                found, batch, count = states[share.partition], next(known), count + 1
+                batch, partition = next(known), share.partition
                 assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
-                if found is not None:  # else the group was never sent the partition, because it was dropped before
-                    parts.append(JointShare(found, batch, share.first_stamp, share.partition not in behind))
-            for answer in apply_together(parts) if len(parts) == count else [None] * count:
-                self._answers.append(None if answer is None else [answer])
+                own.append((partition, batch, share.first_stamp))
+                is_usual = is_usual and partition in usual and has_valid_puts(usual[partition], batch)
+            if is_usual:
+                for partition, batch, stamp in own:
+                    self._answers.append([commit_puts(usual[partition], batch, stamp, own[0][2])])
+            else:
+                self._answers += _apply_joint(own, states, behind)
         for (partition, state), before in zip(behind.items(), sizes, strict=True):
             state.end_entry()
             self._on_changed(partition, state, before)
@@ -127,3 +132,18 @@ class SharedEntry:
             logged[0] += len(share.runs) or 1
             for data in share.batches:
                 logged[1] += len(data)
+
+
+def _apply_joint(
+    shares: list[tuple[GroupId, PrepareRequest, int]],
+    states: Mapping[GroupId, PartitionState | None],
+    behind: Container[GroupId],
+) -> list[Answers | None]:
+    """Apply the shares of any transaction, each with its stamp. Partitions that are not `behind` have the entry."""
+    parts = []
+    for partition, share, stamp in shares:
+        state = states[partition]
+        if state is None:  # the group was never sent the partition, because it was dropped before
+            return [None] * len(shares)
+        parts.append(JointShare(state, share, stamp, partition not in behind))
+    return [None if answer is None else [answer] for answer in apply_together(parts)]

@@ -329,6 +329,14 @@ class PartitionState(PartitionRows):
             return DAMAGED_ROW_STAMP
         return current[0] if current is not None else 0
 
+    def lasting_stamp(self, key: bytes) -> int | None:
+        """Return the same for any later time of the log; None if the value expires, or its row is damaged."""
+        try:
+            row = self.read(key)
+        except Corruption:
+            return None
+        return 0 if row is None else row[0] if len(row) == 2 else None
+
     # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property

@@ -34,7 +34,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from kvstore.core.checksummed import seal, unseal
-from kvstore.core.commands import Command, Status
+from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Millis
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 NO_PREPARED_LOCKS: Final = PreparedLocks()
 KEY_IS_LOCKED: Final = "another transaction has locked a key that this one writes; nothing was written: run it again"
 
-_WRITTEN, _ABORTED = Status.WRITTEN.value, Status.ABORTED.value
+_WRITTEN, _ABORTED, _PUT = Status.WRITTEN.value, Status.ABORTED.value, Kind.PUT.value
 
 
 def apply_prepare(state: "PartitionState", share: PrepareRequest, stamp: int) -> Answer | None:
@@ -184,6 +184,32 @@ class JointShare(msgspec.Struct, frozen=True, gc=False):
     stamp: int
     is_ahead: bool
     """Whether the rows contain this entry already, because the partition was flushed before a crash."""
+
+
+def has_valid_puts(state: "PartitionState", share: PrepareRequest) -> bool:
+    """Whether a share is the usual one: new, with plain puts, and with checks of single keys that hold.
+
+    The state must be neither ahead nor redoing, and have no prepared transactions.
+    """
+    if share.snapshot or share.ranges or share.sequence <= state.client_table.window(share.client).sequence_max:
+        return False
+    for command in share.commands:
+        if command.kind != _PUT or command.ttl_ms:
+            return False
+    for check in share.checks:  # noqa: SIM110  # a generator costs more than the check
+        if state.lasting_stamp(check.key) != check.stamp:
+            return False
+    return True
+
+
+def commit_puts(state: "PartitionState", share: PrepareRequest, stamp: int, committed: int) -> Answer:
+    """Do what `apply_together` does for one share, if all shares of the transaction are usual ones."""
+    answer = (_WRITTEN, committed, stamp)
+    for command in share.commands:
+        state.put(command, stamp, committed)
+        stamp += 1
+    state.client_table.window(share.client).record_answer(share.sequence, answer)
+    return answer
 
 
 def apply_together(shares: list[JointShare]) -> list[Answer | None]:

@@ -43,6 +43,22 @@ def apply_batch(state: "PartitionState", batch: WriteBatch, stamp: int) -> Answe
     return answers
 
 
+def as_puts(state: "PartitionState", client: int, commands: list[Command]) -> PutBatch | None:
+    """Return plain puts with the same effect, if the commands are puts of different keys whose conditions hold."""
+    first, values = commands[0].sequence, {}
+    for command in commands:
+        if command.kind != _PUT or command.ttl_ms:
+            return None
+        if command.condition:
+            expected = 0 if command.condition == _ABSENT else command.stamp or -1
+            if state.lasting_stamp(command.key) != expected:
+                return None
+        values[command.key] = command.value
+    if not len(values) == len(commands) == commands[-1].sequence - first + 1:
+        return None
+    return PutBatch(client, 0, first, [*values], [*values.values()])
+
+
 def redo_batch(state: "PartitionState", batch: WriteBatch, stamp: int) -> list[Answer] | None:
     """Repeat what an interrupted flush may have written already: see `flush.py`.
 
