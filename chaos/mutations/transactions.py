@@ -102,6 +102,15 @@ def _admit_everything(shares: Any, unlocked: Any) -> bool:
     return all(number in unlocked for number in shares)
 
 
+def _move_stamp_early(apply_batches: Callable[..., Any]) -> Callable[..., Any]:
+    def broken(self: PartitionState, index: int, stamp: int, batches: list[LogBatch]) -> Any:
+        answers = apply_batches(self, index, stamp, batches)
+        self.stamp = stamp + sum(map(len, batches))
+        return answers
+
+    return broken
+
+
 def _rule(name: str, description: str, broken: Any) -> Rule:
     return Rule(name, description, broken, mode="transactions")
 
@@ -206,5 +215,15 @@ RULES = (
         "batched-commits-are-admitted",
         "A commit in a batch gets a stamp after its snapshot, like one that is sent alone.",
         replace_with(joint_commit, "_is_usual", _admit_everything),
+    ),
+    _rule(
+        "stamp-moves-between-entries",
+        "Every replica validates the transactions of an entry with the stamp of the previous entry.",
+        wrap_with(PartitionState, "apply_batches", _move_stamp_early),
+    ),
+    _rule(
+        "checks-at-the-entrys-time",
+        "A condition or check finds no value that has expired by the time of its entry.",
+        replace_with(PartitionState, "lasting_stamp", PartitionState.stamp_of),
     ),
 )

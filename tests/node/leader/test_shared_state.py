@@ -1,6 +1,7 @@
 """The state of a group with many partitions: each matches its model, wherever flushes are interrupted."""
 
 from collections.abc import Sequence
+from itertools import product
 from random import Random
 
 import pytest
@@ -35,7 +36,7 @@ from kvstore.core.log_entries import (
     parts_of,
 )
 from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
-from kvstore.node.leader import memtable
+from kvstore.node.leader import memtable, shared_entry
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Batch
@@ -396,3 +397,45 @@ def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the
     shares = [Share(GroupId(1), 2 * SECOND, [put]), Share(GroupId(1), 2 * SECOND + 1, [commit], joint)]
     answers = replica.apply(Entry(Term(1), Index(2), encode_entry(GroupEntry(2 * SECOND, 2 * SECOND + 2, 0, shares))))
     assert [status for ((status, *_),) in answers] == [Status.WRITTEN] * 2
+
+
+def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -> tuple[list[Share], int]:
+    """Return conditional puts that span two partitions, or transactions in them; and the stamp after them."""
+
+    def seen(partition: int, key: bytes) -> int:
+        row = state.partition(GroupId(partition)).read(key)
+        return row[0] if row and rng.random() < 0.9 else 0
+
+    def command(sequence: int, key: bytes, condition: int = 0, stamp: int = 0) -> Command:
+        kind, ttl_ms = rng.choices([(Kind.PUT, 0), (Kind.PUT, 1_500), (Kind.DELETE, 0)], (8, 2, 1))[0]
+        return Command(sequence, kind, key, b"" if kind else b"%d" % sequence, condition, stamp, ttl_ms=ttl_ms)
+
+    if rng.random() < 0.5:
+        keys = enumerate(zip((1, 1, 2), rng.choices(KEYS, k=3), strict=True))
+        commands = [command(sequence + i, key, rng.choice(list(Condition)), seen(each, key)) for i, (each, key) in keys]
+        return [Share(GroupId(1), stamp, [encode(batch_of(7, 0, commands))], 0, ((1, 2), (2, 1)))], stamp + 3
+    shares = []
+    for place, (joint, each) in enumerate([(1, 1), (1, 2), (2, 2), (2, 1)]):
+        checks = [Check(key, seen(each, key)) for key in rng.sample(KEYS, rng.randint(0, 1))]
+        request = PrepareRequest(7, 0, sequence + joint, 0, checks, [], [command(0, rng.choice(KEYS))])
+        shares.append(Share(GroupId(each), stamp + place, [encode(request)], joint))
+    return shares, stamp + 4
+
+
+def test_the_short_paths_for_conditions_and_checks_have_the_results_of_the_general_ones(monkeypatch):
+    rng, short, general, stamp = Random(1), Replica(), Replica(), SECOND
+    opening = GroupEntry(stamp, stamp, 0, [], [OpenPartitions(1, 2, PartitionSettings(1, 3, 600, 1 << 20))])
+    for replica in (short, general):
+        replica.apply(Entry(Term(1), Index(1), encode_entry(opening)))
+    for index in range(2, 600):
+        first = stamp + rng.choice((1, SECOND))
+        shares, stamp = _random_writes(rng, short.state, 3 * index - rng.choice((0, 0, 0, 0, 4)), first)
+        entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, stamp, 0, shares)))
+        with monkeypatch.context() as patch:
+            patch.setattr(shared_entry, "as_puts", lambda *_: None)
+            patch.setattr(shared_entry, "has_valid_puts", lambda *_: False)
+            expected = general.apply(entry)
+        assert short.apply(entry) == expected
+        for partition, key in product(map(GroupId, (1, 2)), KEYS):
+            one, other = (each.state.partition(partition) for each in (short, general))
+            assert [*one._versions_with_times(key)][:3] == [*other._versions_with_times(key)][:3]
