@@ -324,3 +324,15 @@ def test_a_rebuilt_tree_ends_the_exchange_in_progress(broken: NodeId) -> None:
     assert [outcome.failed for _, outcome in cluster.outcomes] == [
         "the tree of this replica is being rebuilt" if broken == N1 else "n2 does not answer"
     ]
+
+
+def test_regular_exchanges_of_many_replicas_begin_at_few_instants() -> None:
+    """So a node with many idle replicas wakes up once for many exchanges, and sends them in one frame."""
+    instants = set()
+    for seed in range(20):
+        cluster = ExchangeCluster(2, seed, interval_ms=30_000)
+        for _ in range(2):
+            instants.add(cluster.exchangers[N1].wake_at)
+            cluster.run(40_000)
+        assert cluster.exchangers[N1].counts.exchanges >= 2
+    assert len(instants) > 10 and {instant % 1_000 for instant in instants} == {0}
