@@ -43,7 +43,7 @@ class Scenario:
 PUT = Scenario(name="put", op="put")
 SAME, APART = (
     Scenario(name="transfer in a partition", op="transfer"),
-    Scenario(name="transfer between two", op="transfer-apart", wanted=0.25),
+    Scenario(name="transfer between two", op="transfer-apart", wanted=0.3),
 )
 COSTS = (
     PUT,

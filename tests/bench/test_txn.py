@@ -84,7 +84,7 @@ def test_ratios_are_reported_with_their_targets(requested: list[LoadPlan]) -> No
     head, cells = cost_table(rows)
     assert head[-2:] == ["÷ put", "wanted"]
     assert [line[-2:] for line in cells] == [
-        ["1.00", "–"], ["1.00", "0.6: yes"], ["0.50", "–"], ["0.20", "0.25: no"], ["1.00", "–"]
+        ["1.00", "–"], ["1.00", "0.6: yes"], ["0.50", "–"], ["0.20", "0.3: no"], ["1.00", "–"]
     ]  # fmt: skip
     assert distribution(rows) == "a transfer between two partitions: 0.40 of the throughput of one in a partition"
     _, cells = contention_table(rows)

@@ -6,7 +6,7 @@
               │
         ReadWriteSet                    read_write_set.py  versions read, commands to write, remaining limits (pure)
               │ PrepareRequest for each partition
-   Commits, TransactionEnd, LockedReads requests.py        sent to the leaders by the client's dispatcher
+   Commits, TransactionEnd              requests.py        sent to the leaders by the dispatcher, as are LockedReads
 
 Nothing is written before the commit, so a client that stops in the middle leaves no partial writes. The transaction
 still sees its own writes: `read_write_set.apply_own_write` applies them to the rows that the nodes return, and
