@@ -205,14 +205,22 @@ class Liveness:
             identity.set_members({identity.me: identity.incarnation})
 
     def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False) -> NodeHeartbeat:
-        recorded = Incarnation(self.identity.members.get(peer, 0))
         identity, history, known = self.identity, self.history, self.peers[peer]
-        disk: tuple[int, list[tuple[int, int]], DiskSeen | None, bool] = (0, [], None, False)
-        if history is not None:
-            seen = known.disks.get(known.incarnation or recorded)  # the first heartbeat may precede the peer's
-            disk = (history.persisted, history.starts, seen, extra)
-        sender = (identity.incarnation, identity.boot, now.wall, identity.founded)
-        return NodeHeartbeat(*sender, recorded, *disk, format_levels.NEWEST_LEVEL, self.holds_level)
+        recorded = Incarnation(identity.members.get(peer, 0))
+        return NodeHeartbeat(
+            identity.incarnation,
+            identity.boot,
+            now.wall,
+            identity.founded,
+            recorded,
+            history.persisted if history else 0,
+            history.starts if history else [],
+            # the first heartbeat may precede the peer's
+            known.disks.get(known.incarnation or recorded) if history else None,
+            extra and history is not None,
+            format_levels.NEWEST_LEVEL,
+            self.holds_level,
+        )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
         """Whether a frame comes from an earlier incarnation of the sender, or from an unknown node."""

@@ -342,6 +342,8 @@ class Node:
             self.forwards.on_peer_restarted(out, sender)
             self.groups.on_peer_up(out, sender, restarted=True)
         was_founded = self.identity.founded
+        if was_founded and self.identity.members.get(sender) == heartbeat.incarnation:
+            return  # the manifest has this peer
         founding = self.liveness.founding()
         if founding is not None:
             out.effects.founding = founding

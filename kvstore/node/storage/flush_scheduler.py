@@ -107,7 +107,7 @@ class FlushScheduler:
         self.wake_at = NEVER
         """When there is something to do next."""
         self._is_active = False
-        """Whether a flush is due or running, or rows have to be freed. If not, steps before `wake_at` do nothing."""
+        """Whether a slice may be built, or rows have to be freed. If not, steps before `wake_at` do nothing."""
 
     def may_wait_bytes(self, waiting_bytes: int, flushing_bytes: int) -> int:
         """Return how much more may be applied before writes are refused; negative if the limit is exceeded.
@@ -135,18 +135,20 @@ class FlushScheduler:
         for group, host in groups.touched.items():
             if host.dirty_since is not None:
                 self._unflushed.add(group)
-                is_large = _rows(host) >= self._config.flush_rows_max
-                if is_large or group not in self._waiting:
+                if group in self._due:
+                    self._is_active = True  # it may have become urgent
+                elif (is_large := _rows(host) >= self._config.flush_rows_max) or group not in self._waiting:
                     self._schedule(host, is_large=is_large)
         now = out.now.monotonic
         if not self._is_active and now < self.wake_at:
             return
         self._advance(out, groups)
-        is_flushing = self._due or self._slice_groups or self._being_written or self._pauses.is_busy
-        self._is_active = bool(is_flushing or self._groups_to_free or self._is_short_of_space)
         self.wake_at = now if self._slice_groups else next(iter(self._waiting.values()), NEVER)
-        if self._due and not self._being_written and now < self._pauses.pause_until < self.wake_at:
-            self.wake_at = self._pauses.pause_until
+        is_pausing = bool(self._due) and not self._being_written and now < self._pauses.pause_until
+        if is_pausing:
+            self.wake_at = min(self.wake_at, self._pauses.pause_until)
+        can_build = not (self._being_written or is_pausing) and (self._due or self._pauses.is_busy)
+        self._is_active = bool(can_build or self._slice_groups or self._groups_to_free or self._is_short_of_space)
 
     def _advance(self, out: StepOutput, groups: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
@@ -264,7 +266,7 @@ class FlushScheduler:
         if is_large:
             self._waiting.pop(host.group, None)
             self._due[host.group] = None
-        elif host.group not in self._due:
+        else:
             self._waiting[host.group] = Millis(host.dirty_since + self._config.flush_interval_ms)
 
     def unflushed_bytes(self, groups: Replicas) -> tuple[int, int]:
