@@ -1,20 +1,23 @@
-"""Scrubber: reads every row of a node's partitions at intervals, to find damage while other replicas can repair it.
+"""Scrubber: reads the rows of a node's partitions and metadata at intervals, to find damage while it can be repaired.
 
 A pass reads the partitions one by one, table by table, a slice in each step, and pauses after each slice to keep the
 configured speed. A damaged row is passed to the replica of its partition, which handles it as if a read had found it: a
-leaderless replica requests the key from others, one in leader mode gets a snapshot. Rows that change during the pass
-are read as they are when it gets there. Rows that are only in memory or in the log are not read.
+leaderless replica requests the key from others, one in leader mode gets a snapshot, and the metadata is written again
+from memory. Rows that change during the pass are read as they are when it gets there. Rows that are only in memory or
+in the log are not read.
 """
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 
 import msgspec
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import NEVER, GroupId, Instant, Millis
+from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.partition_group import PartitionGroup
+from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas import Replicas
 from kvstore.node.requests import AdminResult, Scrubbed
 from kvstore.node.step_output import StepOutput
@@ -92,7 +95,7 @@ class Scrubber:
         now = out.now.monotonic
         if self._pass is None:
             partitions = (each.group for keyspace in groups.metadata.keyspaces for each in keyspace.partitions)
-            self._pass = _Pass(partitions, now)
+            self._pass = _Pass(chain([METADATA_GROUP], partitions), now)
         size = self._slice(out, groups, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
         self.wake_at = Millis(int(self._free_at) + 1)
@@ -172,7 +175,10 @@ def _data_of(groups: Replicas, partition: GroupId) -> int | None:
 
 def _repair_row(out: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:
     """Have a damaged row repaired. Return whether that is possible."""
-    groups.touch_partition(group)
+    host = groups.touch_partition(group)
+    if isinstance(host, MetadataGroup):
+        host.on_damage(out, error)
+        return True
     partition = groups.partition(group)
     assert partition is not None, "only partitions are scrubbed"
     return partition.on_damaged_row(out, key[:1], key[1 + DATA_ID_BYTES :], error)

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Persisted
 from kvstore.node.leader.partition import LeaderPartition
@@ -38,6 +38,19 @@ def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, en
     batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
     cluster.engines[name].commit(batch)
     return key
+
+
+def test_a_flipped_bit_in_the_metadata_is_repaired_before_the_next_start() -> None:
+    cluster = SteppedCluster()
+    cluster.run(6_000)
+    flip(cluster, N2, METADATA_GROUP, VALUE)
+    found = scrubbed(cluster, N2)
+    assert (found.damaged, found.mending) == (1, 1)
+    cluster.run(6_000)
+    assert scrubbed(cluster, N2).damaged == 0
+    cluster.crash(N2)
+    cluster.start(N2)
+    assert cluster.nodes[N2].ring == cluster.nodes[N1].ring
 
 
 def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_repaired() -> None:
