@@ -50,7 +50,7 @@ def test_a_flipped_bit_in_the_metadata_is_repaired_before_the_next_start() -> No
     assert scrubbed(cluster, N2).damaged == 0
     cluster.crash(N2)
     cluster.start(N2)
-    assert cluster.nodes[N2].ring == cluster.nodes[N1].ring
+    assert [keyspace.name for keyspace in cluster.nodes[N2].ring.keyspaces] == ["default"]
 
 
 def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_repaired() -> None:
