@@ -218,8 +218,11 @@ class Registers(Workload):
         await me.call_many([change.request for change in changes], self._send_batch(me, changes, atomic=True))
 
     async def _write_many(self, me: RecordingClient, keys: Sequence[str]) -> None:
-        """Write several keys in a batch that is not atomic."""
-        changes = [self._change(me, me.rng.choice(("put", "delete", "cas")), key) for key in keys]
+        """Write several keys in a batch that is not atomic. Batches of plain puts take a path of their own."""
+        if me.rng.random() < 0.4:
+            changes = [self._change(me, "put", key, ttl_ms=0) for key in keys]
+        else:
+            changes = [self._change(me, me.rng.choice(("put", "delete", "cas")), key) for key in keys]
         await me.call_many([change.request for change in changes], self._send_batch(me, changes, atomic=False))
 
     async def _send_batch(
