@@ -1,7 +1,7 @@
 """Command line and interactive shell. Parsing, help and completion are derived from one registry of commands.
 
     entry_point.py         runs the command line: parses it, executes the command, returns the exit code
-    registry.py            definition of a command, its arguments and options; commands.py collects all commands
+    registry.py            definition of a command, its arguments and options; entry_point.py lists all commands
     other_commands.py      aliases and hints for commands of Redis and of system shells
     verbs/                 the commands of the command line and the shell
     shell/                 the interactive shell, its backslash commands and scripts

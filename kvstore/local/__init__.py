@@ -12,8 +12,7 @@ Start reading at `cluster.py`.
     injected_faults.py  the active faults that nodes apply to themselves
     fault_store.py      stores them and sends them to nodes with node_rpc.py
     node_rpc.py         gRPC requests to several nodes at once
-    embedded.py         a node in this process, without ports
-    join.py             makes an embedded node an offline leader of a cluster
+    embedded.py         a node in this process, without ports; it may be an offline leader of a cluster
 
 Signals are only sent to processes that were started and recorded here. A process is identified by its id together with
 its start time.

@@ -1,32 +1,139 @@
-"""Embedded database: a whole node in this process, and a client transport to it without ports or sockets."""
+"""Embedded database: a whole node in this process, and a client transport to it without ports or sockets.
+
+A database that joins a cluster becomes an offline leader of one keyspace. It queries the cluster once for the settings
+and replicas of the keyspace, and stores them (`placement/nodes.py`). It then opens, reads and writes whether the
+cluster can be reached or not.
+"""
 
 import asyncio
+import platform
+import re
+import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from os import getpid
 from pathlib import Path
 from typing import TypeVar
 
+import grpc
+
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT, parse_url
 from kvstore.client.keys import encode_key_part
 from kvstore.client.rpc.fork_support import register_fork_aware
+from kvstore.client.rpc.grpc_transport import OPTIONS, call_error
 from kvstore.client.rpc.transport import Listener
 from kvstore.client.sync.client import Client
-from kvstore.core.errors import ClientClosed, DeadlineExceeded, InvalidRequest, KvError, OutcomeUnknown, Unavailable
-from kvstore.core.ids import GroupId
-from kvstore.local.join import JoinOptions, join
+from kvstore.core.errors import (
+    ClientClosed,
+    DeadlineExceeded,
+    InvalidRequest,
+    KeyspaceExists,
+    KvError,
+    NotConnected,
+    OutcomeUnknown,
+    Unavailable,
+    WrongMode,
+)
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MergeConfig, NodeConfig
-from kvstore.node.requests import Answer, Failure, WriteRequest, Written
+from kvstore.node.requests import Answer, CreateKeyspaceRequest, Failure, WriteRequest, Written
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.nodes import HomeCluster
+from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
+from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.main import open_runtime
 from kvstore.server.offline_sync.client import HomeClusterClient
 from kvstore.server.runtime import NodeRuntime
+from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_reply
-from kvstore.wire.rings import RingFeed
+from kvstore.wire.rings import RingFeed, decode_ring
+
+REQUEST_S_MAX = 5.0
+CHANGE_MS_MAX = 10_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JoinOptions:
+    """The arguments of `kvstore.open` that concern the cluster."""
+
+    url: str
+    keyspace: str
+    prefix: bytes = b""
+    name: str = ""
+    rejoin: bool = False
+
+
+async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOptions) -> None:
+    """Create the keyspace in the embedded database, unless it exists. Raises KvError."""
+    ring = runtime.node.ring
+    assert ring is not None, "the database is open"
+    existing = next((keyspace for keyspace in ring.keyspaces if keyspace.name == options.keyspace), None)
+    if existing is None:
+        await _create_keyspace(runtime, options)
+    elif existing.home is None:
+        raise KeyspaceExists(
+            f"this database has a keyspace {existing.name!r} that belongs to no cluster: join from another folder"
+        )
+    elif options.prefix and options.prefix != existing.home.prefix:
+        raise InvalidRequest(
+            f"{existing.name!r} was joined with prefix {existing.home.prefix!r}, which is fixed: join "
+            "from another folder"
+        )
+    elif options.rejoin:
+        await links.rejoin(existing.name, name_of(options))
+
+
+async def _create_keyspace(runtime: NodeRuntime, options: JoinOptions) -> None:
+    ring = await fetch_ring(parse_url(options.url).endpoints)
+    original = ring.keyspace(options.keyspace)
+    if original.settings.mode != "multileader":
+        raise WrongMode(
+            f"keyspace {original.name!r} is in {original.settings.mode} mode: only multileader keyspaces can be joined"
+        )
+    home = describe_home(ring, original, options, runtime.directory.place)
+    await commit_change(runtime, CreateKeyspaceRequest(original.settings.single_replica(), home=home), CHANGE_MS_MAX)
+
+
+def describe_home(ring: Ring, keyspace: Keyspace, options: JoinOptions, place: str) -> HomeCluster:
+    """Return the facts about the home cluster that the database stores."""
+    return HomeCluster(
+        cluster=ring.cluster,
+        timeline=ring.timeline,
+        keyspace=keyspace.name,
+        name=name_of(options),
+        nodes=tuple(ring.nodes.values()),
+        replicas=keyspace.rows(),
+        prefix=options.prefix,
+        session=secrets.randbits(63) | 1,
+        place=place,
+    )
+
+
+def name_of(options: JoinOptions) -> NodeId:
+    """Return the requested name, or the machine's name with a random suffix."""
+    host = re.sub(r"[^A-Za-z0-9_-]", "-", platform.node().partition(".")[0])[:40] or "database"
+    return NodeId(options.name or f"{host}-{secrets.token_hex(3)}")
+
+
+async def fetch_ring(endpoints: tuple[str, ...]) -> Ring:
+    """Return the ring, from the first node that answers. Raises NotConnected, or the error of the last node."""
+    error: KvError = NotConnected("no node of the cluster was named")
+    for address in endpoints:
+        async with grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
+            try:
+                stub = admin_pb2_grpc.AdminStub(channel)
+                return decode_ring(await stub.GetRing(admin_pb2.GetRingRequest(), timeout=REQUEST_S_MAX))
+            except grpc.aio.AioRpcError as broken:
+                error = call_error(broken, address)
+    if isinstance(error, NotConnected):
+        raise NotConnected(f"{error}; a database that joins must reach the cluster once") from error
+    raise error
+
 
 T = TypeVar("T")
 DirectAnswer = Callable[[bytes, int, KvError | None], None]
@@ -176,7 +283,7 @@ class EmbeddedTransport(InProcessAdmin):
     # ── home cluster ──
 
     async def join(self, options: JoinOptions) -> None:
-        """See `kvstore.local.join`."""
+        """See `kvstore.local.embedded`."""
         await join(self._open_runtime(), self._open_home_client(), options)
 
     def _open_home_client(self) -> HomeClusterClient:
@@ -309,7 +416,7 @@ class Database(Client):
             self._thread.post(link.go_online)  # does nothing if the database was closed in the block
 
     def join(self, options: JoinOptions) -> None:
-        """Join a cluster. See `kvstore.local.join`."""
+        """Join a cluster. See `kvstore.local.embedded`."""
         self._thread.run(self.embedded.transport.join(options))
 
 

@@ -33,7 +33,7 @@ from kvstore.node.effects import (
 from kvstore.node.environment import Environment, execute_effects
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node
-from kvstore.node.readiness import can_serve
+from kvstore.node.replicas import can_serve
 from kvstore.node.request_router import read_key
 from kvstore.node.requests import Answer, Request
 from kvstore.node.storage.rollback import recover_if_older

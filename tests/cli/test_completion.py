@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.commands import make_registry
 from kvstore.cli.completion import Names, candidates
+from kvstore.cli.entry_point import make_registry
 from kvstore.cli.shell.prompt import IDLE, hint
 
 REGISTRY = make_registry()

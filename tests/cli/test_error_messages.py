@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from kvstore.cli.commands import make_registry
+from kvstore.cli.entry_point import make_registry
 from kvstore.cli.error_messages import REMEDIES, error_lines, print_error, remedy_for
 from kvstore.cli.lexer import printable
 from kvstore.cli.terminal import Terminal

@@ -47,7 +47,7 @@ def test_a_hint_names_the_full_command(words: list[str], hint: str) -> None:
 
 
 def test_hints_name_commands_that_exist() -> None:
-    from kvstore.cli.commands import make_registry
+    from kvstore.cli.entry_point import make_registry
     from kvstore.cli.other_commands import ALIASES, EQUIVALENTS
     from kvstore.cli.registry import Availability
 

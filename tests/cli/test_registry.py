@@ -7,8 +7,8 @@ import pytest
 
 from kvstore.cli import help as helping
 from kvstore.cli.commandline import Verbs, parse_words
-from kvstore.cli.commands import COMMANDS, make_registry
 from kvstore.cli.completion import Names, candidates
+from kvstore.cli.entry_point import COMMANDS, make_registry
 from kvstore.cli.global_options import GLOBAL_OPTIONS
 from kvstore.cli.lexer import Word, split
 from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Option, Parsed, Registry

@@ -4,7 +4,7 @@ import re
 from dataclasses import fields
 from pathlib import Path
 
-from kvstore.cli.commands import make_registry
+from kvstore.cli.entry_point import make_registry
 from kvstore.cli.registry import Availability
 from kvstore.core import errors, limits
 from kvstore.core.transaction_messages import DURATION_MS_MAX, OPERATIONS_MAX

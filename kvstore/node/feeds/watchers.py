@@ -23,9 +23,8 @@ from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.readiness import reaches_majority
 from kvstore.node.replica_factory import AnyPartition
-from kvstore.node.replicas import Replicas
+from kvstore.node.replicas import Replicas, reaches_majority
 from kvstore.node.requests import Failure, FeedFound, FeedRequest, Receipt
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place

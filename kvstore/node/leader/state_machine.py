@@ -55,7 +55,6 @@ from kvstore.node.leader.client_table import (
     Answers,
     ClientTable,
 )
-from kvstore.node.leader.crdt_values import value_after
 from kvstore.node.leader.flush import Flush, PartitionMeta
 from kvstore.node.leader.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
 from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
@@ -68,7 +67,7 @@ from kvstore.node.leader.transactions import (
     apply_prepare,
     redo_prepare,
 )
-from kvstore.node.leader.write_batches import apply_batch, redo_batch
+from kvstore.node.leader.write_batches import apply_batch, redo_batch, value_after
 from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree, SortedRuns
 from kvstore.storage.engine import Batch, Engine
 from kvstore.storage.partition_rows import load_seal, put_seal

@@ -13,7 +13,6 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.responder import RowRepair
-from kvstore.replication.leaderless.batch_puts import try_store_unmerged
 from kvstore.replication.leaderless.effects import (
     Compared,
     Effects,
@@ -47,7 +46,7 @@ from kvstore.replication.leaderless.settings import LeaderlessSettings
 from kvstore.replication.leaderless.staleness import SiblingCounter
 from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
 from kvstore.replication.leaderless.write_acks import WriteReplicator
-from kvstore.replication.leaderless.writes import on_writes_requested
+from kvstore.replication.leaderless.writes import on_writes_requested, try_store_unmerged
 
 FALLBACK_NODE_MESSAGES = (Store, Stored, NotStored, Voted)
 """Messages that are accepted from nodes without a replica: hints that they return, and replies about hints and GC

@@ -24,7 +24,7 @@ from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.core.versions import Version
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
-from kvstore.node.readiness import reaches_majority
+from kvstore.node.replicas import reaches_majority
 from kvstore.node.requests import (
     Answer,
     DataRequest,

@@ -3,8 +3,8 @@
 import io
 from typing import cast
 
-from kvstore.cli.commands import make_registry
 from kvstore.cli.context import Context
+from kvstore.cli.entry_point import make_registry
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.shell.interpreter import Shell
 from tests.cli.fake_client import CommandLine

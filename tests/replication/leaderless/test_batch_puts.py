@@ -6,7 +6,7 @@ from kvstore.core.causality import decode, decode_context
 from kvstore.core.commands import PutBatch, StampRun
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import Received
-from kvstore.replication.leaderless import batch_puts, replica, writes
+from kvstore.replication.leaderless import replica, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
 from kvstore.replication.leaderless.messages import Store
 from tests.replication.leaderless.cluster import LeaderlessCluster
@@ -75,9 +75,9 @@ def test_by_columns_and_one_by_one_have_the_same_effect(seed: int, lww: bool, mo
 
 def test_nearly_all_puts_go_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     taken: list[object] = []
-    monkeypatch.setattr(writes, "put_all", lambda *words: taken.append(batch_puts.put_all(*words)) or taken[-1])
+    monkeypatch.setattr(writes, "put_all", lambda *words: taken.append(writes.put_all(*words)) or taken[-1])
     monkeypatch.setattr(
-        replica, "try_store_unmerged", lambda *words: taken.append(batch_puts.try_store_unmerged(*words)) or taken[-1]
+        replica, "try_store_unmerged", lambda *words: taken.append(writes.try_store_unmerged(*words)) or taken[-1]
     )
     cluster = Writers(0)
     for number in range(10):
@@ -108,7 +108,7 @@ def test_a_replica_with_another_record_merges() -> None:
     cluster.put(N1, 1, {b"a": b"ours", b"b": b"2"}, [])
     (store,) = [message for sender, to, message in cluster.in_flight if (sender, to) == (N1, N2)]
     assert isinstance(store, Store) and store.replaced is not None
-    assert not batch_puts.try_store_unmerged(cluster.replicas[N2], store)
+    assert not writes.try_store_unmerged(cluster.replicas[N2], store)
     cluster.settle()
     for name in cluster.names:
         assert sorted(decode(cluster.tables[name].rows[b"a"]).values) == [b"ours", b"theirs"]
