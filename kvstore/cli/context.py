@@ -205,7 +205,7 @@ class Context:
             self.note(text)
 
     def confirm(self, question: str) -> None:
-        """Ask for confirmation of an action that cannot be undone. Raises Refused if the answer is not yes."""
+        """Ask for confirmation of an action that cannot be undone. Raises CommandRefused if the answer is not yes."""
         if self.settings.yes:
             return
         if not self.terminal.stdin_is_terminal:
@@ -220,7 +220,7 @@ class Context:
 
 
 def read_file(name: str) -> bytes:
-    """Return the content of a file. Raises Refused with the reason."""
+    """Return the content of a file. Raises CommandRefused with the reason."""
     try:
         return Path(name).expanduser().read_bytes()
     except OSError as error:

@@ -1,7 +1,7 @@
 """The error classes of kvstore. Each says whether the write may have happened anyway.
 
 After a *definite* error the request did not happen and never will. After an indefinite one it may have happened:
-`outcome(op_id)` finds out (the term is that of maelstrom's `errors.edn`). `retryable` means that the same request may
+`outcome` finds out (the term is that of maelstrom's `errors.edn`). `retryable` means that the same request may
 succeed later or on another node. `code` is the error's name on the wire and never changes; `exit_code` is the exit
 status of the command line.
 
@@ -192,11 +192,11 @@ class NotConnected(Unavailable, definite=True, retryable=True, exit_code=8):
 
 
 class DeadlineExceeded(KvError, TimeoutError, definite=False, retryable=True, exit_code=6):
-    """No answer within the deadline. A write may have happened; check with `outcome(op_id)`."""
+    """No answer within the deadline. A write may have happened; check with `outcome(operation)`."""
 
 
 class OutcomeUnknown(KvError, definite=False, retryable=True, exit_code=6):
-    """Leadership or the connection was lost during the write. Check with `outcome(op_id)` whether it happened."""
+    """Leadership or the connection was lost during the write. Check with `outcome(operation)` whether it happened."""
 
 
 class Overloaded(KvError, definite=True, retryable=True, exit_code=5):

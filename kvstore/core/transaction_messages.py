@@ -207,7 +207,7 @@ Shares = dict[GroupId, PrepareRequest]
 class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8):
     """Independent transactions in partitions of one keyspace, which one Raft group carries.
 
-    Each means the same as a Commit or PrepareRequest of its own, but never waits. The response has a Result for each,
+    Each is like a separate CommitRequest or PrepareRequest, but never waits. The response has a Result for each,
     or nil if this call had no effect on it. The client then sends that transaction alone.
     """
 

@@ -107,7 +107,8 @@ class LocalCluster:
 
         `folder` must be new or empty; the default is a temporary folder. `keep`: `down()` leaves the data. `ports`: the
         base ports of the topology if they are all free, or any free ones. `register`: clients and other processes find
-        the cluster by its name. `bound`: the cluster ends with this process, even if that is killed. `homes`: see Home.
+        the cluster by its name. `bound`: the cluster ends with this process, even if that is killed.
+        `homes`: see NodeLocation.
         """
         home = _new_folder(folder, topology.name)
         nodes = _assign_addresses(topology, ports, homes or {})

@@ -48,7 +48,7 @@ class NodeRecord(msgspec.Struct):
     command: list[str] = []
     """The command of this node, if it differs from that of the cluster."""
     enter: list[str] = []
-    """Prefix of the command, if the node runs in a separate environment (see `kvstore.local.cluster.Home`)."""
+    """Command prefix for a node that runs in a separate environment (see `kvstore.local.cluster.NodeLocation`)."""
 
     @property
     def listens(self) -> bool:

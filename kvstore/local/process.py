@@ -163,7 +163,7 @@ class AwakeTimeout:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the time is over. Must be read at least every STOPPED_S seconds."""
+        """Whether the time is over. Must be read at least every SUSPENDED_S_MIN seconds."""
         now = self._clock()
         if now - self._checked_at > SUSPENDED_S_MIN:
             self._end += now - self._checked_at

@@ -266,7 +266,7 @@ class WhyNotGcRequest(msgspec.Struct, frozen=True, gc=False):
 
 class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the conflict ledger of `node` for these groups, newest entries first. The answer is MessagePack, a
-    `Page`.
+    `LedgerPage`.
     """
 
     node: str

@@ -1,4 +1,4 @@
-"""Frames between nodes: length, checksum, and a `Frame` of peer.proto with the messages of a tick.
+"""Frames between nodes: length, checksum, and a `Frame` of peer.proto with the messages of a step.
 
 A frame that fails its checksum, is too long, or does not decode raises MalformedFrame. The connection must then be
 closed, because the start of the next frame is unknown.
@@ -26,11 +26,11 @@ BYTES_FIELD = 2
 """The protobuf wire type of a length-delimited field."""
 VARINT_BYTES_MAX = 10
 TICK_BYTES_MAX = FRAME_BYTES_MAX // 2
-"""If a tick has more bytes for one peer, they are sent as several frames."""
+"""If a step has more bytes for one peer, they are sent as several frames."""
 
 
 def encode_frame(messages: list[Addressed]) -> bytes:
-    """Encode the messages of one tick for one peer."""
+    """Encode the messages of one step for one peer."""
     frame = pb.Frame()
     for group, message in messages:
         addressed = frame.messages.add()

@@ -126,7 +126,7 @@ DECODERS: dict[str, Callable[[Any], Message]] = {
 
 
 def encode_sync(keyspace: Keyspace, messages: Iterable[Addressed]) -> Iterator[sync_pb2.SyncMessage]:
-    """Encode the messages of one tick."""
+    """Encode the messages of one step."""
     numbers = {partition.group: number for number, partition in enumerate(keyspace.partitions)}
     batch, size = sync_pb2.SyncMessage(), 0
     for group, message in messages:

@@ -137,7 +137,7 @@ class _Rows:
 
 
 def find_layout(lines: Sequence[str], options: ReadOptions) -> Layout:
-    """Return the layout of a table that begins with these lines. Raises Refused if the columns are not known."""
+    """Return the layout of a table that begins with these lines. Raises CommandRefused if the columns are not known."""
     first = next((number for number, line in enumerate(lines) if line.strip()), 0)
     separator = _NAMED.get(options.separator or "", options.separator)
     if separator is None and options.format == "tsv":
@@ -278,7 +278,7 @@ class _Lines:
 
 
 def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
-    """Yield the pairs of a table in UTF-8. Raises Refused if its columns are not known."""
+    """Yield the pairs of a table in UTF-8. Raises CommandRefused if its columns are not known."""
     text = io.TextIOWrapper(stream, "utf-8", "surrogateescape", newline="")
     sample, length = list[str](), 0
     while len(sample) < _SAMPLE_LINES and length < HEAD_BYTES and (line := text.readline(CELL_CHARS_MAX)):

@@ -20,7 +20,9 @@ _OTHERS = {b"PK\x03\x04": "an Excel workbook or another ZIP file", b"\xd0\xcf\x1
 
 
 def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entries:
-    """Yield the pairs of a file, its lines that are not valid, and notes. Raises Refused if it has no known format.
+    """Yield the pairs of a file, its lines that are not valid, and notes.
+
+    Raises CommandRefused if the file has no known format.
 
     `name` is the name of the file, as far as it is known.
     """
@@ -49,7 +51,10 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
 
 
 def _detect(head: bytes) -> str:
-    """Return the format of a text by its first lines. Raises Refused for binary data, and for lines of etcdctl."""
+    """Return the format of a text by its first lines.
+
+    Raises CommandRefused for binary data, and for lines of etcdctl.
+    """
     if b"\0" in head[:100]:
         raise CommandRefused("this is not a text file", "import reads JSON, CSV and TSV: see kvstore help import",
                              exit_code=REFUSED)  # fmt: skip

@@ -50,7 +50,7 @@ class DumpReader:
         """Whether commands may follow the dump: it is the beginning of an append-only file."""
 
     def __iter__(self) -> Iterator[RedisKey]:
-        """Yield all keys. Raises Damaged."""
+        """Yield all keys. Raises DamagedDump."""
         try:
             yield from self._records()
         except EOFError:

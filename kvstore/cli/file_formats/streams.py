@@ -80,7 +80,10 @@ def _resumed(head: bytes, stream: BinaryIO) -> Iterator[bytes]:
 
 
 def decompressed(stream: BinaryIO) -> tuple[bytes, BinaryIO]:
-    """Return the beginning and the stream of a file that may be compressed. Raises Refused if it cannot be read."""
+    """Return the beginning and the stream of a file that may be compressed.
+
+    Raises CommandRefused if it cannot be read.
+    """
     head, stream = with_head(stream)
     if head.startswith(GZIP):
         return with_head(stream_of(_checked(cast(BinaryIO, gzip.GzipFile(fileobj=stream)))))
@@ -105,7 +108,7 @@ def compressed(file: BinaryIO, name: str) -> Iterator[BinaryIO]:
 
 
 def _zstandard() -> Any:
-    """Return the library for zstd. Raises Refused if it is not installed."""
+    """Return the library for zstd. Raises CommandRefused if it is not installed."""
     try:
         import zstandard
     except ImportError:

@@ -108,7 +108,10 @@ def _mode(context: Context) -> str:
 
 
 def _level(word: str, mode: str) -> dict[str, Any]:
-    """Return the setting that an argument of \\cl changes. Raises Refused with the levels that the mode supports."""
+    """Return the setting that an argument of \\cl changes.
+
+    Raises CommandRefused with the levels that the mode supports.
+    """
     name, _, level = word.partition("=")
     chosen = None if level in ("default", "") else level
     if mode != "leader":

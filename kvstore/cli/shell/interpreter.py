@@ -283,7 +283,10 @@ class Shell:
                         self.add_recent_key(self.context.key(word))
 
     def quit(self) -> None:
-        """End the session. Asks for confirmation if a transaction is open; raises Refused if the answer is not yes."""
+        """End the session. Asks for confirmation if a transaction is open.
+
+        Raises CommandRefused unless the answer is yes.
+        """
         if self.transaction is not None:
             if self.context.terminal.stdin_is_terminal:
                 self.context.confirm("A transaction is open and will be rolled back. Quit anyway?")

@@ -109,7 +109,7 @@ def _argument(context: Context, kind: Type, word: Word) -> Any:
 
 
 def number_in(word: Word, kind: type[int] | type[float]) -> float:
-    """Convert a word to a number. Raises Refused."""
+    """Convert a word to a number. Raises CommandRefused."""
     try:
         return kind(str(word))
     except ValueError:

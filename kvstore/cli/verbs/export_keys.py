@@ -158,7 +158,7 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
 
 
 def _rows(records: Iterator[Any], form: str, done: ExportProgress) -> Iterator[Row]:
-    """Yield the rows of the records. Raises Refused if the export is incomplete."""
+    """Yield the rows of the records. Raises CommandRefused if the export is incomplete."""
     try:
         for record in records:
             values = [(one.value, one.expires) for one in record.siblings]

@@ -256,7 +256,10 @@ def _is_stored(pair: Pair, record: "Record[bytes]") -> bool:
 
 
 def _report_failed(batch: list[Pair], raised: KvError, summary: ImportSummary) -> list[Pair]:
-    """Report the pairs that were not written and return the others. Raises Refused if the import cannot continue."""
+    """Report the pairs that were not written and return the others.
+
+    Raises CommandRefused if the import cannot continue.
+    """
     failed: dict[bytes, KvError] = getattr(raised, "failed", {})
     if not failed:
         raise _import_stopped(raised, batch[0].line) from raised

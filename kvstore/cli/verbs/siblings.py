@@ -49,7 +49,7 @@ def resolve(context: Context, parsed: Parsed) -> CliResult:
 
 
 def _merge(name: str, values: list[bytes]) -> bytes:
-    """Return the result of a merge function for siblings. Raises ConfigError, Refused."""
+    """Return the result of a merge function for siblings. Raises ConfigError, CommandRefused."""
     from kvstore.core.merge_functions.merger import STEPS_MAX, Failed, Steps, merged_all
     from kvstore.server.merge_functions import find_by_name
 

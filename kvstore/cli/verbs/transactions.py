@@ -105,7 +105,7 @@ def txn(context: Context, parsed: Parsed) -> CliResult:
 
 
 def as_transaction_verb(command: CliCommand, *, is_whole: bool) -> CliCommand:
-    """Return a verb as part of a transaction. Raises Refused if it is not supported there.
+    """Return a verb as part of a transaction. Raises CommandRefused if it is not supported there.
 
     `is_whole` is set for txn, where the transaction contains all commands.
     """
@@ -143,7 +143,7 @@ REFUSAL_HINTS = {
 
 
 def _refuse(parsed: Parsed, *names: str) -> None:
-    """Raise Refused if one of these options was given."""
+    """Raise CommandRefused if one of these options was given."""
     for name in names:
         if name in parsed:
             flag = "--" + name.replace("_", "-")

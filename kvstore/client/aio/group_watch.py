@@ -198,7 +198,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             raise InvalidRequest("snapshot and group cannot be combined: watch without a group, or scan first")
         self._group_name = group
         self._last_handled: Event[V] | None = None
-        """The last handled event; None: none since `_floor`."""
+        """The last handled event; None: none since `_base_positions`."""
         self._base_positions: Positions = {}
         self._assignment: PartitionAssignment | None = None
         self._renewal_task: asyncio.Task[None] | None = None

@@ -1,7 +1,7 @@
 """Long polls: the pending feed requests of one watch, and the responses that the application has not read yet.
 
-Each source has one request in flight. Its response comes when there are changes, or after WAIT_S. The next request is
-sent when the response was read, so that at most one response per source is buffered. If a watch is not read and the
+Each source has one request in flight. Its response comes when there are changes, or after POLL_S_MAX. The next request
+is sent when the response was read, so that at most one response per source is buffered. If a watch is not read and the
 responses exceed UNREAD_BYTES_MAX, its pending requests are cancelled: there may be thousands of partitions.
 
 `core.change_feed` decides which sources a watch needs, and what to do when one fails.

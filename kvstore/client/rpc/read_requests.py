@@ -26,7 +26,7 @@ FEED_DELAY_S_MAX: Final = 2.0
 """Seconds by which a node's response may exceed the wait time of a feed request."""
 Row = StoredValue | Versions
 """The value of a key. In a leaderless keyspace it is a Versions with all siblings, except that single reads without
-`full` get a Stored for a single sibling, as in a keyspace with a leader.
+`full` get a StoredValue for a single sibling, as in a keyspace with a leader.
 """
 FullRow = tuple[Row | None, Receipt]
 """A row and the receipt of its read."""
@@ -60,7 +60,7 @@ def decode_merged(known: bytes | None) -> Versions:
 
 
 def decode_value(known: bytes | None) -> Row | None:
-    """Decode the value of a key: a Stored if there is a single sibling, else Versions. Raises MalformedFrame."""
+    """Decode the value of a key: a StoredValue for a single sibling, else Versions. Raises MalformedFrame."""
     if not known:
         return None
     only = single_sibling(known)

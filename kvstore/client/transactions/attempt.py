@@ -223,7 +223,7 @@ class Attempt:
                 if stamp < known:  # that node's clock is behind: the client has already seen a later stamp
                     self.as_of = known
                     return await self._read(route, key, deadline, False, False)
-        return row  # type: ignore[no-any-return]  # a Stored, since there is a leader
+        return row  # type: ignore[no-any-return]  # a StoredValue, since there is a leader
 
     def _lock(
         self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool

@@ -67,7 +67,7 @@ class LockedReads(MultiGetCall):
 
 
 class TransactionEnd(RequestBatch):
-    """An encoded PrepareRequest, Commit or Release. The future gets the Result, or None for a Release."""
+    """An encoded PrepareRequest, CommitRequest or Release. The future gets the Result; None for a Release."""
 
     __slots__ = ("acks", "message", "operation")
 

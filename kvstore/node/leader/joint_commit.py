@@ -1,6 +1,6 @@
 """Transactions in the partitions that one group carries: a single log entry validates and writes all of each.
 
-A request has one transaction (`Commit`), which waits if others have locked its keys, or many (`CommitBatch`). These
+A request has one transaction (`CommitRequest`), which waits for locked keys, or many (`CommitBatch`). These
 never wait, because each would delay the results of all. One that has to wait, or that cannot be admitted, gets no
 result, and its client sends it again alone. The log has the same shares in both cases.
 """

@@ -201,7 +201,7 @@ class PartitionRows:
     def _versions_with_times(self, key: bytes, before: int = 0) -> Iterator[tuple[int, Version]]:
         """Yield the versions of a key with the stamps at which they took effect, newest first.
 
-        Deletions and expired versions are included. `before` is as in `snapshot_time_of`; 0: everything.
+        Deletions and expired versions are included. `before` is as in `iter_versions`; 0: everything.
         """
         oldest = before or 1 << 64
         for table in (self._dirty, self._flushing):

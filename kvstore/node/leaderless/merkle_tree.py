@@ -3,7 +3,7 @@
 The state reports every change before it happens, which costs a write two hashes of records, one of the key and a few
 XORs. The tree is in memory only. After a start the records are counted once, page by page, in the order of their keys,
 while the replica works. Changes of keys before the cursor are counted at once, the others when the cursor gets there.
-Until it is at the end, the tree cannot be used (`is_whole`). It has no rows on disk because its leaves are in random
+Until it is at the end, the tree cannot be used (`is_complete`). It has no rows on disk: its leaves are in random
 order: their rows would be written about as often as those they describe, and each flush would have to read every row
 that it replaces.
 
@@ -74,7 +74,7 @@ class QuorumTree:
         self._damaged_keys.clear()
 
     def count(self, limit: int) -> int:
-        """Count the next records, at most `limit`. Return how many were read: 0 once `is_whole`."""
+        """Count the next records, at most `limit`. Return how many were read: 0 once `is_complete`."""
         if self._cursor is None:
             return 0
         records, upto, unread = readable_page(self._state, self._cursor, b"", limit, PAGE_BYTES)

@@ -91,7 +91,7 @@ class Pages:
         out.replies.append((request.handle, PageDone(records, upto, answered)))
 
     def drop_responses(self) -> None:
-        """Drop the responses so far; see `Reads.drop_responses`. `tick` repeats the requests."""
+        """Drop the responses so far; see `QuorumReads.drop_responses`. `tick` repeats the requests."""
         for page in self._open.values():
             page.responses.clear()
 

@@ -301,7 +301,7 @@ def _execute(
 def _put_beside_siblings(
     replica: "LeaderlessReplica", record: bytes, context: bytes, write: Sibling
 ) -> tuple[bytes, bytes, int] | None:
-    """See `batch_puts.Beside`. Raise InvalidRequest or Corruption."""
+    """See `Beside`. Raise InvalidRequest or Corruption."""
     known = without_expired(decode(record) if record else EMPTY_VERSIONS, wall_of(Stamp(write.stamp)))
     after = after_write(known, write, _decode_client_context(replica, context))
     if _exceeds_limits(replica, known, after):

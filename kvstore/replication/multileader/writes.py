@@ -411,7 +411,7 @@ def _retry_result(known: Versions, client: int, sequence: int, stamp: int) -> Re
 def _put_beside_siblings(
     replica: "MultileaderReplica", record: bytes, change: Change
 ) -> tuple[bytes, bytes, int] | None:
-    """See `batch_puts.Beside`."""
+    """See `Beside`."""
     policy, seen = replica.settings.policy, change.context
     if min(seen.values(), default=1) <= 0 or not includes(replica.vector, seen):
         return None

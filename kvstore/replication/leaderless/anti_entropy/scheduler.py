@@ -209,7 +209,7 @@ class ExchangeScheduler:
     ) -> Exchanged:
         """Compare thoroughly with these peers (None: with all) now. `check`: repair nothing.
 
-        Each comparison ends with an Outcome with this ticket; if the peer is down, with a failed one at once.
+        Each comparison ends with an ExchangeResult with this ticket; if the peer is down, with a failed one at once.
         """
         out = Exchanged()
         wanted = [peer for peer in self._peers if peers is None or peer in peers]
