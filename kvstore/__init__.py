@@ -36,6 +36,7 @@ how a request was served. An *operation id* identifies a write permanently, so t
 history.
 
 Modules are imported on first use (PEP 562): `import kvstore` is cheap, and gRPC is loaded with the first connection.
+`kvstore.v1` is generated from `proto/`. `released_paths.py` keeps the former import paths of public names working.
 """
 
 import atexit

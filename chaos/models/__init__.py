@@ -7,8 +7,8 @@
 
 Keys without a single leader have no sequential model. These modules say what the recorded operations mean:
 
-`causal_register` registers, and for each write the versions that its client had seen
-`crdt`            counters and sets
+`causal_register`  registers, and for each write the versions that its client had seen
+`crdt`             counters and sets
 
-`scenarios`       transactions with interleaved steps, and the conditions that reveal an isolation anomaly
+`scenarios`        transactions with interleaved steps, and the conditions that reveal an isolation anomaly
 """

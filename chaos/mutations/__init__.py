@@ -4,27 +4,27 @@ A mutation is active only inside `with rule.broken():`, in one process, and chan
 runs seeds until each broken rule is detected, and reports by which seed and which check. `results.md` keeps
 these results.
 
-    patching.py         replacing a name in a module or class for a while
-    rules.py            all rules by name
-    elections.py        elections, leases and reads
-    log_replication.py  logs, commitment and snapshots
-    recovery.py         nodes that lost their disk
-    state_machine.py    state, flushes, outcomes, requests
-    leaderless.py       quorums, merging, dots, repair and anti-entropy; run in mode leaderless
-    tombstone_gc.py     collection of tombstones; run in mode leaderless
-    crdt.py             CRDT updates
-    merge_functions.py  merge functions; run with keyspaces that have one
-    multileader.py      causal order, logs and state transfer; run in mode multileader
+    patching.py           replacing a name in a module or class for a while
+    rules.py              all rules by name
+    elections.py          elections, leases and reads
+    log_replication.py    logs, commitment and snapshots
+    recovery.py           nodes that lost their disk
+    state_machine.py      state, flushes, outcomes, requests
+    leaderless.py         quorums, merging, dots, repair and anti-entropy; run in mode leaderless
+    tombstone_gc.py       collection of tombstones; run in mode leaderless
+    crdt.py               CRDT updates
+    merge_functions.py    merge functions; run with keyspaces that have one
+    multileader.py        causal order, logs and state transfer; run in mode multileader
     client_guarantees.py  sessions in each mode, change feeds, locks
-    transactions.py     validation, locks, decisions and visibility of transactions
-    shared_groups.py    groups that carry many partitions
-    hand_over.py        moving a partition to another group
-    regressions.py      faults of earlier revisions
-    environment.py      faults of disk, network and clock that the nodes cannot handle
-    table.py            results.md: which seed detected which rule
-    command.py          python -m chaos mutants
-    node.py             a real node that breaks a rule: --broken of `chaos live`
-    compare_live.py     python -m chaos agree: rules whose violation clients can see, in the simulator and on real nodes
+    transactions.py       validation, locks, decisions and visibility of transactions
+    shared_groups.py      groups that carry many partitions
+    hand_over.py          moving a partition to another group
+    regressions.py        faults of earlier revisions
+    environment.py        faults of disk, network and clock that the nodes cannot handle
+    table.py              results.md: which seed detected which rule
+    command.py            python -m chaos mutants
+    node.py               a real node that breaks a rule: --broken of `chaos live`
+    compare_live.py       python -m chaos agree: rules that clients can see broken, simulated and on real nodes
 
 Rules that are guarded twice are not in the list, because breaking only one guard has no visible effect:
 

@@ -1,10 +1,11 @@
 """The files that import reads and export writes.
 
-pairs.py         what all readers yield: keys with values and expiry, lines that cannot be read, notes
-reading.py       detects the format of a file by its name and content, and chooses the reader
-streams.py       decompresses a file and converts its encoding to UTF-8
-json_pairs.py    reads JSON of any layout, also the exports of redis-dump, etcd, Consul, MongoDB and DynamoDB
-csv_pairs.py     reads CSV, TSV and the output of `redis-cli --csv`
-sqlite_pairs.py  reads SQLite databases and their SQL
-redis_commands.py  executes commands of Redis, and converts its keys to pairs; redis_dump.py decodes dumps
+pairs.py           what all readers yield: keys with values and expiry, lines that cannot be read, notes
+reading.py         detects the format of a file by its name and content, and chooses the reader
+streams.py         decompresses a file and converts its encoding to UTF-8
+json_pairs.py      reads JSON of any layout, also the exports of redis-dump, etcd, Consul, MongoDB and DynamoDB
+csv_pairs.py       reads CSV, TSV and the output of `redis-cli --csv`
+sqlite_pairs.py    reads SQLite databases and their SQL
+redis_commands.py  executes commands of Redis, and converts its keys to pairs
+redis_dump.py      decodes the dumps of Redis
 """

@@ -54,7 +54,6 @@ replicas may still have what it sent before that, so each incarnation writes as 
     anti_entropy/scheduler.py         when to compare with which replica; requests and timeouts
     anti_entropy/merkle_exchange.py   the active side of a comparison
     anti_entropy/responder.py         the passive side of a comparison; repair of damaged rows
-    anti_entropy/merkle_exchange.py      what a comparison reads of a replica
 
 Anti-entropy finds the differences that hints and reads did not repair, because a node was away for too long or a key is
 never read. It compares Merkle trees (`replication/merkle.py`).

@@ -1,5 +1,9 @@
 """LmdbEngine: the engine on disk. One LMDB environment, one writer at a time, and an fsync for each commit.
 
+    engine.py        LmdbEngine: reads, writes, growth of the map, size limits
+    transactions.py  the LMDB environment, its write transaction and its read views
+    disk_space.py    the room that the data file has left, and its reserve
+
 When is a batch on disk? `WriteTransaction.commit` returns after LMDB (1) wrote every changed page to a new place in the
 file, (2) waited for fdatasync, (3) wrote the meta page that points at them, through a descriptor with O_DSYNC. A crash
 before (3) ends leaves the old meta page intact, and with it the old state. The file's name is made durable when the
