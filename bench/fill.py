@@ -82,7 +82,7 @@ def batches(db: Database, numbers: range, plan: Fill) -> Iterator[Call]:
 
 
 async def wait_for_flushes(pids: tuple[int, ...], seconds: float) -> None:
-    """Wait until the nodes have done next to nothing for `seconds`."""
+    """Wait until the nodes have been almost idle for `seconds`."""
     quiet_s = 0
     while quiet_s < seconds:
         before = cpu_seconds(pids)

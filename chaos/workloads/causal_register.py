@@ -231,7 +231,7 @@ class CausalRegisters(Workload):
                     ends.append(batch.failed.get(key) or failure or NotFound(key))
                 else:
                     self._keep_context(me, key, name, seen, version)
-                    ends.append(Answer((int(version.stamp), True)))  # a batch does not tell whether it was repeated
+                    ends.append(Answer((int(version.stamp), True)))  # a batch does not report its retries
             return ends
 
         requests = [

@@ -1,7 +1,6 @@
-"""Results of administration calls: repair, scrub and tombstone queries, the explanation of a keyspace, and the values
-that the conflict ledger has recorded.
+"""Results of administration calls, and the events that a watch returns.
 
-Events that a watch returns.
+The calls are repair, scrub, tombstone queries, the explanation of a keyspace, and reads of the conflict ledger.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

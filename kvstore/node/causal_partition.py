@@ -4,7 +4,7 @@
 `CausalPartition` adds what the partitions of both modes have in common.
 
 Writes are collected as in leader mode (`WriteGathering`): the replica gets the writes of a step together, or those of
-several steps while the disk is busy. So many clients cost little more than one.
+several steps while the disk is busy. Thus many clients cost little more than one.
 """
 
 from typing import Any

@@ -81,7 +81,7 @@ class ImportSummary:
             self.context.note(text)
 
     def print_refused(self) -> None:
-        """Print the message of each cause, and forget them."""
+        """Print the message of each cause, and clear them."""
         causes, self._causes = self._causes, {}
         for cause in causes.values():
             lines = ", ".join(map(str, cause.lines))

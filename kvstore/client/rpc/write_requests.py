@@ -98,7 +98,7 @@ class OperationIdAllocator:
         self._unanswered = deque(sorted([*self._unanswered, *parts], key=attrgetter("first")))
 
     def answered_below(self) -> int:
-        """Return the smallest unanswered number. Smaller ones are never retried, so nodes can forget their results."""
+        """Return the smallest unanswered number. Smaller ones are never retried, so nodes can drop their results."""
         waiting = self._unanswered
         while waiting and waiting[0].finished:
             waiting.popleft()

@@ -18,7 +18,7 @@ The last slice writes the new applied index, and clears `redo_until`.
 History is limited by time, which removes many versions in one range, and by count, which would cost a look at every
 version of a key at each of its writes. So versions that exceed the count before they reach the disk are not written.
 Those on disk are examined only when `behind` in the current row shows that there may be `SLACK` times too many, which
-is once in so many overwrites. So the disk has at most `SLACK` times the configured versions (up to
+takes that many overwrites. So the disk has at most `SLACK` times the configured versions (up to
 `COUNTED_VERSIONS_MAX` of them; larger settings are limited by time alone). Versions that exceed the count cannot be
 read in any case.
 

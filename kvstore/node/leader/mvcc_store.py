@@ -256,7 +256,7 @@ class PartitionRows:
     ) -> bytes:
         """Delete some of the history that is outdated (or any), and the tombstones that end there.
 
-        Examines rows from `start` on, and returns where to continue. Outdated is what the state on disk says: entries
+        Examines rows from `start` on, and returns where to continue. The state on disk defines outdated: entries
         that a restart applies again must find the tombstones as they were.
         """
         first, end = table_range(HISTORY, self.data)

@@ -1,7 +1,7 @@
 """One leaderless replica inside a node: its log and rows on disk, and the requests of its clients.
 
 Writes are collected as in leader mode (`WriteGathering`): the writes of a step, or those of several steps while the
-disk is busy, become one log entry and one message to each other replica. So many clients cost little more than one.
+disk is busy, become one log entry and one message to each other replica. Many clients cost little more than one.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,7 @@
 """One leader of a multileader partition inside a node: its log and rows on disk, and the requests of its clients.
 
 Writes are collected as in the other modes (`WriteGathering`): the writes of a step, or those of several steps while
-the disk is busy, become one commit. So many clients cost little more than one.
+the disk is busy, become one commit. Thus many clients cost little more than one.
 
 A request of a client that has seen more (`core/session_token.py`) than is applied here waits for those writes. After a
 timeout the client gets an error that lets it try another leader, because this one may be cut off.

@@ -327,8 +327,8 @@ class RaftReplica:
                 raise AssertionError(f"{type(message).__name__} follows its own rules about terms")
 
     def _rejection_of_stale_term(self) -> AppendReply:
-        """Reply to a leader of an earlier term with the current one. It answers nothing: zero instants, nothing
-        matched.
+        """Reply to a leader of an earlier term with the current one. The reply confirms nothing: it has zero
+        instants and no matched index.
         """
         lost = self.voter_status is VoterStatus.RECOVERING
         return AppendReply(self.hard_state.term, Index(0), Millis(0), Millis(0), rejected=Index(1), recovering=lost)
@@ -359,7 +359,7 @@ class RaftReplica:
         self.log.compact(min(upto, self.commit, self.log.persisted))
 
     def _on_damaged(self, now: Millis, out: Effects) -> None:
-        """Another replica must lead and send a snapshot."""
+        """Handle damaged state: another replica must lead and send a snapshot."""
         if self.damaged:
             return
         self.damaged = True

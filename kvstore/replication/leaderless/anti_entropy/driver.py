@@ -1,7 +1,7 @@
 """Connects the anti-entropy of a replica to its steps.
 
-The Merkle tree is rebuilt after each start. Until it covers all records, the replica begins no exchange, and tells
-other replicas that it is busy.
+The Merkle tree is rebuilt after each start. Until it covers all records, the replica begins no exchange, and responds
+to other replicas that it is busy.
 """
 
 from collections.abc import Collection
