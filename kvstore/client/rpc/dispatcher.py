@@ -122,7 +122,8 @@ class RequestDispatcher:
         """Handle a reply."""
         if reply.HasField("failure"):
             error = decode_error(reply.failure)
-            if batch.spans and not isinstance(error, NotLeader | Overloaded | RequestTooLarge):
+            is_halved = isinstance(error, RequestTooLarge) and not batch.is_write
+            if batch.spans and not (is_halved or isinstance(error, NotLeader | Overloaded)):
                 self._send_by_partition(batch, error)
             else:
                 self.on_failure(batch, error)

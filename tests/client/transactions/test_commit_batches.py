@@ -7,7 +7,7 @@ import pytest
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits
-from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, TransactionConflict, WrongType
+from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
@@ -163,3 +163,27 @@ def test_commits_that_wait_for_all_replicas_or_use_two_keyspaces_are_sent_alone(
 
     cluster.run(work(cluster.db))
     assert commits == ["alone"] * (len(PAIRS) + 1)
+
+
+async def write_pairs(db, count, value):
+    """Commit this many transactions at once. Each writes the value twice."""
+    transactions = [db.transaction() for _ in range(count)]
+    for number, tx in enumerate(transactions):
+        await tx.put(b"from:%d" % number, value)
+        await tx.put(b"to:%d" % number, value)
+    return await commit_all(transactions)
+
+
+def test_writes_that_exceed_the_request_limit_only_together_are_sent_apart():
+    value, keys = b"x" * 2_000, [b"key:%d" % i for i in range(80)]
+
+    async def work(db):
+        assert not any(await write_pairs(db, 40, value))
+        await asyncio.sleep(1)  # until calls span partitions again
+        await asyncio.gather(*(db.put(key, value) for key in keys))
+        await asyncio.sleep(1)
+        (error,) = await write_pairs(db, 1, value * 20)
+        assert isinstance(error, RequestTooLarge)
+
+    with SimCluster(seed=1, settings={"limits": {"request_bytes_max": 64 << 10}}) as cluster:
+        cluster.run(work(cluster.async_client()))
