@@ -334,6 +334,9 @@ class Attempt:
         target = None if is_alone else route.common_target(shares)
         if target is not None:
             batch: Commits | None = runtime.batchers.open_commits.get(target)
+            if batch is not None and batch.size + size > CALL_BYTES_MAX:  # a node's queue may take no more
+                batch.seal()
+                batch = None
             if batch is None:
                 batch = Commits(runtime, route, target, deadline, _mode_of(route).acks)
             return batch.add(shares, size, deadline)

@@ -187,3 +187,8 @@ def test_writes_that_exceed_the_request_limit_only_together_are_sent_apart():
 
     with SimCluster(seed=1, settings={"limits": {"request_bytes_max": 64 << 10}}) as cluster:
         cluster.run(work(cluster.async_client()))
+
+
+def test_a_batch_fits_into_the_smallest_queue_of_a_node():
+    with SimCluster(seed=1, settings={"limits": {"queue_bytes_max": 1 << 20}}) as cluster:
+        assert not any(cluster.run(write_pairs(cluster.async_client(), 3, b"x" * 200_000)))
