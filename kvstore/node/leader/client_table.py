@@ -192,6 +192,16 @@ class ClientTable:
             self._dirty[client] = window
         return window
 
+    def new_after(self, client: int) -> int:
+        """Return the sequence after which all operations of a client are certainly new.
+
+        If its last row is damaged, none is. That damage is found again when the operation is applied.
+        """
+        try:
+            return self.window(client).sequence_max
+        except Corruption:
+            return SEQUENCE_MAX
+
     def add_written(self, clients: Sequence[int], sequences: Sequence[int], stamps: Sequence[int]) -> None:
         """Record operations that were written. Each has a larger sequence than all of its client before."""
         if clients.count(clients[0]) == len(clients):
@@ -236,7 +246,7 @@ class ClientTable:
 
         The operations of a batch are as old as its first one. Raises OperationExpired.
         """
-        if sequence > self.window(client).sequence_max:
+        if sequence > self.new_after(client):
             return  # the usual case
         horizon = stamp - WINDOW_STAMPS + AGE_MARGIN_STAMPS
         try:

@@ -16,6 +16,7 @@ take indexes of the log. Once a seal is flushed, nothing changes the rows, so th
 from collections.abc import Iterable, Sequence
 
 from kvstore.core.commands import (
+    SEQUENCE_MAX,
     Command,
     Kind,
     PutBatch,
@@ -185,7 +186,8 @@ class PartitionState(PartitionRows):
         """Return the sequence after which the entry at `index` writes all puts of a client; None if there is none."""
         if self.has_applied(index) or not self.is_consistent or self.open.locks.prepared or self.seal is not None:
             return None
-        return self.client_table.window(client).sequence_max
+        sequence_max = self.client_table.new_after(client)
+        return None if sequence_max == SEQUENCE_MAX else sequence_max
 
     def apply_buffered(self, puts: BufferedPuts) -> None:
         """Take over puts that the group has applied. The caller has to `advance` the state before it is used."""
@@ -345,11 +347,11 @@ class PartitionState(PartitionRows):
 
     def is_new(self, batch: WriteBatch | PrepareRequest) -> bool:
         """Whether the batch certainly has no operation that was applied before."""
-        return batch.first > self.client_table.window(batch.client).sequence_max
+        return batch.first > self.client_table.new_after(batch.client)
 
     def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
         """Whether the batch is new, and no prepared transaction can delay it."""
-        return batch.first > self.client_table.window(batch.client).sequence_max and not self.open.locks.prepared
+        return batch.first > self.client_table.new_after(batch.client) and not self.open.locks.prepared
 
     def outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation; None if it is unknown or forgotten. Raises Corruption."""
