@@ -75,7 +75,8 @@ def test_by_columns_and_one_by_one_have_the_same_effect(seed: int, lww: bool, mo
 
 def test_nearly_all_puts_go_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
     taken: list[object] = []
-    monkeypatch.setattr(writes, "put_all", lambda *words: taken.append(writes.put_all(*words)) or taken[-1])
+    put_all = writes.put_all
+    monkeypatch.setattr(writes, "put_all", lambda *words: taken.append(put_all(*words)) or taken[-1])
     monkeypatch.setattr(
         replica, "try_store_unmerged", lambda *words: taken.append(writes.try_store_unmerged(*words)) or taken[-1]
     )
