@@ -23,7 +23,8 @@ thesis (§6.3) explains why a store needs this for linearizability.
 An unknown operation may be new or forgotten. Clients number their operations in order. So if its number is not above
 the largest forgotten one of its client, it is forgotten, or as old as if it were. The last forgotten row of a client
 stays for `CLIENT_WINDOW_STAMPS`, to keep that number. Such an operation is refused before it gets into the log
-(`check_age`). If one does get there, every replica applies it again, now and later.
+(`check_age`). Replicas rely on that: one in the log would be applied again, and a replica that replays it after a crash
+might decide otherwise than the others.
 """
 
 from bisect import bisect_left
