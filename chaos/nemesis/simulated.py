@@ -226,8 +226,8 @@ class SimNemesis(Nemesis):
         if not self._limits.may_flip_bits(node):
             return
         tables = b"v" if self._config.is_leaderless else self.rng.choice(BIT_ROT_TABLES)
-        for _ in range(self.rng.choice((1, 1, 5))):
-            self.recorder.inject(BitRot(node, tables))
+        for _ in range(self.rng.choice((1, 1, 5))):  # only runs with a leader replace a disk that does not start
+            self.recorder.inject(BitRot(node, tables, spares_metadata=self._config.is_leaderless))
 
     def _roll_back(self, state: ClusterState) -> None:
         """Copy a machine's disk; the next time, let it go back to the copy. Then no other fault begins until the node
