@@ -9,7 +9,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterable, Sequence
-from functools import partial
+from functools import cache, partial
 
 import click
 
@@ -149,6 +149,10 @@ def mutants(
         detections = map_in_processes(partial(detect, seeds=candidates, seconds=seconds), chosen, processes)
     missed = []
     for detection in detections:
+        if detection.seed is not None and not _passes(RULES[detection.name].mode, detection.seed, seconds):
+            click.echo(f"{detection.name:28} seed {detection.seed} also fails with the rule intact")
+            missed.append(detection.name)
+            continue
         expected = (_required_check(table[detection.name]) if refresh else "") or detection.check
         click.echo(_format_detection(detection, expected))
         if verbose and detection.message:
@@ -163,6 +167,13 @@ def mutants(
     else:
         click.echo(f"valid: each of {len(chosen)} broken rules was detected")
     sys.exit(1 if missed else 0)
+
+
+@cache
+def _passes(mode: str, seed: int, seconds: int) -> bool:
+    """Return whether a seed is valid with all rules intact. Otherwise its failure shows nothing about a rule."""
+    with forbid_nondeterminism():
+        return run_seed(seed, seconds, mode=mode).valid
 
 
 def _format_detection(detection: Detection, expected: str) -> str:
