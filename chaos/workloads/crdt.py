@@ -168,10 +168,13 @@ class Sets(MergedValues):
         if me.is_read_only or draw < 0.3:
             await self.read(me, key)
         elif draw < 0.3 + self.remove_share and seen:
-            removed = seen if me.rng.random() < 0.1 else (me.rng.choice(seen),)
+            is_whole = me.rng.random() < 0.1 and self.config.mode == LEADERLESS
+            removed = seen if is_whole else (me.rng.choice(seen),)
 
             async def remove(db: AsyncSpace[bytes]) -> Answer:
                 """Remove elements. Raises NotFound if the replica does not have them yet: then nothing was removed."""
+                if is_whole:  # a removal affects only the elements that its own read finds
+                    db = db.with_options(read=self.config.replicas)
                 if not await db.set(key).remove(*removed):
                     raise NotFound(f"{removed} are not in {key}")
                 return Answer()
