@@ -105,7 +105,7 @@ class SimNemesis(Nemesis):
         kinds = [kind for kind in config.fault_kinds if kind not in SIMULATED_FAULTS]
         choices = (*parse_choices(kinds), *((kind,) for kind in config.fault_kinds if kind in SIMULATED_FAULTS))
         super().__init__(
-            RecordingInjector(testbed, recorder=self.recorder, repeats_requests=not config.keyspace.merges),
+            RecordingInjector(testbed, recorder=self.recorder, repeats_requests=config.tolerates_repeats),
             choices,
             self._cluster.streams.stream("faults"),
             self._find_leaders,

@@ -178,7 +178,7 @@ merged values, by type or by a function; `transactions` is mode leader with tran
 def config_of(seed: int, mode: str) -> RunConfig:
     """Return the complete configuration of a seed: sessions, watchers, device faults, suspensions and rollbacks."""
     config = with_device_faults(with_watchers(with_sessions(DRAW_FUNCTIONS[mode](seed))))
-    if config.keyspace.merges:  # see `Counters.tolerates_repeats`
+    if not config.tolerates_repeats:
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
     return with_level(with_rollbacks(with_suspensions(config)))

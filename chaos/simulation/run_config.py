@@ -179,6 +179,11 @@ class RunConfig:
         """Whether any replica takes writes: in modes leaderless and multileader."""
         return self.keyspace.mode != "leader"
 
+    @property
+    def tolerates_repeats(self) -> bool:
+        """Whether messages of clients may be repeated, see `Workload.tolerates_repeats`."""
+        return self.keyspace.mode != "multileader" and not self.keyspace.merges
+
     def __str__(self) -> str:
         cluster, raft, load, keyspace = self.cluster, self.cluster.raft, self.load, self.keyspace
         sloppy = " sloppy" if keyspace.sloppy else ""

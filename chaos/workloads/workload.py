@@ -141,8 +141,11 @@ class Workload(ABC):
 
     @property
     def tolerates_repeats(self) -> bool:
-        """Whether its guarantees hold if the network delivers a request twice, which TCP does not do."""
-        return True
+        """Whether its guarantees hold if the network delivers a request twice, which TCP does not do.
+
+        Not with several leaders: two of them may execute a copy each, and the client cannot report that as a retry.
+        """
+        return self.config.mode != MULTILEADER
 
     async def begin(self, me: RecordingClient) -> None:  # noqa: B027  # most need nothing
         """Write the data that must exist before the first fault."""
