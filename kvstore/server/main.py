@@ -170,7 +170,8 @@ def _handle_signals(stop: asyncio.Event) -> None:
         loop.add_signal_handler(number, handler)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, handlers)  # the parent process may have blocked them
     faulthandler.enable()
-    faulthandler.register(signal.SIGUSR2)
+    # `faulthandler.register` reads the frames of running threads without the GIL, which can crash the process.
+    signal.signal(signal.SIGUSR2, lambda number, frame: faulthandler.dump_traceback())
     faulthandler.register(signal.SIGQUIT, chain=True)
 
 
