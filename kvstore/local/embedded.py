@@ -283,7 +283,7 @@ class EmbeddedTransport(InProcessAdmin):
     # ── home cluster ──
 
     async def join(self, options: JoinOptions) -> None:
-        """See `kvstore.local.embedded`."""
+        """Join a cluster as an offline leader of one keyspace."""
         await join(self._open_runtime(), self._open_home_client(), options)
 
     def _open_home_client(self) -> HomeClusterClient:
@@ -416,7 +416,7 @@ class Database(Client):
             self._thread.post(link.go_online)  # does nothing if the database was closed in the block
 
     def join(self, options: JoinOptions) -> None:
-        """Join a cluster. See `kvstore.local.embedded`."""
+        """Join a cluster as an offline leader of one keyspace."""
         self._thread.run(self.embedded.transport.join(options))
 
 

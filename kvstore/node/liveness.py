@@ -313,7 +313,7 @@ class Liveness:
         return peer in self.peers and not self.peers[peer].up and peer not in self._not_seen_yet
 
     def suspicion(self, peer: NodeId, now: Millis) -> float:
-        """Return how likely a peer has failed (`node/liveness.py`), whether it counts as down or not."""
+        """Return how likely a peer has failed (`PhiAccrualDetector`), whether it counts as down or not."""
         return self.peers[peer].failure_detector.phi(now) if peer in self.peers else 0.0
 
     def slowness(self, peer: NodeId, now: Millis) -> float:

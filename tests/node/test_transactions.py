@@ -345,7 +345,9 @@ def _forged(bank: Bank) -> dict[str, WriteRequest | ReadRequest]:
         "a negative client": encode(replace(own, client=-1)),
         "a client beyond all rows": encode(replace(own, client=far)),
         "a negative sequence": encode(replace(own, sequence=-1)),
-        "a commit of nobody": encode(CommitRequest(-1, 0, 1, [(group, encode(own)), (group + 1, encode(own))])),
+        "a commit with an invalid client id": encode(
+            CommitRequest(-1, 0, 1, [(group, encode(own)), (group + 1, encode(own))])
+        ),
         "a commit everywhere": encode(
             CommitRequest(CLIENT, 0, 1, [(each, encode(own)) for each in range(group, 20_000)])
         ),
