@@ -16,8 +16,8 @@ The path of a request from a call to the wire (down) and of its response back to
     node
 
 `rpc/runtime.py` creates and closes these components. Other files in `rpc` decide about failures: `rpc/retry_policy.py`
-whether to retry, `rpc/request_timeouts.py` how long to wait for a response. Requests about the cluster are in
-`rpc/admin_requests.py`. `rpc/connection_pool.py` also keeps the ring current. A session begins over gRPC
+whether to retry, `rpc/request_timeouts.py` how long to wait for a response. `rpc/connection_pool.py` also
+keeps the ring current, and sends requests about the cluster. A session begins over gRPC
 (`rpc/grpc_transport.py`) and stays there if the node offers no framed TCP endpoint. An embedded node has a transport
 within the process.
 
@@ -54,7 +54,7 @@ partitions return the same snapshot. The history of a key is read in pages, like
 expire.
 
 *Both clients share* `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
-and `deadlines.py` (arguments); `records.py` and `results.py` (results); `clocks.py` and `method_hints.py`.
+and `deadlines.py` (arguments); `records.py` and `results.py` (results); and `method_hints.py`.
 
 Modules are imported on first use; gRPC is imported with the first connection.
 """

@@ -1,15 +1,56 @@
-"""A common deadline for a block of calls: `with kvstore.timeout(2.0): …`."""
+"""Time in the client: its clocks, durations, and a common deadline for a block of calls (`with kvstore.timeout(2.0)`).
 
-from collections.abc import Iterator
+The clocks are those of the machine, unless a test has replaced them by virtual time.
+"""
+
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from math import inf
+from functools import partial
+from math import inf, isfinite
+from typing import NamedTuple
 
-from kvstore.client.clocks import clocks
-from kvstore.client.options import seconds_of
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.text_format import seconds_from
+
+
+class Clocks(NamedTuple):
+    """A monotonic and a wall clock, both in seconds."""
+
+    monotonic: Callable[[], float]
+    wall: Callable[[], float]
+    """Seconds since 1970."""
+
+
+_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+"""A clock that continues while the machine is suspended, because locks expire meanwhile. On Windows `monotonic` does
+so.
+"""
+MACHINE = Clocks(time.monotonic if _BOOTTIME is None else partial(time.clock_gettime, _BOOTTIME), time.time)
+clocks: ContextVar[Clocks] = ContextVar("kvstore_clocks", default=MACHINE)
+
 
 block_deadline: ContextVar[float] = ContextVar("kvstore_deadline", default=inf)
 """Deadline of all calls in this context, as a time of the monotonic clock."""
+
+
+def seconds_of(duration: float | str, what: str = "timeout") -> float:
+    """Convert a duration to seconds, from a number of seconds or text like `2s`, `500ms`, `1h30m`. Raises
+    InvalidRequest.
+
+    >>> seconds_of("250ms"), seconds_of(2)
+    (0.25, 2.0)
+    """
+    if isinstance(duration, str):
+        try:
+            duration = seconds_from(duration)
+        except ValueError:
+            hint = "write 2s, 500ms, 1h30m or a number of seconds"
+            raise InvalidRequest(f"{what} {duration!r} is not a duration: {hint}") from None
+    if isinstance(duration, bool) or not isinstance(duration, int | float) or not isfinite(duration) or duration <= 0:
+        raise InvalidRequest(f"{what} must be a positive number of seconds, got {duration!r}")
+    return float(duration)
 
 
 @contextmanager

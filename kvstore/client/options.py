@@ -8,11 +8,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
-from math import isfinite
 from operator import index
 from typing import Any, Final, Literal, NamedTuple, SupportsIndex, TypeVar
 
-from kvstore.client.clocks import clocks
+from kvstore.client.deadlines import clocks, seconds_of
 from kvstore.client.keys import version_of
 from kvstore.client.records import KeyspaceInfo, Record, Written
 from kvstore.client.rpc.session_state import SessionTracker
@@ -191,24 +190,6 @@ def resolver_of(resolver: "Resolver | str") -> "Resolver | str | None":
     if resolver == "raise":
         return None
     raise InvalidRequest(f"a resolver is a function of key and values, 'lww' or 'raise', got {resolver!r}")
-
-
-def seconds_of(duration: float | str, what: str = "timeout") -> float:
-    """Convert a duration to seconds, from a number of seconds or text like `2s`, `500ms`, `1h30m`. Raises
-    InvalidRequest.
-
-    >>> seconds_of("250ms"), seconds_of(2)
-    (0.25, 2.0)
-    """
-    if isinstance(duration, str):
-        try:
-            duration = seconds_from(duration)
-        except ValueError:
-            hint = "write 2s, 500ms, 1h30m or a number of seconds"
-            raise InvalidRequest(f"{what} {duration!r} is not a duration: {hint}") from None
-    if isinstance(duration, bool) or not isinstance(duration, int | float) or not isfinite(duration) or duration <= 0:
-        raise InvalidRequest(f"{what} must be a positive number of seconds, got {duration!r}")
-    return float(duration)
 
 
 def ttl_ms_of(ttl: Ttl | None) -> int:

@@ -22,8 +22,8 @@ import grpc
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT, parse_url
 from kvstore.client.keys import encode_key_part
-from kvstore.client.rpc.fork_support import register_fork_aware
 from kvstore.client.rpc.grpc_transport import OPTIONS, call_error
+from kvstore.client.rpc.runtime import register_fork_aware
 from kvstore.client.rpc.transport import Listener
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import (

@@ -12,7 +12,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.options import ReplicationMode, seconds_of
+from kvstore.client.deadlines import seconds_of
+from kvstore.client.options import ReplicationMode
 from kvstore.client.rpc.grpc_transport import WELCOME_TIMEOUT_S, GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.client.sync.client import Client

@@ -9,9 +9,9 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeVar, get_type_hints
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.clocks import clocks
 from kvstore.client.config import parse_url
-from kvstore.client.options import ReplicationMode, seconds_of
+from kvstore.client.deadlines import clocks, seconds_of
+from kvstore.client.options import ReplicationMode
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Instant, NodeId

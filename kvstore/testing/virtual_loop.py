@@ -15,7 +15,7 @@ from math import ceil, inf
 from threading import RLock
 from typing import Any, TypeVar
 
-from kvstore.client.clocks import Clocks, clocks
+from kvstore.client.deadlines import Clocks, clocks
 from kvstore.core.errors import ClientClosed
 from kvstore.sim.scheduler import SECOND, WALL_EPOCH, Micros, Scheduler
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Stuck

@@ -5,8 +5,7 @@ from math import inf
 
 import pytest
 
-from kvstore.client.clocks import MACHINE
-from kvstore.client.deadlines import block_deadline, timeout
+from kvstore.client.deadlines import MACHINE, block_deadline, timeout
 from kvstore.core.errors import InvalidRequest
 
 

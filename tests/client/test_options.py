@@ -10,7 +10,7 @@ from typing import get_args
 
 import pytest
 
-from kvstore.client.clocks import Clocks, clocks
+from kvstore.client.deadlines import Clocks, clocks, seconds_of
 from kvstore.client.options import (
     Acks,
     AcksLevel,
@@ -22,7 +22,6 @@ from kvstore.client.options import (
     ReplicaCount,
     acks_of,
     consistency_of,
-    seconds_of,
     snapshot_time_of,
 )
 from kvstore.client.records import KeyspaceInfo, Record

@@ -7,7 +7,7 @@ from collections.abc import Coroutine
 from contextvars import copy_context
 from typing import Any, TypeVar
 
-from kvstore.client.clocks import Clocks, clocks
+from kvstore.client.deadlines import Clocks, clocks
 
 T = TypeVar("T")
 IDLE_TURNS_MAX = 100_000

@@ -30,7 +30,7 @@ COPIED = {"watch"}
 BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 """Methods of sync/client.py: closing ends the thread, too."""
 FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
-"""Methods that call a function of sync/handle.py instead."""
+"""Methods that call a function of sync/loop_thread.py instead."""
 DIRECT = {
     ("AsyncSpace", "get"): """
 if {}:
@@ -53,7 +53,7 @@ IMPORTS = """
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Generic
-from kvstore.client.sync.handle import Handle, acquire_lock
+from kvstore.client.sync.loop_thread import Handle, acquire_lock
 from kvstore.client.sync.loop_thread import LoopThread
 from kvstore.client.sync.mapping import SpaceHandle
 from kvstore.core.errors import ClientClosed, KvError

@@ -22,7 +22,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
-from kvstore.client.rpc.admin_requests import call_admin, fetch_ring, find_route
+from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace

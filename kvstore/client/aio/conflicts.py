@@ -3,13 +3,13 @@
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, TypeVar
 
-from kvstore.client.aio.outcomes import OperationReference, operation_of
 from kvstore.client.aio.view import KeyspaceView, time_limit_of
 from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
 from kvstore.client.records import Written, expiry_time
 from kvstore.client.results import LostCount, LostValue, LostValues, LostVersion, time_of_stamp
-from kvstore.client.rpc.admin_requests import call_admin
+from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.read_requests import OperationReference, operation_of
 from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
 from kvstore.core.ids import OperationId
 from kvstore.v1 import admin_pb2 as pb

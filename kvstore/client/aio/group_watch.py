@@ -29,7 +29,7 @@ from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.options import Options
 from kvstore.client.records import Record
 from kvstore.client.results import Event, EventKind
-from kvstore.client.rpc.admin_requests import call_admin
+from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.core.change_feed import Cursor, Source
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, PreconditionFailed

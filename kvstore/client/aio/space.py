@@ -28,7 +28,6 @@ from kvstore.client.aio.crdt_values import (
     CrdtLocation,
 )
 from kvstore.client.aio.lock import AsyncLock
-from kvstore.client.aio.outcomes import OperationReference, find_outcome
 from kvstore.client.aio.transaction import (
     RETRIES,
     AsyncTransaction,
@@ -64,9 +63,9 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
-from kvstore.client.rpc.admin_requests import call_admin
 from kvstore.client.rpc.bulk import Bulk, WriteColumns, acquire_capacity, in_slices, wait_for_capacity
-from kvstore.client.rpc.read_requests import PageRow
+from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.read_requests import OperationReference, PageRow, find_outcome
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.scan import ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker

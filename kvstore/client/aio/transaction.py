@@ -9,9 +9,10 @@ from kvstore.client import codecs
 from kvstore.client.aio.crdt_values import state_of
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.codecs import Codec
+from kvstore.client.deadlines import seconds_of
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.method_hints import with_method_hints
-from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, seconds_of, ttl_ms_of
+from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range

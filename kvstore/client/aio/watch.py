@@ -13,8 +13,8 @@ from types import TracebackType
 from typing import Final, Self, TypeVar
 
 from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.deadlines import seconds_of
 from kvstore.client.keys import Key, encode_key_part
-from kvstore.client.options import seconds_of
 from kvstore.client.records import expiry_time
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.long_polls import LongPolls

@@ -1,11 +1,11 @@
 """The client's engine: batches operations by partition, sends them to the right node, and retries.
 
-the whole     `runtime`: creates the other components, and closes them
+the whole     `runtime`: creates the other components, closes them, and resets them after a fork
 batches       `request_batch`, `write_requests`, `read_requests`; `batching` fills them
 sending       `dispatcher`, `connection_pool`, `connection`
 decisions     `routing`, `retry_policy`, `request_timeouts`
 transports    `transport` (the interface), `grpc_transport`, `framed_transport`
-other calls   `bulk`, `scan`, `long_polls`, `admin_requests`, `direct_puts` (to an embedded node)
+other calls   `bulk`, `scan`, `long_polls`
 sessions      `session_state`
-after a fork  `fork_support`, `pure_python_channel`
+after a fork  `pure_python_channel`
 """

@@ -9,7 +9,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from kvstore.client.rpc.fork_support import core_is_unusable, without_fork_handlers
+from kvstore.client.rpc.runtime import core_is_unusable, without_fork_handlers
 from kvstore.client.rpc.transport import Listener, decode_error
 from kvstore.core.errors import (
     DeadlineExceeded,

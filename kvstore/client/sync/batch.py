@@ -6,7 +6,7 @@ from typing import Generic, Self, TypeVar
 from kvstore.client.aio.batch import AsyncBatch
 from kvstore.client.keys import Key, Token
 from kvstore.client.options import Ttl
-from kvstore.client.sync.handle import Handle
+from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import KvError
 from kvstore.core.versions import Version
 

@@ -3,10 +3,10 @@
 from typing import Generic, TypeVar
 
 from kvstore.client.aio.conflicts import AsyncConflicts
-from kvstore.client.aio.outcomes import OperationReference
 from kvstore.client.records import Written
 from kvstore.client.results import LostCount, LostValue, LostValues
-from kvstore.client.sync.handle import Handle
+from kvstore.client.rpc.read_requests import OperationReference
+from kvstore.client.sync.loop_thread import Handle
 
 V = TypeVar("V")
 

@@ -20,7 +20,7 @@ from kvstore.client.keys import Key
 from kvstore.client.method_hints import takes_no_value
 from kvstore.client.options import Ttl
 from kvstore.client.records import Written
-from kvstore.client.sync.handle import Handle
+from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.crdt.updates import Element, Scalar
 from kvstore.core.versions import Version
 

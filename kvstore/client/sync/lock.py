@@ -4,7 +4,7 @@ from types import TracebackType
 from typing import Self
 
 from kvstore.client.aio.lock import AsyncLock
-from kvstore.client.sync.handle import Handle, acquire_lock
+from kvstore.client.sync.loop_thread import Handle, acquire_lock
 from kvstore.core.errors import KvError
 
 

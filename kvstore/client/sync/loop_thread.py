@@ -1,13 +1,16 @@
-"""Where a synchronous client runs its asynchronous one: usually a private event loop on a thread of its own."""
+"""Where a synchronous client runs its asynchronous one: usually a private event loop on a thread of its own.
+
+`Handle`, the base of the generated classes, pairs an asynchronous object with that thread.
+"""
 
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from threading import Lock, Thread, get_ident
-from typing import Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
-from kvstore.client.rpc.fork_support import never_finalize, register_fork_aware
+from kvstore.client.rpc.runtime import never_finalize, register_fork_aware
 from kvstore.core.errors import ClientClosed, KvError
 
 T = TypeVar("T")
@@ -229,3 +232,30 @@ async def _end(last: Last) -> None:
             await asyncio.wait(rest, timeout=REST_S_MAX)
     finally:
         loop.call_soon(loop.stop)
+
+
+if TYPE_CHECKING:
+    from kvstore.client.aio.lock import AsyncLock
+
+
+class Handle:
+    """An asynchronous object, and the thread whose event loop runs its coroutines."""
+
+    _inner: Any
+
+    def __init__(self, inner: Any, thread: Runner) -> None:
+        self._inner, self._thread = inner, thread
+
+    def __repr__(self) -> str:
+        return repr(self._inner).replace("Async", "", 1)
+
+
+def acquire_lock(lock: "AsyncLock", thread: Runner) -> int:
+    """Acquire a lock. Releases it if an exception, such as KeyboardInterrupt, arrives after it was acquired."""
+    was_held = lock._is_held
+    try:
+        return thread.run(lock.acquire())
+    except BaseException:
+        if not was_held:
+            thread.post(lock._release_in_background)
+        raise

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar, cast
 
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.records import Record
-from kvstore.client.sync.handle import Handle
+from kvstore.client.sync.loop_thread import Handle
 from kvstore.core.errors import InvalidRequest, NotFound, PreconditionFailed
 
 if TYPE_CHECKING:

@@ -6,7 +6,6 @@ from functools import wraps
 from itertools import count
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
-from kvstore.client.aio.outcomes import OperationReference
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_after
 from kvstore.client.aio.view import current_record_of, time_limit_of
@@ -29,7 +28,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
-from kvstore.client.rpc.read_requests import PageRow
+from kvstore.client.rpc.read_requests import OperationReference, PageRow
 from kvstore.client.rpc.scan import ScanCursor
 from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.conflicts import Conflicts

@@ -13,7 +13,7 @@ from kvstore.client.codecs import Codec
 from kvstore.client.keys import Key
 from kvstore.client.method_hints import with_method_hints
 from kvstore.client.options import Ttl
-from kvstore.client.sync.handle import Handle
+from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.core.ids import OperationId
 

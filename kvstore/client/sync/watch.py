@@ -5,7 +5,7 @@ from typing import Generic, Self, TypeVar
 
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event
-from kvstore.client.sync.handle import Handle
+from kvstore.client.sync.loop_thread import Handle
 
 V = TypeVar("V")
 
