@@ -11,8 +11,8 @@ from time import monotonic
 
 import click
 
-from chaos.campaigns.campaign import Campaign, Plan
-from chaos.campaigns.totals import HOUR, Figures, add_to_file, default_file, read_totals
+from chaos.campaigns.campaign import LIVE_SECONDS, Campaign, Plan
+from chaos.campaigns.totals import HOUR, Figures, default_file, read_totals
 from chaos.reporting.progress import Progress
 from kvstore.core.errors import ConfigError
 
@@ -39,28 +39,30 @@ class CampaignProgress(Progress):
 @click.option("--minutes", type=click.FloatRange(0, min_open=True), default=10, show_default=True, help="Duration.")
 @click.option("--processes", type=click.IntRange(1), default=os.cpu_count() or 1, show_default=True,
               help="Number of parallel jobs.")  # fmt: skip
+@click.option("--seeds/--no-seeds", default=True, show_default=True, help="Whether to include seeds of the simulator.")
 @click.option("--live/--no-live", default=True, show_default=True, help="Whether to include runs on real processes.")
+@click.option("--live-seconds", type=click.IntRange(1), default=LIVE_SECONDS, show_default=True,
+              help="Seconds during which a live run injects faults.")  # fmt: skip
 @click.option("--keep", is_flag=True, help="Add seeds that fail to the corpus.")
 @click.option("--figures", "file", type=click.Path(dir_okay=False, path_type=Path),
               help="File of the accumulated totals; default: a file in the state folder.")  # fmt: skip
-def campaign(minutes: float, processes: int, live: bool, keep: bool, file: Path | None) -> None:
+def campaign(
+    minutes: float, processes: int, seeds: bool, live: bool, live_seconds: int, keep: bool, file: Path | None
+) -> None:
     """Search for failures for a while: seeds that once failed, then new seeds of all modes, and live runs."""
+    if not seeds and not live:
+        raise click.UsageError("--no-seeds and --no-live leave nothing to run")
     file = file or default_file()
     try:
-        runs_so_far = read_totals(file).seeds
+        read_totals(file)
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
-    plan = Plan(seconds=60 * minutes, processes=processes, include_live=live, extend_corpus=keep,
-                folder=file.with_suffix(".failures"), seeds_done=runs_so_far)  # fmt: skip
-
-    def add(figures: Figures) -> None:
-        add_to_file(file, figures)
-
+    plan = Plan(seconds=60 * minutes, processes=processes, file=file, include_seeds=seeds, include_live=live,
+                live_seconds=live_seconds, extend_corpus=keep)  # fmt: skip
     with CampaignProgress(plan.seconds) as progress:
-        active = Campaign(plan, progress.print_line, add)
+        active = Campaign(plan, progress.print_line)
         progress.figures = active.figures
         try:
-            add(Figures(campaigns=1))
             active.run()
         except KeyboardInterrupt:
             progress.print_line("interrupted")

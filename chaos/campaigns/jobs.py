@@ -56,6 +56,8 @@ class Seed:
     mode: str
     seed: int
     seconds: int
+    is_new: bool = True
+    """False for a seed of the corpus, which the totals do not count."""
 
     def __str__(self) -> str:
         return f"{self.mode} seed {self.seed}"
@@ -63,7 +65,9 @@ class Seed:
     def apply(self) -> Outcome:
         report = run_guarded(self.seed, self.seconds, self.mode)
         faults = {name: count for name, count in report.faults.items() if name not in UNDOING_FAULTS}
-        figures = Figures(seeds={self.mode: 1}, virtual_seconds=report.seconds, faults=faults)
+        figures = Figures()
+        if self.is_new:
+            figures = Figures(seeds={self.mode: 1}, virtual_seconds=report.seconds, faults=faults)
         command = f"python -m chaos sim --mode {self.mode} --seed {self.seed} --seconds {self.seconds} --trace"
         return Outcome(what=str(self), figures=figures, violation=report.message, command=command)
 
@@ -123,6 +127,7 @@ class Live:
                 last = f"{last}; its recording: {saved}"
         figures = Figures(live_runs={self.mode: 1}, live_seconds=time.monotonic() - began)
         if recording is not None:
+            figures.live_client_seconds = {self.mode: recording.seconds}
             figures.operations = len(recording.history)
             figures.faults = dict(Counter(band.what for band in recording.faults))
         return Outcome(

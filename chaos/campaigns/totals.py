@@ -3,6 +3,8 @@
 import fcntl
 import os
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -28,15 +30,20 @@ class Figures(msgspec.Struct):
 
     campaigns: int = 0
     seeds: dict[str, int] = {}
-    """Seeds run, by mode of the simulator."""
+    """Seeds run, by mode of the simulator, without those of the corpus."""
     virtual_seconds: float = 0.0
     live_runs: dict[str, int] = {}
     """Live runs, by replication mode."""
     live_seconds: float = 0.0
+    """Duration of live runs, with the start of nodes and the checks."""
+    live_client_seconds: dict[str, float] = {}
+    """The part of it in which clients ran, by replication mode."""
     operations: int = 0
     """Client operations of live runs."""
     faults: dict[str, int] = {}
     bugs: list[Bug] = []
+    claimed: dict[str, int] = {}
+    """Numbers that `claim_number` has given out, by series."""
 
     def add(self, more: "Figures") -> None:
         """Add other totals to these."""
@@ -47,11 +54,13 @@ class Figures(msgspec.Struct):
         """Format the totals for the terminal."""
         seeds, runs = sum(self.seeds.values()), sum(self.live_runs.values())
         faults = sorted(self.faults.items(), key=lambda item: -item[1])
+        minutes = {mode: int(seconds / 60) for mode, seconds in self.live_client_seconds.items()}
         return [
             f"simulated: {seeds:,} seeds ({_format_counts(self.seeds)}), "
             f"{self.virtual_seconds / HOUR:,.1f} virtual hours",
             f"live: {runs:,} runs ({_format_counts(self.live_runs)}), {self.live_seconds / 60:,.1f} minutes, "
             f"{self.operations:,} operations",
+            f"live minutes with clients: {_format_counts(minutes)}",
             f"faults: {sum(self.faults.values()):,}; " + ", ".join(f"{name} {count:,}" for name, count in faults),
             f"violations: {len(self.bugs)}",
         ]
@@ -82,13 +91,28 @@ def read_totals(path: Path) -> Figures:
 
 
 def add_to_file(path: Path, more: Figures) -> Figures:
-    """Add totals to the file, and return the sum. Safe for campaigns that run at the same time."""
+    """Add totals to the file, and return the sum."""
+    with _update(path) as figures:
+        figures.add(more)
+    return figures
+
+
+def claim_number(path: Path, series: str) -> int:
+    """Return the next number of a series, counted from 0. No campaign with this file gets it again."""
+    with _update(path) as figures:
+        number = figures.claimed.get(series, figures.seeds.get(series, 0))
+        figures.claimed[series] = number + 1
+    return number
+
+
+@contextmanager
+def _update(path: Path) -> Iterator[Figures]:
+    """Yield the totals of the file and write them back, under a lock: several campaigns may run at the same time."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         figures = read_totals(path)
-        figures.add(more)
+        yield figures
         written = path.with_suffix(".new")
         written.write_bytes(msgspec.json.format(msgspec.json.encode(figures), indent=1))
         written.replace(path)
-    return figures

@@ -4,7 +4,6 @@ multiprocessing.Pool is not used because its workers share locks. If a worker is
 workers and the waiting parent hang.
 """
 
-from collections.abc import Iterable
 from multiprocessing import get_context
 from multiprocessing.connection import Connection, wait
 from typing import Self
@@ -35,7 +34,7 @@ class Workers:
             process.join()
 
     @property
-    def idle(self) -> Iterable[Connection]:
+    def idle(self) -> list[Connection]:
         """The workers without a job."""
         return [worker for worker in self._processes if worker not in self._jobs]
 

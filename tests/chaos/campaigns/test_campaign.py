@@ -5,43 +5,56 @@ import signal
 import subprocess
 import sys
 import time
-from itertools import islice
 from pathlib import Path
 
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.campaigns.campaign import FIRST_SEED, Campaign, Plan, jobs
+from chaos.campaigns.campaign import FIRST_SEED, Campaign, Plan
 from chaos.campaigns.corpus import read_corpus
 from chaos.campaigns.jobs import Live, Outcome, Seed, ShrinkJob
-from chaos.campaigns.totals import Figures, read_totals
+from chaos.campaigns.totals import Figures, add_to_file, read_totals
 from chaos.simulation.run import DRAW_FUNCTIONS
-
-PLAN = Plan(
-    seconds=60, processes=1, include_live=True, extend_corpus=False, folder=Path("nowhere"), seeds_done={"leader": 5}
-)
+from chaos.workloads.workload import MODES
 
 
-def test_corpus_seeds_run_first_and_new_seeds_continue_the_last_campaign() -> None:
-    kept = len(read_corpus())
-    first = list(islice(jobs(PLAN), kept + 2 * len(DRAW_FUNCTIONS) + 1))
-    assert [(job.mode, job.seed) for job in first[:kept]] == [(kept.mode, kept.seed) for kept in read_corpus()]
-    live, *seeds = first[kept:]
+def test_corpus_seeds_run_first_and_new_seeds_continue_the_last_campaign(tmp_path: Path) -> None:
+    add_to_file(tmp_path / "totals", Figures(seeds={"leader": 5}))
+    campaign = Campaign(Plan(seconds=600, processes=1, file=tmp_path / "totals"), print)
+    for kept in read_corpus():
+        assert campaign.next_job(600) == Seed(kept.mode, kept.seed, kept.seconds, is_new=False)
+    live, *seeds = (campaign.next_job(600) for _ in range(len(DRAW_FUNCTIONS) + 1))
     assert isinstance(live, Live)
     assert {(job.mode, job.seed) for job in seeds} >= {("leader", FIRST_SEED + 5), ("leaderless", FIRST_SEED)}
 
 
-def test_a_live_run_begins_only_if_there_is_time_for_it() -> None:
-    campaign = Campaign(PLAN, print, lambda figures: None)
-    assert not any(isinstance(campaign.next_job(left=30), Live) for _ in range(100))
+def test_campaigns_at_the_same_time_repeat_no_job(tmp_path: Path) -> None:
+    campaigns = [Campaign(Plan(seconds=600, processes=1, file=tmp_path / "totals"), print) for _ in range(2)]
+    jobs = [campaign.next_job(600) for _ in range(60) for campaign in campaigns]
+    new = [job for job in jobs if isinstance(job, Live) or job.is_new]
+    assert len(set(new)) == len(new) == len(jobs) - 2 * len(read_corpus())
+
+
+def test_a_live_run_begins_only_if_there_is_time_for_it(tmp_path: Path) -> None:
+    campaign = Campaign(Plan(seconds=600, processes=1, file=tmp_path / "totals"), print)
+    assert all(isinstance(campaign.next_job(left=30), Seed) for _ in range(40))
+
+
+def test_a_campaign_without_seeds_runs_all_modes_live_and_ends_when_no_run_fits(tmp_path: Path) -> None:
+    campaign = Campaign(Plan(seconds=60, processes=1, file=tmp_path / "totals", include_seeds=False), print)
+    jobs = [campaign.next_job(600) for _ in MODES]
+    assert [(type(job), job.mode) for job in jobs] == [(Live, mode) for mode in MODES]
+    began = time.monotonic()
+    campaign.run()
+    assert time.monotonic() - began < 50 and not campaign.figures.live_runs
 
 
 def test_a_failing_seed_is_reported_kept_and_shrunk(tmp_path: Path) -> None:
     file = tmp_path / "corpus.toml"
     file.write_text("")
     reported: list[str] = []
-    plan = Plan(seconds=60, processes=1, include_live=False, extend_corpus=True, folder=tmp_path, corpus=file)
-    campaign = Campaign(plan, reported.append, lambda figures: None)
+    plan = Plan(seconds=60, processes=1, file=tmp_path / "totals", extend_corpus=True, corpus=file)
+    campaign = Campaign(plan, reported.append)
     campaign.on_done(
         Seed("leader", 7, 20), Outcome(what="leader seed 7", figures=Figures(), violation="lost: k1", command="so")
     )

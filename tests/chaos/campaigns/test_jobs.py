@@ -14,7 +14,7 @@ def test_a_live_run_is_counted(tmp_path: Path) -> None:
     assert not outcome.violation and not outcome.unknown_reason, outcome
     assert outcome.figures.live_runs == {"leader": 1}
     assert outcome.figures.operations > 0
-    assert outcome.figures.live_seconds > 2
+    assert outcome.figures.live_seconds > outcome.figures.live_client_seconds["leader"] > 2
     assert outcome.command.startswith("python -m chaos live --mode leader --workload register --nemesis kill")
     assert not list(tmp_path.iterdir())
 
