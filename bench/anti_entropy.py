@@ -29,7 +29,7 @@ from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, Exc
 from kvstore.replication.leaderless.messages import Exchange, Record
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
 from kvstore.replication.merkle import BITS_MAX, Tree
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine.engine import LmdbEngine
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 
@@ -124,7 +124,7 @@ class BenchReplica:
         self._advance()
         self._state.begin_flush()
         while self._state.is_flushing:
-            batch = Batch()
+            batch = DiskBatch()
             self._state.flush_slice(batch, SLICE_ROWS)
             self._engine.commit(batch)
             self._state.end_slice()

@@ -31,7 +31,7 @@ from kvstore.node.replicas import Replicas
 from kvstore.node.requests import Answer
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import CONFLICT_TABLES, HARD_STATE, LOG, POSITION
 from kvstore.v1 import ring_pb2
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
@@ -143,10 +143,10 @@ def _decode_answer(data: bytes) -> Answer:
     return reply.answer
 
 
-def _copy_batch(theirs: Any) -> Batch | None:
+def _copy_batch(theirs: Any) -> DiskBatch | None:
     if theirs is None:
         return None
-    ours = Batch(urgent=theirs.urgent)
+    ours = DiskBatch(urgent=theirs.urgent)
     ours.operations, ours.size_bytes = theirs.operations, theirs.size_bytes
     ours.log_writes = sum(key[:1] in _JOURNAL_TABLES for key, _, _ in ours.operations)
     return ours

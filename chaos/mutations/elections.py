@@ -15,7 +15,7 @@ from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.replication.raft.settings import RaftSettings
-from kvstore.storage import hard_state
+from kvstore.storage import entry_log
 
 
 def _forget_vote(on_vote_request: Callable[..., None]) -> Callable[..., None]:
@@ -126,7 +126,7 @@ RULES = (
     Rule(
         "ballot-on-disk",
         "A voter writes its term and vote to disk.",
-        replace_with(hard_state, "put_hard_state", do_nothing),
+        replace_with(entry_log, "put_hard_state", do_nothing),
     ),
     Rule(
         "vote-after-disk",

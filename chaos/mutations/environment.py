@@ -10,14 +10,14 @@ from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import Instant
 from kvstore.sim.disk import Disk
 from kvstore.sim.scheduler import MILLI, Clock, Micros
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire import frames
 
 
 def _report_before_sync(write: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: Disk, batch: Batch, ticket: int) -> None:
+    def broken(self: Disk, batch: DiskBatch, ticket: int) -> None:
         self._on_synced(ticket, 0.0)
         write(self, batch, ticket)
 
@@ -27,7 +27,7 @@ def _report_before_sync(write: Callable[..., None]) -> Callable[..., None]:
 def _lose_synced_row(lose_power: Callable[..., tuple[int, int]]) -> Callable[..., tuple[int, int]]:
     def broken(self: Disk, torn: bool) -> tuple[int, int]:
         result = lose_power(self, torn)
-        batch = Batch()
+        batch = DiskBatch()
         for key, _ in self.engine.scan(b"l", b"m", reverse=True):
             batch.delete(key)
             break

@@ -10,15 +10,15 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader import partition, state_machine
+from kvstore.node.leader.hand_over import SealedRows
 from kvstore.node.leader.partition_changes import PartitionChanges, SharedPartitionChanges
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.reads import LeaderPartitionReads
-from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.placement.hand_over import MetadataView
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
 
 
@@ -50,7 +50,9 @@ def _without_offset(open_state: Callable[..., PartitionState]) -> Callable[..., 
 
 
 def _lose_archived_writes(add: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: FeedArchive, batch: Batch, partition: GroupId, after: int, upto: int, writes: Any = ()) -> None:
+    def broken(
+        self: FeedArchive, batch: DiskBatch, partition: GroupId, after: int, upto: int, writes: Any = ()
+    ) -> None:
         add(self, batch, partition, after, upto, writes[:-1])
 
     return broken

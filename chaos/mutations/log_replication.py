@@ -14,7 +14,7 @@ from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.log import Log
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -71,7 +71,7 @@ def _accept_any_previous(has: Callable[..., bool]) -> Callable[..., bool]:
 
 
 def _keep_conflicting_suffix(append: Callable[..., None]) -> Callable[..., None]:
-    def broken(batch: Batch, group: GroupId, entries: Iterable[Entry], truncate_from: Index | None) -> None:
+    def broken(batch: DiskBatch, group: GroupId, entries: Iterable[Entry], truncate_from: Index | None) -> None:
         append(batch, group, entries, None)
 
     return broken

@@ -11,11 +11,11 @@ from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
 from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 
 def _write_group_row_first(flush_slice: Callable[..., int]) -> Callable[..., int]:
-    def broken(self: SharedState, batch: Batch, rows_max: int) -> int:
+    def broken(self: SharedState, batch: DiskBatch, rows_max: int) -> int:
         if self._flush is not None:
             self._flush.after.put(batch, self.data)
         return flush_slice(self, batch, rows_max)
@@ -24,7 +24,7 @@ def _write_group_row_first(flush_slice: Callable[..., int]) -> Callable[..., int
 
 
 def _save_latest_stamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
-    def broken(self: SharedState, batch: Batch, rows_max: int) -> int:
+    def broken(self: SharedState, batch: DiskBatch, rows_max: int) -> int:
         if self._flush is not None:
             self._flush.after = self._flush.after._replace(stamp=self.stamp)
         return flush_slice(self, batch, rows_max)

@@ -19,7 +19,7 @@ from kvstore.node.open_requests import OpenRequests
 from kvstore.node.request_router import Forwards
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 
 def _apply_separately(state: PartitionState, batch: WriteBatch, window: Window, first_stamp: int) -> list[Any]:
@@ -31,7 +31,7 @@ def _apply_separately(state: PartitionState, batch: WriteBatch, window: Window, 
 
 
 def _write_index_first(next_slice: Callable[..., int]) -> Callable[..., int]:
-    def broken(self: Flush, batch: Batch, *limits: int) -> int:
+    def broken(self: Flush, batch: DiskBatch, *limits: int) -> int:
         rows = next_slice(self, batch, *limits)
         if not self.is_done:
             self.after.put(batch, self._data)
@@ -41,7 +41,7 @@ def _write_index_first(next_slice: Callable[..., int]) -> Callable[..., int]:
 
 
 def _discard_rows(flush_slice: Callable[..., int]) -> Callable[..., int]:
-    return lambda self, batch, parts_max: flush_slice(self, Batch(), parts_max)
+    return lambda self, batch, parts_max: flush_slice(self, DiskBatch(), parts_max)
 
 
 def _forget_redo(init: Callable[..., None]) -> Callable[..., None]:
@@ -78,7 +78,7 @@ def _find_no_expiry(self: TtlIndex, time: Millis) -> Millis:
 def _drop_opening_writes(init: Callable[..., None]) -> Callable[..., None]:
     def broken(self: Node, *args: Any) -> None:
         init(self, *args)
-        self._initial_batch = Batch()
+        self._initial_batch = DiskBatch()
 
     return broken
 

@@ -12,8 +12,8 @@ from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.transaction_messages import DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.leader import joint_commit, partition, reads, state_machine, transactions
 from kvstore.node.leader.client_table import Answer
-from kvstore.node.leader.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.leader.proposals import ClosedTimestamps
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import OpenTransactions
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase

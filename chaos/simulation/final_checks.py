@@ -19,9 +19,8 @@ from kvstore.node.leader.partition import LeaderPartition
 from kvstore.sim.faults import Crash, Heal, Restart, WipeDisk
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
-from kvstore.storage.group_metadata import load_all_metadata
+from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import STATE_TABLES
-from kvstore.storage.partition_rows import load_partitions
 
 RETRY_INTERVAL_S = 0.05
 EXPIRING_KEY = "brief"

@@ -72,8 +72,8 @@ from kvstore.sim.cluster import SimCluster
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, TRUE_RATE, Micros
 from kvstore.storage import entry_log, group_metadata
+from kvstore.storage.group_metadata import NO_DATA
 from kvstore.storage.keys import log_key
-from kvstore.storage.partition_rows import NO_DATA
 
 RESTORED_STATE = "restored state matches the log"
 OUTCOMES_CHECKED = 20

@@ -6,8 +6,8 @@ from typing import NamedTuple
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import NODE_LEVEL, Effects
 from kvstore.replication.raft.messages import Heartbeat, TermQuery, TimeoutNow, VoteRequest
-from kvstore.storage import hard_state
-from kvstore.storage.engine import Batch
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import GROUP_METADATA, HARD_STATE, LOG, META
 
 _INDEX_BYTES = 8
@@ -43,14 +43,14 @@ def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
         yield from _disk_events(effects.batch, node)
 
 
-def _disk_events(batch: Batch, node: NodeId) -> Iterator[StepEvent]:
+def _disk_events(batch: DiskBatch, node: NodeId) -> Iterator[StepEvent]:
     for key, value, _ in batch.operations:
         table = key[:1]
         if value is None:
             continue
         if table == HARD_STATE:
             group = GroupId(int.from_bytes(key[1:], "big"))
-            voted_for = hard_state.decode_row(group, value).voted_for
+            voted_for = entry_log.decode_hard_state(group, value).voted_for
             yield StepEvent("hard state written", node, group)
             if voted_for is not None:
                 yield StepEvent("election started" if voted_for == node else "vote granted", node, group)

@@ -26,7 +26,7 @@ from kvstore.local.injected_faults import InjectedFaults
 from kvstore.local.node_rpc import transfer_leader
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
 from kvstore.sim import faults as words
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 if TYPE_CHECKING:
@@ -135,7 +135,7 @@ def _flip_bit(data: Path, tables: bytes, rng: Random) -> bytes | None:
             key, value = rng.choice(rows)
             damaged = bytearray(value)
             damaged[rng.randrange(len(damaged))] ^= 1 << rng.randrange(8)
-            batch = Batch(urgent=True)
+            batch = DiskBatch(urgent=True)
             batch.put(key, bytes(damaged))
             engine.commit(batch)
             return key

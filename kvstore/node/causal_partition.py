@@ -22,7 +22,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.multileader.replica import MultileaderReplica
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import META, VALUE
 
 PAGE_RECORDS_MAX = 10_000
@@ -142,7 +142,7 @@ class CausalPartition(EventDrivenReplica):
         out.damaged.append((self.group, str(error)))
         return table == META and self.state.rewrite_meta(out.rows)
 
-    def flush_piece(self, out: StepOutput, rows: Batch, rows_max: int) -> int:
+    def flush_piece(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
         """Add some more rows of a flush, and begin one if necessary. Return their number.
 
         It is 0 if the flush has to wait: the log must be on disk as far as the rows are.

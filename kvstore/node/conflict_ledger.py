@@ -37,7 +37,7 @@ from kvstore.node.config import ConflictsConfig
 from kvstore.node.replicas import Replicas
 from kvstore.node.requests import ConflictsRequest
 from kvstore.node.step_output import StepOutput
-from kvstore.storage.engine import Batch, Engine, Row
+from kvstore.storage.engine import DiskBatch, Engine, Row
 from kvstore.storage.keys import conflict_index_key, conflict_key, conflict_totals_key, parse_conflict_key
 
 SWEEP_BYTES: Final = 256 << 10
@@ -190,7 +190,7 @@ class _BoundedLog:
 
     # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def put(self, batch: Batch, stamp: Stamp, operation: _Operation, row: bytes) -> None:
+    def put(self, batch: DiskBatch, stamp: Stamp, operation: _Operation, row: bytes) -> None:
         """Add the row of an operation that has none, with a stamp larger than all before. `sweep` makes space."""
         key = conflict_key(self._number, stamp, operation)
         size = _size(key, row)
@@ -218,7 +218,7 @@ class _BoundedLog:
 
     # ── removing ─────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def sweep(self, batch: Batch, wall: Millis, bytes_max: int = SWEEP_BYTES) -> None:
+    def sweep(self, batch: DiskBatch, wall: Millis, bytes_max: int = SWEEP_BYTES) -> None:
         """Remove the oldest rows: outdated ones, and others while there are too many bytes; up to `bytes_max` bytes."""
         if not self.entries:
             return
@@ -239,7 +239,7 @@ class _BoundedLog:
         if entries:
             self._count(batch, -entries, -size)
 
-    def _count(self, batch: Batch, entries: int, size: int) -> None:
+    def _count(self, batch: DiskBatch, entries: int, size: int) -> None:
         self.entries += entries
         self.size_bytes += size
         batch.put_log(conflict_totals_key(self._number), seal(_TOTALS.pack(self.entries, self.size_bytes)))

@@ -15,7 +15,7 @@ from kvstore.node.requests import Answer, Request
 from kvstore.replication.leaderless.messages import Message as LeaderlessMessage
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.messages import Message as RaftMessage
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 NODE_LEVEL = GroupId(0xFFFF_FFFF)
 """Stands in place of the group if a message is for the node itself."""
@@ -190,9 +190,9 @@ class Effects(msgspec.Struct, eq=False):
     level: int = FIRST_LEVEL
     """The manifest must have this format level, or a later one, before any other effect is carried out."""
     send: dict[NodeId, list[Addressed]] = {}
-    batch: Batch | None = None
+    batch: DiskBatch | None = None
     ticket: int = 0
-    rows: Batch | None = None
+    rows: DiskBatch | None = None
     rows_ticket: int = 0
     replies: list[tuple[int, Answer]] = []
     wake_at: Millis | None = None

@@ -15,7 +15,7 @@ from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import Addressed, ClusterFormation, Effects
 from kvstore.node.requests import Answer
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 
 class Environment(Protocol):
@@ -35,11 +35,11 @@ class Environment(Protocol):
         """Send one frame, best effort: it may be lost, delayed or repeated, but never altered."""
         ...
 
-    def persist(self, batch: Batch, ticket: int) -> None:
+    def persist(self, batch: DiskBatch, ticket: int) -> None:
         """Commit the batch durably, in the order of tickets, then give `Persisted(ticket)` to the node."""
         ...
 
-    def write_rows(self, rows: Batch, ticket: int) -> None:
+    def write_rows(self, rows: DiskBatch, ticket: int) -> None:
         """Commit these rows, in the order of their tickets, then give `RowsWritten(ticket)` to the node.
 
         Rows are in other tables than log entries and hard states. A batch of log writes need not wait for rows, nor

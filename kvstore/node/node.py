@@ -62,7 +62,7 @@ from kvstore.node.storage.scrubber import Scrubber
 from kvstore.node.usage import UsageCounter
 from kvstore.placement.ring import Ring
 from kvstore.storage.disk_history import DiskHistory
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 
 POSITION_REPORT_DELAY_MS = 10
 """Milliseconds from a disk write until peers get the new disk position (`storage/rollback.py`).
@@ -123,7 +123,7 @@ class Node:
         self._alarm_of: dict[GroupId, Millis] = {}
         self._timers_at = Millis(0)
         """When the first alarm, the next heartbeat or the position report is due."""
-        self._initial_batch = Batch()
+        self._initial_batch = DiskBatch()
         self.history = self.liveness.history = DiskHistory(engine, identity.incarnation, identity.boot)
         self._peer_disks = PeerDisks(engine, self.liveness.peers)
         if identity.founded:
@@ -141,7 +141,7 @@ class Node:
         """
         out = StepOutput(now)
         if self._initial_batch.operations:
-            out.batch, self._initial_batch = self._initial_batch, Batch()
+            out.batch, self._initial_batch = self._initial_batch, DiskBatch()
         try:
             for event in events:
                 if type(event) is FrameArrived:

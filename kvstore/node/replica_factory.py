@@ -9,12 +9,12 @@ from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Instant,
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
+from kvstore.node.leader.hand_over import SealedRows
 from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.read_results import AnyRead
-from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -34,11 +34,10 @@ from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.replication.raft.settings import RaftSettings
-from kvstore.storage import entry_log, hard_state
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.feed_archive import FeedArchive, Headers
-from kvstore.storage.group_metadata import GroupMetadata, put_metadata
-from kvstore.storage.partition_rows import load_partitions
+from kvstore.storage.group_metadata import GroupMetadata, load_partitions, put_metadata
 
 RaftHost = MetadataGroup | PartitionGroup
 CausalHost = LeaderlessPartition | MultileaderPartition
@@ -86,7 +85,11 @@ class ReplicaFactory:
         return FeedArchive(self._engine, group, headers, rows_max=limits.entries_max, bytes_max=limits.bytes_max)
 
     def create_metadata_group(
-        self, batch: Batch, group_metadata: GroupMetadata, now: Instant, on_change: Callable[[StepOutput, Index], None]
+        self,
+        batch: DiskBatch,
+        group_metadata: GroupMetadata,
+        now: Instant,
+        on_change: Callable[[StepOutput, Index], None],
     ) -> MetadataGroup:
         """Create the replica of group 0, which is on every node. Raises Corruption."""
         founders = tuple(NodeId(member.id) for member in self._config.cluster.nodes) or (self._me,)
@@ -106,7 +109,7 @@ class ReplicaFactory:
         )
 
     def create_partition(
-        self, batch: Batch, group: GroupId, group_metadata: GroupMetadata, where: Place, now: Instant, ring: Ring
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, now: Instant, ring: Ring
     ) -> DataHost:
         """Create the replica of a partition, by the mode of its keyspace. In leader mode that is its Raft group.
 
@@ -129,7 +132,7 @@ class ReplicaFactory:
 
     def create_shared_group(
         self,
-        batch: Batch,
+        batch: DiskBatch,
         group: GroupId,
         group_metadata: GroupMetadata,
         replicas: tuple[NodeId, ...],
@@ -148,7 +151,7 @@ class ReplicaFactory:
         return LeaderPartition(group, carrier, me=self._me, where=where, clock=self._clock, forward=self._forward)
 
     def _create_leaderless_partition(
-        self, batch: Batch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
     ) -> LeaderlessPartition:
         """Create a leaderless replica. With a damaged log it has lost acknowledged writes, and starts empty and
         RECOVERING.
@@ -204,7 +207,7 @@ class ReplicaFactory:
         return host
 
     def _create_multileader_partition(
-        self, batch: Batch, group: GroupId, group_metadata: GroupMetadata, where: Place
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place
     ) -> MultileaderPartition:
         """Create a multileader replica. With a damaged log it has lost acknowledged writes, and starts empty and
         RECOVERING.
@@ -249,7 +252,7 @@ class ReplicaFactory:
         host.replica.down.update(node for node in host.replica.links if self._liveness.is_down(node))
         return host
 
-    def create_metadata(self, batch: Batch, group: GroupId, voter_status: VoterStatus) -> GroupMetadata:
+    def create_metadata(self, batch: DiskBatch, group: GroupId, voter_status: VoterStatus) -> GroupMetadata:
         """Create the metadata of a group that was not on this node."""
         group_metadata = GroupMetadata(self._snapshots.new_data_id(), LOG_START, voter_status)
         put_metadata(batch, group, group_metadata)
@@ -257,7 +260,7 @@ class ReplicaFactory:
 
     def _create_raft_replica(
         self,
-        batch: Batch,
+        batch: DiskBatch,
         group: GroupId,
         group_metadata: GroupMetadata,
         voters: tuple[NodeId, ...],
@@ -270,7 +273,7 @@ class ReplicaFactory:
         Then the rest of its log is deleted, too. Otherwise it could be taken for the continuation of new entries.
         """
         try:
-            stored_hard_state: HardState = hard_state.load_hard_state(self._engine, group)
+            stored_hard_state: HardState = entry_log.load_hard_state(self._engine, group)
             entries: list[Entry] = entry_log.load(self._engine, group, group_metadata.log_start.index)
             voter_status = VoterStatus(int(group_metadata.voter_status))
         except Corruption:

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from kvstore.core.errors import KvError, NoLeader, UnknownKeyspace
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
 from kvstore.node.config import NodeConfig
+from kvstore.node.leader.hand_over import SealedRows
 from kvstore.node.leader.partition_group import PartitionGroup
-from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
 from kvstore.node.metadata.group import load_floor, put_floor
@@ -25,7 +25,7 @@ from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import (
     EMPTIED,
     KEPT,
@@ -60,7 +60,7 @@ class ReplicaLifecycle:
 
     # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def open(self, now: Instant, *, wiped: bool, batch: Batch) -> None:
+    def open(self, now: Instant, *, wiped: bool, batch: DiskBatch) -> None:
         """Open group 0 and every partition on the disk. Necessary changes of the disk go into the batch.
 
         Raises Corruption if group 0 cannot be read, ConfigError if the cluster was founded with other nodes.
@@ -119,7 +119,7 @@ class ReplicaLifecycle:
 
     def _create(
         self,
-        batch: Batch,
+        batch: DiskBatch,
         group: GroupId,
         group_metadata: GroupMetadata,
         replicas: tuple[NodeId, ...],
@@ -252,7 +252,7 @@ class ReplicaLifecycle:
             _, group, group_metadata = self._dropped.popleft()
             self._remove_rows(out.batch, group, group_metadata)
 
-    def _remove_rows(self, batch: Batch, group: GroupId, group_metadata: GroupMetadata) -> None:
+    def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         if group_metadata.staging:
             self._snapshots.schedule_deletion(batch, group_metadata.staging)

@@ -15,14 +15,14 @@ from kvstore.core.ids import GroupId, Instant, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.effects import Addressed, Effects, PeerMessage
 from kvstore.node.requests import Answer
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 
 class StepOutput(msgspec.Struct, eq=False):
     """Collects effects and decides nothing. `Node.step` creates it, and returns its `Effects` in the end."""
 
     now: Instant
-    batch: Batch = msgspec.field(default_factory=partial(Batch, urgent=True))
+    batch: DiskBatch = msgspec.field(default_factory=partial(DiskBatch, urgent=True))
     """Admission control keeps clients from filling the disk; writes that peers wait for must always pass."""
     effects: Effects = msgspec.field(default_factory=Effects)
     messages_after_fsync: dict[NodeId, list[Addressed]] = {}
@@ -30,7 +30,7 @@ class StepOutput(msgspec.Struct, eq=False):
     """The log position that each group gets as persisted when this step's batch is on disk."""
     snapshot_groups: list[GroupId] = []
     """Groups that change snapshots with this batch and are notified when it is on disk."""
-    pending_rows: Batch | None = None
+    pending_rows: DiskBatch | None = None
     """`rows`; None if they were not used."""
     flushing: list[GroupId] = []
     """Groups that have a flush slice among the rows and are notified when these are on disk."""
@@ -43,13 +43,13 @@ class StepOutput(msgspec.Struct, eq=False):
     replies_after_fsync: list[tuple[int, Answer]] = []
 
     @property
-    def rows(self) -> Batch:
+    def rows(self) -> DiskBatch:
         """Rows that are in the log already: applied values, and deletions of outdated rows."""
         if self.pending_rows is None:
-            self.pending_rows = Batch(urgent=True)
+            self.pending_rows = DiskBatch(urgent=True)
         return self.pending_rows
 
-    def write(self, rows: Batch, flushing: list[GroupId]) -> None:
+    def write(self, rows: DiskBatch, flushing: list[GroupId]) -> None:
         """Write these rows, then notify these groups."""
         self.rows.extend(rows)
         self.flushing += flushing

@@ -10,7 +10,7 @@ from msgspec import Struct
 from kvstore.core.errors import StorageFull
 from kvstore.node.environment import AFTER_COMMIT, AFTER_JOURNAL_SYNC, BEFORE_COMMIT, BEFORE_JOURNAL_SYNC
 from kvstore.sim.scheduler import MILLI, Micros, Scheduler, between
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 
 JOURNAL, DATA = 0, 1
@@ -24,7 +24,7 @@ NO_ROOM_RETRY = 250 * MILLI
 
 class _Write(Struct, order=True):
     order: int
-    batch: Batch
+    batch: DiskBatch
     ticket: int
     for_journal: bool
 
@@ -66,13 +66,13 @@ class Disk:
         """Lanes whose writes wait for room."""
         self._generation = 0
 
-    def write(self, batch: Batch, ticket: int) -> None:
+    def write(self, batch: DiskBatch, ticket: int) -> None:
         """Commit the batch with the next fsync."""
         self._order += 1
         self._batches.append(_Write(self._order, batch, ticket, batch.is_for_journal))
         self._start()
 
-    def write_rows(self, rows: Batch, ticket: int) -> None:
+    def write_rows(self, rows: DiskBatch, ticket: int) -> None:
         """Commit background rows: no reply depends on them."""
         self._order += 1
         self._rows.append(_Write(self._order, rows, ticket, for_journal=False))
@@ -114,7 +114,7 @@ class Disk:
         self._commit_parts(self._generation, file, parts, writes[-1].ticket, then)
 
     def _commit_parts(
-        self, generation: int, file: int, parts: deque[Batch], ticket: int, then: Callable[[int, float], None]
+        self, generation: int, file: int, parts: deque[DiskBatch], ticket: int, then: Callable[[int, float], None]
     ) -> None:
         """Commit the parts. On a full disk they wait for space, and so do all later writes."""
         if generation != self._generation:

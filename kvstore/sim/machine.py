@@ -39,7 +39,7 @@ from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.sim.network import Network
 from kvstore.sim.recorded_environment import Failpoint, RecordedEnvironment, find_failpoint
 from kvstore.sim.scheduler import MILLI, SECOND, Clock, Micros, RandomStreams, Scheduler
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import value_prefix
 from kvstore.storage.memory_engine import MemoryEngine
@@ -467,10 +467,10 @@ class Machine:
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
         self._network.send(self.name, self.incarnation, peer, messages, self.boot)
 
-    def persist(self, batch: Batch, ticket: int) -> None:
+    def persist(self, batch: DiskBatch, ticket: int) -> None:
         self.disk.write(batch, ticket)
 
-    def write_rows(self, rows: Batch, ticket: int) -> None:
+    def write_rows(self, rows: DiskBatch, ticket: int) -> None:
         self.disk.write_rows(rows, ticket)
 
     def reply(self, handle: int, answer: Answer) -> None:

@@ -8,11 +8,8 @@ to the engine.
     memory_engine.py    the engine in memory, with simulated crashes
     journal.py          the journal: its records, and which batches go there
     keys.py             tables, and the keys of their rows
-    group_metadata.py   which state a group has, and a snapshot being received
-    partition_rows.py   the partitions of a group that carries many, and their seals
+    group_metadata.py   which state a group has, a snapshot being received, its partitions and their seals
     feed_archive.py     writes that a log no longer has, kept for change feeds
-    hard_state.py       term and vote of a group
-    entry_log.py        log entries of a group
+    entry_log.py        log entries, term and vote of a group
     disk_history.py     the position of a disk, and which starts of the node wrote it
-    manifest.py         the owner of a data directory
 """

@@ -20,7 +20,7 @@ import msgspec
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation
-from kvstore.storage.engine import Batch, Reader
+from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import POSITION, STARTS
 
 STARTS_KEPT = 32
@@ -70,7 +70,7 @@ class DiskHistory:
         """The position up to which everything is on disk."""
         self._is_marked = False
 
-    def advance(self, batch: Batch) -> None:
+    def advance(self, batch: DiskBatch) -> None:
         """Assign the next position to a batch that is about to be written."""
         self._assigned += 1
         batch.put_log(POSITION, seal(_POSITION.pack(self._assigned)))
@@ -92,7 +92,7 @@ def owner_of(reader: Reader) -> int:
     return _load(reader)[1]
 
 
-def claim(reader: Reader, batch: Batch, incarnation: Incarnation) -> None:
+def claim(reader: Reader, batch: DiskBatch, incarnation: Incarnation) -> None:
     """Record that another incarnation of the node continues the disk. Raises Corruption."""
     batch.put(STARTS, seal(_ENCODER.encode((incarnation, _load(reader)[2]))))
 

@@ -1,8 +1,8 @@
 """Engine: the interface of an ordered map of bytes with atomic batches.
 
-All writes of a tick, for all groups, are one `Batch` and become one transaction with one fsync. A batch is applied as a
-whole or not at all; batches become durable in the order in which they were committed. Readers see committed batches
-only; the node keeps uncommitted writes in memory itself.
+All writes of a tick, for all groups, are one `DiskBatch` and become one transaction with one fsync. A batch is applied
+as a whole or not at all; batches become durable in the order in which they were committed. Readers see committed
+batches only; the node keeps uncommitted writes in memory itself.
 
 The size limit is soft: a batch is refused with StorageFull if the data would be over the limit and larger than before,
 so deletes and rewrites always pass. Above the limit there is a reserve, which only `urgent` batches may use.
@@ -29,7 +29,7 @@ def check_row_key(key: bytes) -> None:
         raise KeyTooLarge(size=len(key), limit=ROW_KEY_BYTES_MAX)
 
 
-class Batch:
+class DiskBatch:
     """An ordered list of writes. Later ones win.
 
     A write is of one of two types. *Log writes* are those that messages wait for: log entries, hard states, dropped
@@ -79,7 +79,7 @@ class Batch:
         """Whether it consists of log writes."""
         return 0 < self.log_writes == len(self.operations)
 
-    def extend(self, other: "Batch") -> None:
+    def extend(self, other: "DiskBatch") -> None:
         """Append another batch's writes. The result is urgent only if both parts are."""
         self.urgent = other.urgent and (self.urgent or not self.operations)
         self.operations += other.operations
@@ -118,7 +118,7 @@ class Snapshot(Reader, Protocol):
 class Engine(Reader, Protocol):
     """A durable ordered map. `get` and `scan` see every batch whose `commit` has returned."""
 
-    def commit(self, batch: Batch) -> None:
+    def commit(self, batch: DiskBatch) -> None:
         """Apply one batch atomically and durably: on return it is on disk.
 
         Raises StorageFull (nothing was applied; smaller or deleting batches may still pass), EmptyKey or KeyTooLarge

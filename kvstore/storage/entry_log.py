@@ -3,23 +3,28 @@
     row l(group, index) := record(term:8 payload)
 
 The index is the key, so a row can be missing or damaged, but never in the wrong place. `load` detects both.
+
+The hard state of a group, its term and vote, is one row:
+
+    row b(group) := record(term:8 voted:1 node)      voted: 1 if there is a vote, then the node's name in UTF-8
 """
 
 from collections.abc import Iterable
 from struct import Struct
+from struct import error as StructError
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Term
-from kvstore.core.log_entries import Entry
-from kvstore.storage.engine import Batch, Reader
-from kvstore.storage.keys import log_key, log_range
+from kvstore.core.ids import GroupId, Index, NodeId, Term
+from kvstore.core.log_entries import INITIAL_HARD_STATE, Entry, HardState
+from kvstore.storage.engine import DiskBatch, Reader
+from kvstore.storage.keys import hard_state_key, log_key, log_range
 
 _TERM = Struct(">Q")
 _INDEX_BYTES = 8
 
 
-def append(batch: Batch, group: GroupId, entries: Iterable[Entry], truncate_from: Index | None) -> None:
+def append(batch: DiskBatch, group: GroupId, entries: Iterable[Entry], truncate_from: Index | None) -> None:
     """Add entries, after deleting those from `truncate_from` on, which conflict with the leader's log (Raft §5.3)."""
     if truncate_from is not None:
         batch.delete_log(log_key(group, truncate_from), log_range(group)[1])
@@ -27,12 +32,12 @@ def append(batch: Batch, group: GroupId, entries: Iterable[Entry], truncate_from
         batch.put_log(log_key(group, entry.index), seal(_TERM.pack(entry.term) + entry.payload))
 
 
-def compact(batch: Batch, group: GroupId, upto: Index) -> None:
+def compact(batch: DiskBatch, group: GroupId, upto: Index) -> None:
     """Delete the entries up to and including `upto`: the state contains them."""
     batch.delete_range(log_range(group)[0], log_key(group, Index(upto + 1)))
 
 
-def reset(batch: Batch, group: GroupId) -> None:
+def reset(batch: DiskBatch, group: GroupId) -> None:
     """Delete the whole log, because a snapshot replaces it or the group has left this node."""
     batch.delete_range(*log_range(group))
 
@@ -88,3 +93,34 @@ def decode_row(key: bytes, row: bytes) -> Entry:
     if len(body) < _TERM.size:
         raise Corruption(f"{what} is too short ({len(body)} bytes)", group=group, index=index)
     return Entry(Term(_TERM.unpack_from(body)[0]), index, body[_TERM.size :])
+
+
+_HEAD = Struct(">QB")
+
+
+def put_hard_state(batch: DiskBatch, group: GroupId, hard_state: HardState) -> None:
+    """Add the hard state to a batch. It must be on disk before any message that depends on it is sent (Raft §5.2)."""
+    name = (hard_state.voted_for or "").encode()
+    batch.put_log(hard_state_key(group), seal(_HEAD.pack(hard_state.term, hard_state.voted_for is not None) + name))
+
+
+def load_hard_state(reader: Reader, group: GroupId) -> HardState:
+    """Load the hard state; INITIAL_HARD_STATE if the group has none yet. Raises Corruption, because a guess could lead
+    to a second vote.
+    """
+    row = reader.get(hard_state_key(group))
+    if row is None:
+        return INITIAL_HARD_STATE
+    return decode_hard_state(group, row)
+
+
+def decode_hard_state(group: GroupId, row: bytes) -> HardState:
+    """Decode the hard state from its row. Raises Corruption naming the group."""
+    what = f"group {group}: its hard state"
+    body = unseal(row, what)
+    try:
+        term, voted = _HEAD.unpack_from(body)
+        name = body[_HEAD.size :].decode()
+    except (ValueError, StructError) as error:
+        raise Corruption(f"{what} cannot be decoded: {error}", group=group) from error
+    return HardState(Term(term), NodeId(name) if voted else None)

@@ -21,7 +21,7 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, FeedCompacted, NotReady
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import Share
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import ARCHIVE, archive_key, table_range
 
 
@@ -63,7 +63,9 @@ class FeedArchive:
         header = self._header(partition)
         return 0 if header is None else header.upto
 
-    def add(self, batch: Batch, partition: GroupId, after: int, upto: int, writes: Sequence[LoggedWrites] = ()) -> None:
+    def add(
+        self, batch: DiskBatch, partition: GroupId, after: int, upto: int, writes: Sequence[LoggedWrites] = ()
+    ) -> None:
         """Add all writes between two positions. If the partition has an archive, it must reach up to the first one."""
         header = self._header(partition)
         if header is None:
@@ -82,7 +84,7 @@ class FeedArchive:
                 rows, size_bytes = rows + 1, size_bytes + len(row)
         self._put_header(batch, partition, _Header(self._group, header.after, upto, rows, size_bytes))
 
-    def take_over(self, batch: Batch, partition: GroupId, source: GroupId, position: int) -> None:
+    def take_over(self, batch: DiskBatch, partition: GroupId, source: GroupId, position: int) -> None:
         """Continue the archive of an adopted partition if it reaches up to its seal; otherwise begin a new one."""
         header = self._any_header(partition)
         if header is None or header.group != source or header.upto < position:
@@ -90,7 +92,7 @@ class FeedArchive:
             header = _Header(self._group, position, position)
         self._put_header(batch, partition, header._replace(group=self._group, upto=position))
 
-    def discard(self, batch: Batch, partition: GroupId, *, unless_upto: int | None = None) -> None:
+    def discard(self, batch: DiskBatch, partition: GroupId, *, unless_upto: int | None = None) -> None:
         """Delete the archive of a partition; with `unless_upto` only if it ends before that position."""
         header = self._header(partition)
         if header is not None and (unless_upto is None or header.upto < unless_upto):
@@ -116,7 +118,7 @@ class FeedArchive:
             except Corruption as error:
                 raise FeedCompacted(f"changes after the cursor are lost on this node: {error}") from error
 
-    def _trimmed(self, batch: Batch, partition: GroupId, header: _Header) -> _Header:
+    def _trimmed(self, batch: DiskBatch, partition: GroupId, header: _Header) -> _Header:
         """Delete the oldest rows as far as the limits are exceeded."""
         _, after, upto, rows, size_bytes = header
         if rows <= self._rows_max and size_bytes <= self._bytes_max:
@@ -130,7 +132,7 @@ class FeedArchive:
             batch.delete_range(first, archive_key(partition, after + 1))
         return _Header(self._group, after, upto, rows, size_bytes)
 
-    def _put_header(self, batch: Batch, partition: GroupId, header: _Header) -> None:
+    def _put_header(self, batch: DiskBatch, partition: GroupId, header: _Header) -> None:
         self._headers[partition] = header
         batch.put(archive_key(partition), seal(_ENCODER.encode(header)))
 

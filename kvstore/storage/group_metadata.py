@@ -5,6 +5,17 @@
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. An incomplete snapshot is resumed from its
 cursor if the sender still has the same one (the same mark), and dropped otherwise.
+
+The partitions that a Raft group carries on this node have rows of their own, and so have their seals:
+
+    row s(group, partition) := record(msgpack [group, data, settings, dropped_at, adopted_at, offset, hand_over])
+    row m(data) s           := record(msgpack Seal)
+
+A group with a single partition has no row `s`: its metadata names the partition's data. A row is written when the entry
+that opens or adopts the partition is applied. It is deleted with the data, once the group's rows on disk include the
+entry that dropped the partition. Around a hand-over, two groups have a row for the same partition.
+
+The seal is part of the partition's state. The last slice of a flush writes it, so it proves that the rows are complete.
 """
 
 from collections.abc import Iterator
@@ -13,11 +24,95 @@ import msgspec
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId
-from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.storage.engine import Batch, Reader
-from kvstore.storage.keys import DELETING, GROUP_METADATA, STATE_TABLES, group_metadata_key
-from kvstore.storage.partition_rows import load_partitions
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import LOG_START, LogPosition, PartitionSettings, Seal
+from kvstore.storage.engine import DiskBatch, Reader
+from kvstore.storage.keys import (
+    DELETING,
+    GROUP_METADATA,
+    PARTITION,
+    STATE_TABLES,
+    group_metadata_key,
+    partition_key,
+    seal_key,
+    table_range,
+)
+
+NO_DATA = 0
+"""In place of a data id: another group has taken over the rows."""
+
+
+class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """Where a partition's rows are, and what its state machine needs."""
+
+    group: GroupId
+    data: int
+    settings: PartitionSettings
+    dropped_at: int = 0
+    """Index of the entry that dropped it; 0: none."""
+    adopted_at: int = 0
+    """Index of the entry that adopted it; 0: the group opened it."""
+    offset: int = 0
+    """An index of the group's log plus this is the partition's position. So a hand-over lets no position fall."""
+    hand_over: int = 0
+    """The number of the hand-over that brought it."""
+
+    def with_data(self, data: int) -> "PartitionRow":
+        return msgspec.structs.replace(self, data=data)
+
+    def as_dropped(self, index: Index) -> "PartitionRow":
+        return msgspec.structs.replace(self, dropped_at=index)
+
+
+_PARTITIONS = msgspec.msgpack.Decoder(PartitionRow)
+_SEALS = msgspec.msgpack.Decoder(Seal)
+
+
+def put_partition(batch: DiskBatch, partition: GroupId, row: PartitionRow) -> None:
+    batch.put(partition_key(row.group, partition), encode_partition(row))
+
+
+def delete_partition(batch: DiskBatch, partition: GroupId, row: PartitionRow) -> None:
+    batch.delete(partition_key(row.group, partition))
+
+
+def encode_partition(row: PartitionRow) -> bytes:
+    return seal(_ENCODER.encode(row))
+
+
+def decode_partition(partition: GroupId, row: bytes) -> PartitionRow:
+    """Raises Corruption naming the partition."""
+    what = f"partition {partition}: its row"
+    try:
+        return _PARTITIONS.decode(unseal(row, what))
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise Corruption(f"{what} cannot be decoded: {error}", group=partition) from error
+
+
+def load_partitions(reader: Reader, group: GroupId | None = None) -> Iterator[tuple[GroupId, PartitionRow]]:
+    """Yield the partitions of one group, or those of one group after the other, by number. Raises Corruption."""
+    rows = (PARTITION, bytes((PARTITION[0] + 1,))) if group is None else table_range(PARTITION, group)
+    for key, row in reader.scan(*rows):
+        yield partition_of(key), decode_partition(partition_of(key), row)
+
+
+def partition_of(key: bytes) -> GroupId:
+    return GroupId(int.from_bytes(key[-4:], "big"))
+
+
+def put_seal(batch: DiskBatch, data: int, sealed: Seal | None) -> None:
+    """Write the seal of a state, or delete it."""
+    if sealed is None:
+        batch.delete(seal_key(data))
+    else:
+        batch.put(seal_key(data), seal(_ENCODER.encode(sealed)))
+
+
+def load_seal(reader: Reader, data: int) -> Seal | None:
+    """Return the seal of a state; None if it has none. Raises Corruption."""
+    row = reader.get(seal_key(data))
+    return None if row is None else _SEALS.decode(unseal(row, "the seal of a partition"))
+
 
 FIRST_DATA_ID = 1
 BEHIND = "behind"
@@ -36,7 +131,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     voter_status: int = 0
     """0: a voter. 1: recovering: its vote or part of its log may be lost. 2: no replica, but a store of hints for
     others. 3: kept under another number until the replica of the group is complete (see `node/storage/rollback.py`).
-    4: no replica any more, because its partition was handed over (see `node/leader/sealed_rows.py`).
+    4: no replica any more, because its partition was handed over (see `node/leader/hand_over.py`).
     """
     staging: int = 0
     staging_mark: LogPosition = LOG_START
@@ -80,11 +175,11 @@ def kept_number(group: GroupId) -> GroupId:
     return GroupId(group | KEPT_BIT)
 
 
-def put_metadata(batch: Batch, group: GroupId, metadata: GroupMetadata) -> None:
+def put_metadata(batch: DiskBatch, group: GroupId, metadata: GroupMetadata) -> None:
     batch.put(group_metadata_key(group), seal(_ENCODER.encode(metadata)))
 
 
-def delete_metadata(batch: Batch, group: GroupId) -> None:
+def delete_metadata(batch: DiskBatch, group: GroupId) -> None:
     """Delete the metadata of a group that has left this node."""
     batch.delete(group_metadata_key(group))
 

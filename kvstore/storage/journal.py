@@ -23,8 +23,8 @@ be torn; its write was never acknowledged. A broken record with a valid successo
 later: Corruption. (For the very last record damaged and torn cannot be distinguished.) Corruption is also raised for a
 file that is shorter than it was created, and for one that begins with later records than `j` expects.
 
-A batch goes to the journal if it consists of log writes (`engine.Batch`). Any other batch goes to the data file, as one
-transaction with all that the journal holds. The main cases are compaction and the chunks of a snapshot.
+A batch goes to the journal if it consists of log writes (`engine.DiskBatch`). Any other batch goes to the data file, as
+one transaction with all that the journal holds. The main cases are compaction and the chunks of a snapshot.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -36,7 +36,7 @@ import msgspec
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
-from kvstore.storage.engine import Batch, Operation, Reader
+from kvstore.storage.engine import DiskBatch, Operation, Reader
 from kvstore.storage.keys import JOURNAL_POSITION
 
 _HEAD = Struct(">QII")
@@ -65,7 +65,7 @@ class JournalPosition(NamedTuple):
     """32 random bits."""
 
 
-def put_position(batch: Batch, saved: JournalPosition) -> None:
+def put_position(batch: DiskBatch, saved: JournalPosition) -> None:
     batch.put(JOURNAL_POSITION, seal(_POSITION.pack(*saved)))
 
 
@@ -194,12 +194,12 @@ class PendingRows:
                 del self._rows[prefix]
         self._ranges[start] = max(end, self._ranges.get(start, end))
 
-    def as_batch(self, before: Batch | None = None) -> Batch:
+    def as_batch(self, before: DiskBatch | None = None) -> DiskBatch:
         """Return the net effect as a batch. It is urgent, because the operations were accepted already.
 
         If the batch `before` will be applied after this one, rows in the ranges that it deletes are left out.
         """
-        batch = Batch(urgent=True)
+        batch = DiskBatch(urgent=True)
         for start, end in self._ranges.items():
             batch.delete_range(start, end)
         ranges = [] if before is None else [(start, end) for start, _, end in before.operations if end is not None]

@@ -4,11 +4,11 @@ are adjacent.
     b group                      the group's hard state: term and vote
     g group                      the group's metadata: data id, log start, voter status (see `group_metadata.py`)
     l group index                one log entry
-    s group partition            a partition that its group carries together with others (see `partition_rows.py`)
+    s group partition            a partition that its group carries together with others (see `group_metadata.py`)
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m data                       a state's applied index, and the data that must change with it
     m data r                     the log rounds of a leaderless state (see `node/leaderless/log.py`)
-    m data s                     the seal of a partition that is being handed over (see `partition_rows.py`)
+    m data s                     the seal of a partition that is being handed over (see `group_metadata.py`)
     v data key                   the current version of a key; leaderless: all its siblings and their context
     h data stamp                 a version that the write with this stamp replaced
     e data instant key           empty: the current version of the key expires then (milliseconds since 1970)

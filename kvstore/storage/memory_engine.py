@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator
 from random import Random
 
 from kvstore.core.errors import StorageFull, Unavailable
-from kvstore.storage.engine import Batch, Row, check_row_key
+from kvstore.storage.engine import DiskBatch, Row, check_row_key
 
 ROW_BYTES = 16
 """Overhead of a row beside its key and value, about as in a B-tree page."""
@@ -61,11 +61,11 @@ class MemoryEngine:
         self._check_open()
         return MemorySnapshot(self._rows)
 
-    def commit(self, batch: Batch) -> None:
+    def commit(self, batch: DiskBatch) -> None:
         self.commit_unsynced(batch)
         self.sync()
 
-    def commit_unsynced(self, batch: Batch, lane: int = 0) -> None:
+    def commit_unsynced(self, batch: DiskBatch, lane: int = 0) -> None:
         """Hand a batch to the disk. Until `sync` readers do not see it, and a crash may lose it."""
         self._check_open()
         plan = self._plan(batch)
@@ -145,7 +145,7 @@ class MemoryEngine:
         if self._closed:
             raise Unavailable("the storage engine is closed")
 
-    def _plan(self, batch: Batch) -> Plan:
+    def _plan(self, batch: DiskBatch) -> Plan:
         plan: Plan = {}
         for key, value, end in batch.operations:
             if end is None:

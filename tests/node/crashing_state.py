@@ -2,7 +2,7 @@
 
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 
 DATA = 5
@@ -18,7 +18,7 @@ class Replica:
 
     def open(self) -> None:
         self.state = PartitionState(self.engine, DATA, History(*self.history))
-        self.slice = Batch()
+        self.slice = DiskBatch()
         self.pieces = 0
         self.slice_is_out = False
 
@@ -31,7 +31,7 @@ class Replica:
             self.state.end_slice()
         elif self.pieces and (self.pieces >= pieces or not self.state.has_slices):
             self.engine.commit_unsynced(self.slice)
-            self.slice, self.pieces, self.slice_is_out = Batch(), 0, True
+            self.slice, self.pieces, self.slice_is_out = DiskBatch(), 0, True
         elif self.state.has_slices or self.state.needs_flush:
             if not self.state.is_flushing:
                 self.state.begin_flush()

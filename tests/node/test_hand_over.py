@@ -28,10 +28,9 @@ from kvstore.node.requests import (
 )
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage.group_metadata import load_all_metadata
+from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import ARCHIVE, STATE_TABLES
 from kvstore.storage.keys import LOG as LOG_TABLE
-from kvstore.storage.partition_rows import load_partitions
 from tests.node.three_nodes import SteppedCluster
 
 KEY = b"key"

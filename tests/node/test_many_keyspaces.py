@@ -18,7 +18,7 @@ from kvstore.node.requests import (
 from kvstore.node.storage import snapshot_transfer
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage.partition_rows import load_partitions
+from kvstore.storage.group_metadata import load_partitions
 from tests.node.three_nodes import SteppedCluster
 
 

@@ -324,9 +324,9 @@ def test_a_damaged_value_is_refused_reported_and_repaired_from_a_replica(cluster
     record = cluster.engines[leader].get(rows[0])
     assert record is not None
     damaged = bytes(record[:-1]) + bytes([record[-1] ^ 1])
-    from kvstore.storage.engine import Batch
+    from kvstore.storage.engine import DiskBatch
 
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(rows[0], damaged)
     cluster.engines[leader].commit(batch)
     request = ReadRequest(cluster.group_of(b"key"), [b"key"])  # type: ignore[arg-type]

@@ -9,7 +9,7 @@ from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspa
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.storage import group_metadata
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import hard_state_key, log_range
 from tests.node.three_nodes import SteppedCluster
 
@@ -76,7 +76,7 @@ def test_a_group_that_may_be_older_than_a_disk_loss_recovers_even_if_newer_chang
     name, other, _ = cluster.names
     host = cluster.nodes[name].groups.get(METADATA_GROUP)
     assert host is not None
-    floor = Batch()
+    floor = DiskBatch()
     put_floor(floor, Index(host.raft.last.index + 1))
     cluster.crash(name)
     cluster.engines[name].commit(floor)
@@ -100,7 +100,7 @@ def test_a_replica_with_a_damaged_hard_state_drops_its_log_and_records_that_it_m
     cluster.run(6_000)  # a flush: the ring is among the rows
     group, name = GroupId(cluster.group_of(b"key")), cluster.names[1]
     cluster.crash(name)
-    damage = Batch()
+    damage = DiskBatch()
     damage.put(hard_state_key(group), b"damaged")
     cluster.engines[name].commit(damage)
     cluster.start(name)

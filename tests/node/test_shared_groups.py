@@ -28,9 +28,9 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import SnapshotChunk
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import load_partitions
 from kvstore.storage.keys import DELETING, STATE_TABLES, meta_key, value_prefix
-from kvstore.storage.partition_rows import load_partitions
 from tests.node import three_nodes
 from tests.node.three_nodes import SteppedCluster
 
@@ -217,7 +217,7 @@ def test_a_snapshot_begins_again_when_outcomes_after_its_mark_may_be_gone(cluste
 
 
 def flip_bit(cluster: SteppedCluster, name: NodeId, key: bytes) -> None:
-    row, batch = cluster.engines[name].get(key), Batch()
+    row, batch = cluster.engines[name].get(key), DiskBatch()
     batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
     cluster.engines[name].commit(batch)
 

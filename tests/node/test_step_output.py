@@ -7,7 +7,7 @@ from kvstore.node.leader.flush import load_applied
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Found, ReadRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_all_metadata
 from kvstore.storage.journal import PendingRows
 from kvstore.storage.keys import (
@@ -59,10 +59,10 @@ class Journaled(SteppedCluster):
         if effects.batch is not None:
             effects.batch = self._route(name, effects.batch)
         if effects.rows is not None:
-            self._check_restart(name, Batch())
+            self._check_restart(name, DiskBatch())
         super()._execute_effects(name, effects)
 
-    def _route(self, name: NodeId, batch: Batch) -> Batch:
+    def _route(self, name: NodeId, batch: DiskBatch) -> DiskBatch:
         """What goes to the data file now."""
         way, pending = "journal" if batch.is_for_journal else "data file", self.pending[name]
         self.tables[way].add(frozenset(key[:1] for key, _, _ in batch.operations))
@@ -73,13 +73,13 @@ class Journaled(SteppedCluster):
             return whole
         pending.add(batch.operations)
         self.cuts += any(end is not None for _, _, end in batch.operations)
-        self._check_restart(name, Batch())
-        return Batch()
+        self._check_restart(name, DiskBatch())
+        return DiskBatch()
 
-    def _check_restart(self, name: NodeId, written: Batch) -> None:
+    def _check_restart(self, name: NodeId, written: DiskBatch) -> None:
         """What a node would find now, with the journal and with these `written` rows."""
         found = MemoryEngine()
-        rows = Batch()
+        rows = DiskBatch()
         for key, value in self.engines[name].scan(b"", b"\xff"):
             rows.put(key, value)
         found.commit(rows)

@@ -11,7 +11,7 @@ from kvstore.core.ids import GroupId, Index
 from kvstore.server.fault_injection.disk import Failpoints, FaultyDisk
 from kvstore.server.storage.disk_writer import Completion, DiskWriter
 from kvstore.server.storage.journal import Journal
-from kvstore.storage.engine import Batch, Operation
+from kvstore.storage.engine import DiskBatch, Operation
 from kvstore.storage.keys import HARD_STATE, JOURNAL_POSITION, LOG, log_key
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
 from kvstore.storage.memory_engine import MemoryEngine
@@ -20,9 +20,9 @@ KIB, MIB = 1 << 10, 1 << 20
 GROUP = GroupId(1)
 
 
-def batch_of(*operations: Operation, urgent: bool = False) -> Batch:
+def batch_of(*operations: Operation, urgent: bool = False) -> DiskBatch:
     """Return a batch in which log entries and hard states are log writes."""
-    batch = Batch()
+    batch = DiskBatch()
     for key, value, end in operations:
         batch.operations.append((key, value, end))
         batch.size_bytes += len(key) + len(value or b"")
@@ -31,7 +31,7 @@ def batch_of(*operations: Operation, urgent: bool = False) -> Batch:
     return batch
 
 
-def put(key: bytes, value: bytes = b"v", urgent: bool = False) -> Batch:
+def put(key: bytes, value: bytes = b"v", urgent: bool = False) -> DiskBatch:
     return batch_of((key, value, None), urgent=urgent)
 
 
@@ -82,7 +82,7 @@ async def harness_on(
     )
     harness = WriterHarness(engine, Journal.open(path / "data" / "journal", engine, journal_bytes))
     try:
-        harness.writer.submit(Batch(), -1)
+        harness.writer.submit(DiskBatch(), -1)
         await harness.completed(1)
         harness.reports.clear()  # from here on the writer is idle, and a batch is written as soon as it is submitted
         yield harness
@@ -91,7 +91,7 @@ async def harness_on(
         engine.close()
 
 
-def entry(index: int, value: bytes = b"entry", group: GroupId = GROUP) -> Batch:
+def entry(index: int, value: bytes = b"entry", group: GroupId = GROUP) -> DiskBatch:
     return put(log_key(group, Index(index)), value, urgent=True)
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore.core.ids import GroupId, Index
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import (
     HARD_STATE,
     LOG,
@@ -44,7 +44,7 @@ class BatchHistory:
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
-        self.batches: list[Batch] = []
+        self.batches: list[DiskBatch] = []
         self.for_journal: list[bool] = []
         self.beside: list[bool] = []
         """Whether it goes beside the batches: rows that the log has already."""
@@ -52,7 +52,7 @@ class BatchHistory:
         self.rows: list[Rows] = [{}]
         self._ends = {1: 0, 2: 0}
 
-    def next(self) -> Batch:
+    def next(self) -> DiskBatch:
         number = len(self.batches)
         makers = (
             self._append,
@@ -64,7 +64,7 @@ class BatchHistory:
             self._compact,
             self._drop,
         )
-        batch = Batch()
+        batch = DiskBatch()
         batch.urgent = True
         beside = self.rng.random() < 0.3
         for _ in range(self.rng.choice((1, 1, 2))):
@@ -77,30 +77,30 @@ class BatchHistory:
         self.rows.append(rows_in(self._engine))
         return batch
 
-    def _append(self, batch: Batch, group: GroupId, mark: bytes) -> None:
+    def _append(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
         for _ in range(self.rng.randint(1, 3)):
             self._ends[group] += 1
             batch.put_log(log_key(group, Index(self._ends[group])), mark * self.rng.randint(1, 40))
 
-    def _vote(self, batch: Batch, group: GroupId, mark: bytes) -> None:
+    def _vote(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
         batch.put_log(hard_state_key(group), mark)
 
-    def _flush(self, batch: Batch, group: GroupId, mark: bytes) -> None:
+    def _flush(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
         for _ in range(self.rng.randint(1, 4)):
             batch.put(value_prefix(group) + b"%d" % self.rng.randint(0, 20), mark * 20)
         batch.delete(value_prefix(group) + b"%d" % self.rng.randint(0, 20))
         batch.put(meta_key(group), mark)
 
-    def _cut(self, batch: Batch, group: GroupId, mark: bytes) -> None:
+    def _cut(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
         self._ends[group] = max(0, self._ends[group] - self.rng.randint(0, 5))
         batch.delete_log(log_key(group, Index(self._ends[group] + 1)), log_range(group)[1])
         self._append(batch, group, mark)
 
-    def _compact(self, batch: Batch, group: GroupId, mark: bytes) -> None:
+    def _compact(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
         batch.delete_range(log_range(group)[0], log_key(group, Index(max(0, self._ends[group] - 3))))
         batch.put(group_metadata_key(group), mark)
 
-    def _drop(self, batch: Batch, group: GroupId, mark: bytes) -> None:
+    def _drop(self, batch: DiskBatch, group: GroupId, mark: bytes) -> None:
         batch.delete_range(*log_range(group))
         batch.delete(hard_state_key(group))
         batch.put(group_metadata_key(group), mark)
@@ -219,7 +219,7 @@ ACKNOWLEDGER = """
     from kvstore.core.ids import GroupId, Index
     from kvstore.server.storage.disk_writer import DiskWriter
     from kvstore.server.storage.journal import Journal
-    from kvstore.storage.engine import Batch
+    from kvstore.storage.engine import DiskBatch
     from kvstore.storage.keys import hard_state_key, log_key, meta_key
     from kvstore.storage.lmdb_engine import LmdbEngine
 
@@ -232,7 +232,7 @@ ACKNOWLEDGER = """
         def submit():
             nonlocal number
             number += 1
-            batch = Batch()
+            batch = DiskBatch()
             batch.urgent = True
             batch.put_log(hard_state_key(1), b"%d" % number)
             batch.put_log(log_key(1, number), b"v" * 50)

@@ -4,11 +4,11 @@ from random import Random
 
 from kvstore.sim.disk import Disk
 from kvstore.sim.scheduler import SECOND, Scheduler, Trace
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 
-def batch_of(*numbers: int) -> Batch:
-    batch = Batch()
+def batch_of(*numbers: int) -> DiskBatch:
+    batch = DiskBatch()
     for number in numbers:
         batch.put(b"r%03d" % number, b"v")
     return batch
@@ -115,7 +115,7 @@ def test_an_orderly_end_syncs_everything_without_callbacks() -> None:
     assert lab.synced == []
 
 
-def survivors(*batches: Batch) -> set[str]:
+def survivors(*batches: DiskBatch) -> set[str]:
     """The rows that may be there after power was lost while these were under way together."""
     seen = set()
     for seed in range(80):
@@ -129,9 +129,9 @@ def survivors(*batches: Batch) -> set[str]:
     return seen
 
 
-def both(number: int) -> Batch:
+def both(number: int) -> DiskBatch:
     """A log entry and a row of a state."""
-    batch = Batch()
+    batch = DiskBatch()
     batch.put_log(b"l%d" % number, b"entry")
     batch.put(b"v%d" % number, b"value")
     return batch
@@ -142,6 +142,6 @@ def test_a_batch_with_an_entry_and_a_row_is_lost_whole() -> None:
 
 
 def test_batches_that_go_to_the_data_file_with_all_that_the_journal_holds_are_lost_whole() -> None:
-    place = Batch()
+    place = DiskBatch()
     place.put(b"g3", b"place")
     assert survivors(both(1), place) == {"", "l1 v1", "g3 l1 v1"}

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.storage.lmdb_engine.disk_space import RESERVE_BYTES_MIN, DiskSpace
+from kvstore.storage.lmdb_engine.transactions import RESERVE_BYTES_MIN, DiskSpace
 
 MIB = 1 << 20
 RESERVE_MAX = 4 * MIB

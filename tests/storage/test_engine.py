@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, consumes, invariant, rule, run_state_machine_as_test
 
 from kvstore.core.errors import EmptyKey, KeyTooLarge, StorageFull, Unavailable
-from kvstore.storage.engine import Batch, Engine, Operation, Row, Snapshot
+from kvstore.storage.engine import DiskBatch, Engine, Operation, Row, Snapshot
 from kvstore.storage.lmdb_engine import LmdbEngine
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -42,14 +42,14 @@ def engine(make_engine: MakeEngine) -> Engine:
     return make_engine(64 * MIB)
 
 
-def batch_of(*operations: Operation, urgent: bool = False) -> Batch:
-    batch = Batch()
+def batch_of(*operations: Operation, urgent: bool = False) -> DiskBatch:
+    batch = DiskBatch()
     batch.operations += operations
     batch.urgent = urgent
     return batch
 
 
-def rows_of(batch: dict[bytes, bytes]) -> Batch:
+def rows_of(batch: dict[bytes, bytes]) -> DiskBatch:
     return batch_of(*((key, value, None) for key, value in batch.items()))
 
 
@@ -61,7 +61,7 @@ def everything(reader: Engine | Snapshot) -> dict[bytes, bytes]:
 
 
 def test_many_rows_are_read_as_one_by_one(engine: Engine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     batch.put_all([b"a", b"b"], [b"1", b""])
     assert batch.size_bytes == 3
     engine.commit(batch)
@@ -141,7 +141,7 @@ def test_there_is_nothing_under_impossible_keys(engine: Engine) -> None:
 
 
 def test_an_empty_batch_is_fine(engine: Engine) -> None:
-    engine.commit(Batch())
+    engine.commit(DiskBatch())
     assert everything(engine) == {}
 
 
@@ -254,7 +254,7 @@ def test_urgent_batches_may_use_the_reserve_and_no_more(make_engine: MakeEngine)
 
 def test_a_merged_batch_is_urgent_only_if_every_part_is() -> None:
     for flags in ([True, True], [True, False], [False, True], [False, False]):
-        merged = Batch()
+        merged = DiskBatch()
         for flag in flags:
             merged.extend(batch_of((b"k", b"v", None), urgent=flag))
         assert merged.urgent is all(flags)

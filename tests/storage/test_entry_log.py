@@ -9,7 +9,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import Entry
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import LOG, log_key
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -27,7 +27,7 @@ def entries(first: int, last: int, term: int = 1) -> list[Entry]:
 @pytest.fixture
 def engine() -> MemoryEngine:
     """With a log of entries 1 to 9 in groups around ours, so that nothing may spill over."""
-    engine, batch = MemoryEngine(), Batch()
+    engine, batch = MemoryEngine(), DiskBatch()
     for group in (6, 7, 8, LAST_GROUP):
         entry_log.append(batch, GroupId(group), entries(1, 9), None)
     engine.commit(batch)
@@ -51,7 +51,7 @@ def test_what_was_appended_is_loaded(engine: MemoryEngine) -> None:
 
 
 def test_empty_payloads_and_large_terms(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     last = Entry(Term((1 << 64) - 1), Index(10), b"")
     entry_log.append(batch, GROUP, [last], None)
     engine.commit(batch)
@@ -59,7 +59,7 @@ def test_empty_payloads_and_large_terms(engine: MemoryEngine) -> None:
 
 
 def test_truncating_drops_the_tail_before_the_new_entries_come(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     entry_log.append(batch, GROUP, entries(5, 6, term=2), Index(5))
     engine.commit(batch)
     assert load(engine) == entries(1, 4) + entries(5, 6, term=2)
@@ -67,7 +67,7 @@ def test_truncating_drops_the_tail_before_the_new_entries_come(engine: MemoryEng
 
 
 def test_truncating_alone(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     entry_log.append(batch, GROUP, [], Index(1))
     engine.commit(batch)
     assert load(engine) == []
@@ -75,7 +75,7 @@ def test_truncating_alone(engine: MemoryEngine) -> None:
 
 
 def test_compacting_drops_the_head(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     entry_log.compact(batch, GROUP, Index(4))
     engine.commit(batch)
     assert load(engine, after=4) == entries(5, 9)
@@ -86,7 +86,7 @@ def test_compacting_drops_the_head(engine: MemoryEngine) -> None:
 
 def test_resetting_drops_it_all_also_for_the_last_group_there_can_be(engine: MemoryEngine) -> None:
     for group in (GROUP, LAST_GROUP):
-        batch = Batch()
+        batch = DiskBatch()
         entry_log.reset(batch, group)
         engine.commit(batch)
         assert load(engine, group=group) == []
@@ -94,7 +94,7 @@ def test_resetting_drops_it_all_also_for_the_last_group_there_can_be(engine: Mem
 
 
 def test_a_missing_row_is_named(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     batch.delete(log_key(GROUP, Index(5)))
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 7: log entry 5 is missing, the next one is 6") as caught:
@@ -104,7 +104,7 @@ def test_a_missing_row_is_named(engine: MemoryEngine) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_a_flipped_bit_is_named(seed: int) -> None:
-    engine, batch = MemoryEngine(), Batch()
+    engine, batch = MemoryEngine(), DiskBatch()
     entry_log.append(batch, GROUP, entries(1, 9), None)
     engine.commit(batch)
     key = engine.flip_bit(Random(seed), [LOG])
@@ -117,7 +117,7 @@ def test_a_flipped_bit_is_named(seed: int) -> None:
 
 
 def test_a_row_too_short_for_a_term_is_named(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(log_key(GROUP, Index(3)), seal(b"1234567"))
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 7: log entry 3 is too short"):
@@ -125,7 +125,7 @@ def test_a_row_too_short_for_a_term_is_named(engine: MemoryEngine) -> None:
 
 
 def test_a_term_that_decreases_is_named(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     entry_log.append(batch, GROUP, [entry(5, term=3)], None)
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 7: log entry 6 is of term 1, after one of term 3"):
@@ -134,7 +134,7 @@ def test_a_term_that_decreases_is_named(engine: MemoryEngine) -> None:
 
 def test_the_last_entry_is_found_without_the_others(engine: MemoryEngine) -> None:
     assert entry_log.last(engine, GROUP) == 9
-    batch = Batch()
+    batch = DiskBatch()
     entry_log.reset(batch, GROUP)
     engine.commit(batch)
     assert entry_log.last(engine, GROUP) == 0, "there are others around it"

@@ -8,7 +8,7 @@ from kvstore.core.checksummed import seal
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import (
     GroupMetadata,
     delete_metadata,
@@ -34,7 +34,7 @@ BUSY = GroupMetadata(2, LogPosition(Term(2), Index(17)), 1).with_staging(9, MARK
 
 
 def engine_with(places: dict[int, GroupMetadata]) -> MemoryEngine:
-    engine, batch = MemoryEngine(), Batch()
+    engine, batch = MemoryEngine(), DiskBatch()
     for group, metadata in places.items():
         put_metadata(batch, GroupId(group), metadata)
     engine.commit(batch)
@@ -49,7 +49,7 @@ def test_metadata_is_loaded_as_it_was_put_and_in_order() -> None:
 
 
 def test_a_group_that_left() -> None:
-    engine, batch = engine_with({1: PLAIN, 2: BUSY}), Batch()
+    engine, batch = engine_with({1: PLAIN, 2: BUSY}), DiskBatch()
     delete_metadata(batch, GroupId(1))
     engine.commit(batch)
     assert list(load_all_metadata(engine)) == [(2, BUSY)]
@@ -81,7 +81,7 @@ def test_damaged_metadata_is_named(seed: int) -> None:
 
 @pytest.mark.parametrize("body", [b"", b"\x90", b"\x93\x01\x02\x03", b"\xc1"])
 def test_invalid_metadata(body: bytes) -> None:
-    engine, batch = MemoryEngine(), Batch()
+    engine, batch = MemoryEngine(), DiskBatch()
     batch.put(group_metadata_key(GroupId(5)), seal(body))
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 5: its metadata cannot be decoded"):
@@ -103,7 +103,7 @@ def test_data_ids_begin_at_one() -> None:
     ],
 )
 def test_an_id_is_not_given_out_while_any_row_mentions_it(row: bytes) -> None:
-    engine, batch = engine_with({1: PLAIN}), Batch()
+    engine, batch = engine_with({1: PLAIN}), DiskBatch()
     batch.put(row, b"")
     engine.commit(batch)
     assert next_data_id(engine) == 7

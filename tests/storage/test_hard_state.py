@@ -10,8 +10,8 @@ from kvstore.core.checksummed import seal
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, NodeId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, HardState
-from kvstore.storage.engine import Batch
-from kvstore.storage.hard_state import load_hard_state, put_hard_state
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.entry_log import load_hard_state, put_hard_state
 from kvstore.storage.keys import HARD_STATE, hard_state_key
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -22,7 +22,7 @@ HARD_STATES = st.builds(HardState, st.integers(0, (1 << 64) - 1), st.none() | st
 def engine_with(*hard_states: HardState) -> MemoryEngine:
     engine = MemoryEngine()
     for state in hard_states:
-        batch = Batch()
+        batch = DiskBatch()
         put_hard_state(batch, GROUP, state)
         engine.commit(batch)
     return engine
@@ -48,7 +48,7 @@ def test_a_damaged_hard_state_is_named_and_not_guessed(seed: int) -> None:
 
 @pytest.mark.parametrize("body", [b"", b"12345678", bytes(8) + b"\x01\xff\xfe"])
 def test_an_invalid_hard_state(body: bytes) -> None:
-    engine, batch = MemoryEngine(), Batch()
+    engine, batch = MemoryEngine(), DiskBatch()
     batch.put(hard_state_key(GROUP), seal(body))
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 3: its hard state cannot be decoded"):

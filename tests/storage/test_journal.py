@@ -11,8 +11,8 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import Entry, HardState
 from kvstore.storage import entry_log, journal
-from kvstore.storage.engine import Batch, Operation
-from kvstore.storage.hard_state import put_hard_state
+from kvstore.storage.engine import DiskBatch, Operation
+from kvstore.storage.entry_log import put_hard_state
 from kvstore.storage.journal import (
     JournalPosition,
     encode_record,
@@ -34,8 +34,8 @@ SALT = 0xA5A5_1234
 SIZE = 4_096
 
 
-def batch_of(*operations: Operation) -> Batch:
-    batch = Batch()
+def batch_of(*operations: Operation) -> DiskBatch:
+    batch = DiskBatch()
     for key, value, end in operations:
         batch.operations.append((key, value, end))
         batch.size_bytes += len(key) + len(value or b"")
@@ -60,7 +60,7 @@ VOTE, ENTRY, TRUNCATION = (
 
 
 def test_votes_entries_and_truncations_are_for_the_journal() -> None:
-    batch, more = Batch(), Batch()
+    batch, more = DiskBatch(), DiskBatch()
     assert not batch.is_for_journal
     put_hard_state(batch, G, HardState(Term(3), None))
     entry_log.append(more, G, [Entry(Term(3), Index(5), b"")], truncate_from=Index(5))
@@ -77,8 +77,8 @@ def test_votes_entries_and_truncations_are_for_the_journal() -> None:
         lambda batch: entry_log.reset(batch, G),
     ],
 )
-def test_one_row_write_takes_a_batch_to_the_data_file(write: Callable[[Batch], None]) -> None:
-    batch = Batch()
+def test_one_row_write_takes_a_batch_to_the_data_file(write: Callable[[DiskBatch], None]) -> None:
+    batch = DiskBatch()
     put_hard_state(batch, G, HardState(Term(3), None))
     write(batch)
     assert not batch.is_for_journal
@@ -260,7 +260,7 @@ def test_a_truncated_journal_is_reported() -> None:
 def test_the_mark_is_a_row() -> None:
     engine = MemoryEngine()
     assert load_position(engine) is None
-    batch = Batch()
+    batch = DiskBatch()
     put_position(batch, JournalPosition(2**40, 64 << 20, SALT))
     engine.commit(batch)
     assert load_position(engine) == (2**40, 64 << 20, SALT)

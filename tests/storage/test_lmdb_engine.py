@@ -19,7 +19,7 @@ import pytest
 
 from kvstore.core.errors import Corruption, KvError, RequestTooLarge, StorageFull, Unavailable
 from kvstore.core.ids import Millis
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine, WriteTransaction, translated
 from tests.sigkill import last_output
 
@@ -62,15 +62,15 @@ def open_engine(folder: Path, clock: Clock) -> Iterator[Open]:
         engine.close()
 
 
-def put(**rows: bytes) -> Batch:
-    batch = Batch()
+def put(**rows: bytes) -> DiskBatch:
+    batch = DiskBatch()
     for key, value in rows.items():
         batch.put(key.encode(), value)
     return batch
 
 
-def many(count: int, size: int, prefix: bytes = b"row") -> Batch:
-    batch = Batch()
+def many(count: int, size: int, prefix: bytes = b"row") -> DiskBatch:
+    batch = DiskBatch()
     for number in range(count):
         batch.put(b"%s%06d" % (prefix, number), b"v" * size)
     return batch
@@ -92,14 +92,14 @@ def test_everything_is_there_after_reopening(open_engine: Open) -> None:
 COMMITTER = """
     import sys
     from pathlib import Path
-    from kvstore.storage.engine import Batch
+    from kvstore.storage.engine import DiskBatch
     from kvstore.storage.lmdb_engine import LmdbEngine
 
     engine = LmdbEngine.open(Path(sys.argv[1]), map_bytes_start=1 << 20)
     number = int(engine.get(b"latest") or b"0")
     while True:
         number += 1
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(b"latest", b"%d" % number)
         batch.put(b"row%09d" % number, b"v" * 500)
         engine.commit(batch)
@@ -195,7 +195,7 @@ def test_an_aborted_transaction_leaves_nothing(open_engine: Open) -> None:
 def test_range_deletes_can_be_bounded(open_engine: Open) -> None:
     engine = open_engine()
     engine.commit(many(100, 10))
-    wipe = Batch()
+    wipe = DiskBatch()
     wipe.delete_range(b"row000000", b"row000050")
     wipe.delete_range(b"row000050", b"row000100")
     transaction = engine.begin()
@@ -374,11 +374,11 @@ DISK_FAILS = """
     import resource, signal, sys
     from pathlib import Path
     from kvstore.core.errors import OutcomeUnknown, Unavailable
-    from kvstore.storage.engine import Batch
+    from kvstore.storage.engine import DiskBatch
     from kvstore.storage.lmdb_engine import LmdbEngine
 
     def commit(key, value):
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(key, value)
         engine.commit(batch)
 
@@ -412,11 +412,11 @@ DISK_IS_FULL = """
     import sys
     from pathlib import Path
     from kvstore.core.errors import StorageFull
-    from kvstore.storage.engine import Batch
+    from kvstore.storage.engine import DiskBatch
     from kvstore.storage.lmdb_engine import LmdbEngine
 
     def rows(first, last):
-        batch = Batch()
+        batch = DiskBatch()
         for number in range(first, last):
             batch.put(b"%06d" % number, b"v" * 1000)
         return batch
@@ -432,7 +432,7 @@ DISK_IS_FULL = """
     assert engine.free_bytes() < 200_000
     assert len(list(engine.scan(b"", b"z"))) == number > 1_000
     for first in range(0, number, 50):
-        wipe = Batch()
+        wipe = DiskBatch()
         wipe.delete_range(b"%06d" % first, b"%06d" % (first + 50))
         engine.commit(wipe)
     assert engine.free_bytes() > 1_000_000
@@ -499,7 +499,7 @@ def test_the_lock_file_is_in_memory_also_without_os_memfd_create(
 def test_accepted_rows_use_the_pages_that_the_last_commit_freed(open_engine: Open) -> None:
     engine = open_engine(map_bytes_max=8 * MIB, reserve_bytes=2 * MIB, disk_reserve_bytes=0)
     engine.commit(many(70, 100_000, b"old"))
-    wipe = Batch(urgent=True)
+    wipe = DiskBatch(urgent=True)
     wipe.delete_range(b"old", b"ole")
     engine.commit(wipe)
     accepted = many(60, 100_000, b"new")

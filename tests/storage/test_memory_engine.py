@@ -7,12 +7,12 @@ import pytest
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, StorageFull, Unavailable
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 
 
-def put(key: bytes, value: bytes) -> Batch:
-    batch = Batch()
+def put(key: bytes, value: bytes) -> DiskBatch:
+    batch = DiskBatch()
     batch.put(key, value)
     return batch
 
@@ -35,7 +35,7 @@ def test_a_range_delete_meets_what_unsynced_batches_put() -> None:
     engine = MemoryEngine()
     engine.commit(put(b"a", b"1"))
     engine.commit_unsynced(put(b"b", b"1"))
-    wipe = Batch()
+    wipe = DiskBatch()
     wipe.put(b"c", b"1")
     wipe.delete_range(b"a", b"z")
     wipe.put(b"d", b"1")
@@ -135,7 +135,7 @@ def test_keys_put_deleted_and_put_again_are_listed_once() -> None:
     model: dict[bytes, bytes] = {}
     for step in range(3_000):
         key = b"%02d" % rng.randrange(100)
-        batch = Batch()
+        batch = DiskBatch()
         if rng.random() < 0.5:
             batch.put(key, b"%d" % step)
             model[key] = b"%d" % step

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.ids import GroupId, Index
-from kvstore.storage.engine import Batch, Operation
+from kvstore.storage.engine import DiskBatch, Operation
 from kvstore.storage.journal import PendingRows
 from kvstore.storage.keys import hard_state_key, log_key, log_range
 from kvstore.storage.memory_engine import MemoryEngine
@@ -34,8 +34,8 @@ OPERATIONS = st.lists(PUTS | PUTS | DELETES | range_deletes(), max_size=20)
 BASES = st.dictionaries(st.sampled_from(KEYS), VALUES)
 
 
-def batch_of(operations: list[Operation]) -> Batch:
-    batch = Batch()
+def batch_of(operations: list[Operation]) -> DiskBatch:
+    batch = DiskBatch()
     batch.operations += operations
     return batch
 
@@ -50,7 +50,7 @@ def rows_of(engine: MemoryEngine) -> list[tuple[bytes, bytes]]:
     return list(engine.scan(b"", b"\xff"))
 
 
-def rows_after(base: dict[bytes, bytes], *batches: Batch) -> list[tuple[bytes, bytes]]:
+def rows_after(base: dict[bytes, bytes], *batches: DiskBatch) -> list[tuple[bytes, bytes]]:
     engine = engine_with(base)
     for batch in batches:
         engine.commit(batch)

@@ -40,7 +40,7 @@ from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 
 Answer = tuple[int, ...]
@@ -345,7 +345,7 @@ class ClientTable:
     def has_slices(self) -> bool:
         return bool(self._queue or self._run_queue)
 
-    def flush_slice(self, batch: Batch, parts_max: int) -> int:
+    def flush_slice(self, batch: DiskBatch, parts_max: int) -> int:
         """Put the next answers into a batch. Return the number of parts, each a run or a single answer."""
         put = 0
         while self._run_queue and put < parts_max:
@@ -369,7 +369,7 @@ class ClientTable:
             recent.free_memory(deferred_free)
         self._flushing, self._rows_read = {}, {}
 
-    def _put_runs(self, batch: Batch, runs_max: int) -> int:
+    def _put_runs(self, batch: DiskBatch, runs_max: int) -> int:
         """Put the next row of table `q`. Return the number of its runs."""
         client, start = self._run_queue.pop()
         runs = self._flushing[client].runs
@@ -380,7 +380,7 @@ class ClientTable:
         batch.put(key, seal(b"".join(starmap(_RUN.pack, taken))))
         return len(taken)
 
-    def _put_rows(self, batch: Batch, client: int, parts: list[Part]) -> None:
+    def _put_rows(self, batch: DiskBatch, client: int, parts: list[Part]) -> None:
         rows: dict[int, bytes] = {}
         for first, more, status, stamp, decided in parts:
             offset = first % ROW_SEQUENCES
@@ -404,7 +404,7 @@ class ClientTable:
                 raise
             return b""
 
-    def sweep(self, batch: Batch, stamp: int, rows_max: int) -> None:
+    def sweep(self, batch: DiskBatch, stamp: int, rows_max: int) -> None:
         """Examine the next few rows, and delete those forgotten at `stamp`. A client's last row is kept longer."""
         if stamp < self._next_sweep_at:
             return
@@ -416,7 +416,7 @@ class ClientTable:
                 return
         self._sweep_from, self._next_sweep_at = b"", stamp + SWEEP_STAMPS
 
-    def _sweep_rows(self, batch: Batch, start: bytes, end: bytes, stamp: int, rows_max: int) -> bool:
+    def _sweep_rows(self, batch: DiskBatch, start: bytes, end: bytes, stamp: int, rows_max: int) -> bool:
         """Return whether the end was reached."""
         horizon = stamp - WINDOW_STAMPS
         last = b""

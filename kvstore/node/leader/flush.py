@@ -28,18 +28,31 @@ flush writes no older versions (and records that in `past_from`, like `Partition
 A value that expires has a row in table `e`, keyed by the time of expiry, so that it is found then. It is written with
 the value, and that of the replaced value is deleted: `e` is exact after every slice. Only partitions with such values
 have this cost.
+
+*A group that carries many partitions* (`GroupFlush`) flushes those that were changed, one after the other, and finally
+its own row:
+
+    row m(data of the group) := record(term, index, stamp, closed timestamp, last opened partition, last adoption)
+
+It says that all partitions are on disk up to this index. The log may be cut there, and a restart applies the entries
+from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries that its
+rows contain. The stamp in the row is that of its index, not the latest one, because entries that are applied again must
+find the time as it was.
+
+A partition begins its own flush at its turn, or before it is used next. So no step works on all partitions.
 """
 
 from array import array
+from collections import deque
 from itertools import compress
 from struct import Struct
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import Index
+from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.node.leader.memtable import MemoryTable
+from kvstore.node.leader.memtable import BufferedPuts, MemoryTable
 from kvstore.node.leader.row_format import (
     BEHIND_MAX,
     DROPPED,
@@ -52,8 +65,11 @@ from kvstore.node.leader.row_format import (
     read_current,
     unpack_superseded,
 )
-from kvstore.storage.engine import Batch, Engine, Reader
+from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import expiry_key, history_key, history_prefix, meta_key, value_prefix
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.state_machine import PartitionState
 
 SLACK = 4
 COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK
@@ -78,11 +94,11 @@ class PartitionMeta(NamedTuple):
     redo_until: Index = Index(0)
     """Last entry that has to be redone after a crash."""
     closed_timestamp: int = 0
-    """The closed timestamp: leaders may have served snapshots up to it (see `closed_timestamps.py`)."""
+    """The closed timestamp: leaders may have served snapshots up to it (see `proposals.py`)."""
     past_from: int = 0
     """The stamp from which on the past is complete, if less was kept than the keyspace's settings say."""
 
-    def put(self, batch: Batch, data: int) -> None:
+    def put(self, batch: DiskBatch, data: int) -> None:
         term, index = self.applied
         batch.put(meta_key(data), seal(_META.pack(term, index, *self[1:])))
 
@@ -149,7 +165,7 @@ class Flush:
         self.is_done = False
         """Whether the last slice was returned."""
 
-    def next_slice(self, batch: Batch, rows_max: int, free_bytes: int) -> int:
+    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
         """Put the next rows into a batch. Return their number. The slice before and all answers must be on disk."""
         assert not self.is_done, "a complete flush has no further slice"
         keys_before = self._keys_done
@@ -168,7 +184,7 @@ class Flush:
             self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data)
         return rows
 
-    def _put_history(self, batch: Batch, rows_max: int) -> int:
+    def _put_history(self, batch: DiskBatch, rows_max: int) -> int:
         table, begin = self.table, self._writes_done
         self._writes_done = end = min(self._superseding, begin + rows_max)
         if begin == end:
@@ -212,7 +228,7 @@ class Flush:
         """Whether the version before this write exceeds the count, because of the newer ones that follow."""
         return self.table.numbers[self.table.newest[key]] - number + 1 >= self._versions
 
-    def _put_values(self, batch: Batch, rows_max: int) -> int:
+    def _put_values(self, batch: DiskBatch, rows_max: int) -> int:
         if rows_max <= 0:
             return 0
         begin, end = self._keys_done, min(len(self.keys), self._keys_done + rows_max)
@@ -238,7 +254,7 @@ class Flush:
         self._keys_done = end
         return end - begin
 
-    def _put_expiries(self, batch: Batch, keys: list[bytes], row_keys: list[bytes], expiries: list[int]) -> None:
+    def _put_expiries(self, batch: DiskBatch, keys: list[bytes], row_keys: list[bytes], expiries: list[int]) -> None:
         """Update the rows of table `e`, as the module docstring describes."""
         for key, record, expires in zip(keys, self._engine.get_many(row_keys), expiries, strict=True):
             before = expiry_of(record) if record is not None else 0
@@ -247,7 +263,7 @@ class Flush:
             if expires:
                 batch.put(expiry_key(self._data, expires, key), b"")
 
-    def _behind_each(self, batch: Batch, keys: list[bytes], places: list[int]) -> list[int]:
+    def _behind_each(self, batch: DiskBatch, keys: list[bytes], places: list[int]) -> list[int]:
         """Return how many versions may be behind each new row. Where they are too many, some are deleted first."""
         if not self._with_history:
             return [0] * len(keys)
@@ -259,7 +275,7 @@ class Flush:
                     behind[at] = self._delete_surplus(batch, key, numbers[place], behind[at])
         return behind
 
-    def _delete_surplus(self, batch: Batch, key: bytes, written: int, behind: int) -> int:
+    def _delete_surplus(self, batch: DiskBatch, key: bytes, written: int, behind: int) -> int:
         """Delete the versions that exceed the count, if it is limited. Return how many are behind the newest one then.
 
         Follows the chain from the row on disk, before which `written` newer versions come.
@@ -282,3 +298,92 @@ class Flush:
                 batch.delete(row_key)
             record = superseded.record
         return self._versions - 1
+
+
+UNDIVIDED_ROWS = 100
+"""A slice may get this many rows too many, so that a partition with few writes is flushed in one call."""
+_GROUP_META = Struct(">QQQQQQ")
+
+
+class GroupMeta(NamedTuple):
+    """The group's own row. It begins like that of a partition, so `load_meta` reads its position and stamp."""
+
+    applied: LogPosition = LOG_START
+    stamp: int = 0
+    """The stamp after all writes up to there."""
+    closed_timestamp: int = 0
+    opened: int = 0
+    """The largest number of a partition that was opened or adopted up to there."""
+    adopted: int = 0
+    """The number of the last hand-over to this group."""
+
+    def put(self, batch: DiskBatch, data: int) -> None:
+        batch.put(meta_key(data), seal(_GROUP_META.pack(*self.applied, *self[1:])))
+
+
+def load_group_meta(reader: Reader, data: int) -> GroupMeta:
+    """Raises Corruption."""
+    record = reader.get(meta_key(data))
+    if record is None:
+        return GroupMeta()
+    term, index, *rest = _GROUP_META.unpack(unseal(record, "state meta of the group"))
+    return GroupMeta(LogPosition(term, index), *rest)
+
+
+class GroupFlush:
+    """One flush in progress, from the group's row `before` to `after`.
+
+    `states` have writes in between, some of them in `puts`. These take `size_bytes` together.
+    """
+
+    def __init__(
+        self,
+        data: int,
+        before: GroupMeta,
+        after: GroupMeta,
+        states: dict[GroupId, "PartitionState"],
+        puts: dict[GroupId, BufferedPuts],
+        size_bytes: int,
+    ) -> None:
+        self._data, self._before, self.after, self._puts = data, before, after, puts
+        self.waiting = states
+        """The partitions that have not begun their flush. They must not be used before `begin_partition`."""
+        self._unfinished = deque(sorted(states.items()))  # the rows of adjacent partitions share pages
+        self._in_slice: list[PartitionState] = []
+        self.size_bytes = size_bytes
+        """Approximate size of the writes of those partitions that are not on disk completely."""
+        self.is_done = False
+        """Whether the last slice was returned."""
+
+    def begin_partition(self, partition: GroupId) -> None:
+        state = self.waiting.pop(partition)
+        if partition in self._puts:
+            state.apply_buffered(self._puts.pop(partition))
+        state.advance(*self.after[:3])
+        state.advance_flushed(*self._before[:3])
+        state.begin_flush()
+
+    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
+        """Put the next rows into a batch. Return their number, at least 1."""
+        rows = 0
+        while self._unfinished and rows < rows_max:
+            partition, state = self._unfinished[0]
+            if partition in self.waiting:
+                self.begin_partition(partition)
+            rows += state.flush_slice(batch, max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS)), free_bytes)
+            if not self._in_slice or self._in_slice[-1] is not state:
+                self._in_slice.append(state)
+            if not state.has_slices:
+                self._unfinished.popleft()
+        if not self._unfinished:
+            self.after.put(batch, self._data)
+            self.is_done = True
+        return max(1, rows)
+
+    def end_slice(self) -> None:
+        """Handle that everything put so far is on disk."""
+        for state in self._in_slice:
+            size_bytes = state.flushing_bytes
+            if state.end_slice():
+                self.size_bytes -= size_bytes
+        self._in_slice = []

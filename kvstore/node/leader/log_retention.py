@@ -15,9 +15,9 @@ from kvstore.core.ids import GroupId, Index, KeyspaceId
 from kvstore.core.log_entries import Entry, shares_of
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import LoggedWrites
-from kvstore.storage.partition_rows import NO_DATA
+from kvstore.storage.group_metadata import NO_DATA
 
 if TYPE_CHECKING:
     from kvstore.node.leader.partition_group import PartitionGroup
@@ -149,7 +149,7 @@ class SharedLogCompaction(LogCompaction):
         rows = ((each, self._rows.get(each)) for each in numbers)
         return [each for each, row in rows if row and row.data != NO_DATA and row.settings.keyspace == keyspace]
 
-    def _archive_quiet(self, batch: Batch, entries: list[Entry], busy: set[int]) -> None:
+    def _archive_quiet(self, batch: DiskBatch, entries: list[Entry], busy: set[int]) -> None:
         def position_of(partition: GroupId, index: Index) -> int | None:
             row = self._rows.get(partition)
             if row is None or row.data == NO_DATA or row.settings.keyspace in busy or index < row.adopted_at:
@@ -242,7 +242,7 @@ def writes_by_partition(
     return found
 
 
-def archive_next_piece(batch: Batch, group: "PartitionGroup", partition: GroupId, upto: int) -> bool:
+def archive_next_piece(batch: DiskBatch, group: "PartitionGroup", partition: GroupId, upto: int) -> bool:
     """Add the next writes of a partition to its archive. Return whether it has all up to an applied position."""
     offset, start = group.offset_of(partition), group.log_start_of(partition)
     if not group.carries_partitions:  # such a group cuts its log without regard to the archive

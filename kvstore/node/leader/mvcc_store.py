@@ -25,7 +25,7 @@ from kvstore.node.leader.row_format import (
     read_current,
     unpack_superseded,
 )
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import HISTORY, VALUE, expiry_key, history_key, table_range, value_prefix
 
 Row = tuple[int, bytes] | tuple[int, bytes, int]
@@ -76,7 +76,7 @@ class PartitionRows:
         self.log_time = wall_of(Stamp(self.stamp))
         """The time according to the log, in milliseconds since 1970."""
         self.closed_timestamp = self._meta.closed_timestamp
-        """The closed timestamp: leaders may have served snapshots up to it (`closed_timestamps.py`)."""
+        """The closed timestamp: leaders may have served snapshots up to it (`proposals.py`)."""
         self._expiries = TtlIndex(engine, data)
         self.is_expiring = self._expiries.has_rows
         """Whether there are, or were, values that expire. Without them expiry has no cost."""
@@ -252,7 +252,7 @@ class PartitionRows:
     # ── removal of outdated rows ──────────────────────────────────────────────────────────────────────────────────────
 
     def collect(
-        self, batch: Batch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False, start: bytes = b""
+        self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False, start: bytes = b""
     ) -> bytes:
         """Delete some of the history that is outdated (or any), and the tombstones that end there.
 
@@ -293,7 +293,7 @@ class PartitionRows:
             self._purged_to = start
         return start
 
-    def _collect_tombstone(self, batch: Batch, key: bytes, stamp: int) -> None:
+    def _collect_tombstone(self, batch: DiskBatch, key: bytes, stamp: int) -> None:
         if key in self._flushing.newest or key in self._dirty.newest:
             return
         record = self._engine.get(self._prefix + key)
@@ -303,7 +303,7 @@ class PartitionRows:
         except Corruption:  # reported when it is read
             return
 
-    def remove_expired(self, batch: Batch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False) -> None:
+    def remove_expired(self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False) -> None:
         """Delete some expired values that are too old for any permitted read of the past.
 
         `everything`: no reads of the past are permitted. `state_machine.py` describes when a value may be deleted.

@@ -27,7 +27,7 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import MetadataView, Stage, partition_settings
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.storage.partition_rows import PartitionRow
+from kvstore.storage.group_metadata import PartitionRow
 
 if TYPE_CHECKING:
     from kvstore.node.leader.partition_group import PartitionGroup

@@ -22,12 +22,11 @@ from kvstore.core.log_entries import (
     LogPosition,
     Seal,
 )
-from kvstore.node.leader.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.joint_commit import JointCommitQueue
 from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.partition_changes import PartitionChanges
-from kvstore.node.leader.proposals import Proposals
+from kvstore.node.leader.proposals import ClosedTimestamps, Proposals
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.reads import ReadConfirmation
 from kvstore.node.leader.shared_state import SharedState
@@ -37,7 +36,7 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received
 from kvstore.replication.raft.messages import Message
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
 from kvstore.storage.group_metadata import GroupMetadata
 
@@ -269,7 +268,7 @@ class PartitionGroup(RaftGroup):
         if self._state is not None and not self._state.is_flushing:
             self._state.reclaim(out.rows, everything=full)
 
-    def flush_piece(self, out: StepOutput, rows: Batch, rows_max: int) -> int:
+    def flush_piece(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
         try:
             return super().flush_piece(out, rows, rows_max)
         except Corruption as error:

@@ -4,17 +4,30 @@ Values expire by the log's time (`state_machine.py`), which stands still without
 without commands when a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a
 linearizable read finds such a value. The read waits for that entry. So no client gets a value that has expired by the
 leader's clock, and none gets the answer that it has expired before all replicas agree.
+
+*Closed timestamps* decide when a leader may serve a snapshot read, so that repeated reads return the same result.
+
+A snapshot at stamp S is final when every write at or before S is applied, and none will come. A leader can ensure both
+for its own writes: it first sets its clock beyond S, and it waits for writes in progress. But the next leader's clock
+may be behind. So the log has the closed timestamp, up to which leaders may serve snapshots
+(`EntryPayload.closed_timestamp`), and a new leader waits until its clock is beyond that before it writes anything. It
+must not set the clock forward instead: a write that another node accepts a moment later would get an earlier stamp, and
+a snapshot between the two would have the later write without the earlier one.
+
+The closed timestamp is advanced when a client requests a later snapshot, and a little further, so that the next
+requests need not wait. While snapshots are in use, every entry that is written anyway advances it, too. Without
+snapshot reads there is no cost. (The term is CockroachDB's.)
 """
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import encode
 
 from kvstore.core.commands import EntryPayload, StampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
-from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, Term
 from kvstore.core.log_entries import (
     Entry,
@@ -40,6 +53,7 @@ from kvstore.replication.raft.effects import ProposalRequested
 
 if TYPE_CHECKING:
     from kvstore.node.leader.partition_group import PartitionGroup
+
 
 PAYLOAD_BYTES_MAX = 4 << 20
 TIME_ENTRY_INTERVAL_MS = 200
@@ -289,3 +303,75 @@ def _encode_shares(
             shares.append(Share(write.partition.group, stamp, [write.data]))
         stamp += write.stamps
     return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
+
+
+AHEAD_MS: Final = 200
+"""How far beyond the present an entry closes. After an election, the first write waits for this long at most."""
+WAIT_MS_MAX: Final = 2 * AHEAD_MS
+"""If the previous leader's clock was further ahead, the new one sets its clock forward: writes cannot wait for long."""
+IN_USE_MS: Final = 2_000
+
+
+class ClosedTimestamps:
+    """The leader's part of this, for one partition."""
+
+    def __init__(self, clock: HybridClock) -> None:
+        self._clock = clock
+        self._in_use_until = Millis(0)
+        self._proposed = 0
+        """The closed timestamp once the entries in progress are applied."""
+        self._term = Term(0)
+        self.needs_entry = False
+        """Whether a read waits for an entry that closes a later timestamp."""
+
+    def now(self, wall: Millis, applied: int) -> int:
+        """Return a stamp that is not before any answered write, and before everything that is written later.
+
+        `applied` is the latest stamp in the state. It may be that of an earlier leader whose clock was ahead of this
+        one.
+        """
+        stamp = Stamp(max(self._clock.latest, stamp_at(wall), applied))
+        self._clock.observe(stamp)
+        return stamp
+
+    def can_serve(self, as_of: int, closed_timestamp: int, wall: Millis) -> bool:
+        """Whether the log, closed up to `closed_timestamp`, allows this snapshot; if not, an entry is needed.
+
+        Raises ClockTooFarAhead.
+        """
+        self._clock.check(wall, Stamp(as_of))
+        self._clock.observe(Stamp(as_of))
+        self._in_use_until = Millis(wall + IN_USE_MS)
+        if as_of <= closed_timestamp:
+            return True
+        self.needs_entry = self.needs_entry or as_of > self._proposed
+        return False
+
+    def wait_ms(self, term: Term, closed_timestamp: int, wall: Millis) -> int:
+        """Return how long the leader of this term has to wait before its first entry."""
+        return 0 if term == self._term else self.ms_until(closed_timestamp, wall)
+
+    def ms_until(self, closed_timestamp: int, wall: Millis) -> int:
+        """Return how long to wait until the clock has passed a timestamp that another leader has closed."""
+        if closed_timestamp <= self._clock.latest:
+            return 0
+        ahead_ms = wall_of(Stamp(closed_timestamp)) + 1 - wall
+        return ahead_ms if 0 < ahead_ms <= WAIT_MS_MAX else 0
+
+    def begin_term(self, term: Term, closed_timestamp: int) -> None:
+        """Set the clock beyond the snapshots that earlier leaders may have served, before the first write as leader."""
+        if term != self._term:
+            self._term, self._proposed, self.needs_entry = term, 0, False
+            self._clock.observe(Stamp(closed_timestamp))
+
+    def on_entry_refused(self) -> None:
+        """Handle that an entry was refused: its timestamp has to be closed by another one."""
+        self._proposed = 0
+
+    def next_to_close(self, wall: Millis) -> int:
+        """Return the timestamp that the next entry closes; 0: no later one, because snapshots are not in use."""
+        self.needs_entry = False
+        if wall >= self._in_use_until:
+            return 0
+        self._proposed = max(self._proposed, self._clock.latest, stamp_at(Millis(wall + AHEAD_MS)))
+        return self._proposed

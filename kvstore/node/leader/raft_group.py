@@ -27,8 +27,8 @@ from kvstore.replication.raft.effects import (
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.replication.raft.snapshot import drop_if_abandoned
-from kvstore.storage import entry_log, hard_state
-from kvstore.storage.engine import Batch
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
 
 
@@ -50,7 +50,7 @@ class StateMachine(Protocol):
     @property
     def flush_end(self) -> LogPosition: ...
     def begin_flush(self) -> None: ...
-    def flush_slice(self, batch: Batch, rows_max: int) -> int: ...
+    def flush_slice(self, batch: DiskBatch, rows_max: int) -> int: ...
     def end_slice(self) -> bool: ...
 
 
@@ -151,7 +151,7 @@ class RaftGroup:
 
     def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.hard_state is not None:
-            hard_state.put_hard_state(out.batch, self.group, effects.hard_state)
+            entry_log.put_hard_state(out.batch, self.group, effects.hard_state)
         if effects.voter_status is not None:
             self.has_recovered = effects.voter_status == VoterStatus.VOTER
             self.group_metadata = self.group_metadata.with_voter_status(effects.voter_status)
@@ -192,7 +192,7 @@ class RaftGroup:
 
     # ── flushes and compaction ────────────────────────────────────────────────────────────────────────────────────────
 
-    def flush_piece(self, out: StepOutput, rows: Batch, rows_max: int) -> int:
+    def flush_piece(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
         """Add some more rows of this group's flush, and begin one if necessary. Return their number.
 
         It is 0 if the flush has to wait: this node's log must be on disk as far as the rows are. (An entry may be

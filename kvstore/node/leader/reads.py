@@ -8,7 +8,7 @@
 
 A leader may have to wait before it can answer: for the log's time, if a value has expired by its clock (see
 `proposals.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
-progress, if the read is a snapshot read (`closed_timestamps.py`). Such reads are tried again after every entry.
+progress, if the read is a snapshot read (`proposals.py`). Such reads are tried again after every entry.
 """
 
 from collections.abc import Callable

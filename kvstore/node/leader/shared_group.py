@@ -4,6 +4,8 @@ It replaces three components of `PartitionGroup` with their variants for many pa
 which partitions its log has.
 """
 
+from typing import TYPE_CHECKING
+
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import (
@@ -13,15 +15,16 @@ from kvstore.core.log_entries import (
 from kvstore.node.leader.log_retention import SharedLogCompaction
 from kvstore.node.leader.partition_changes import SharedPartitionChanges
 from kvstore.node.leader.partition_group import GroupContext, PartitionGroup
-from kvstore.node.leader.sealed_rows import SealedRows
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import GroupMetadata
-from kvstore.storage.partition_rows import PartitionRow, put_partition
+from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_partition
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.hand_over import SealedRows
 
 CUT_INTERVAL_MS = 10
 """Pause between two steps that archive entries, while no other events arrive."""
@@ -44,7 +47,7 @@ class SharedGroup(PartitionGroup):
         *,
         engine: Engine,
         rows: dict[GroupId, PartitionRow],
-        sealed_rows: SealedRows,
+        sealed_rows: "SealedRows",
     ) -> None:
         """`rows` are those of the group's partitions on disk."""
         self.rows, self._sealed_rows = rows, sealed_rows

@@ -4,7 +4,7 @@ An entry has the batches of some partitions. The others only advance: to its ind
 timestamp. They do so when they are used next, so that idle partitions cost nothing; their states are opened at first
 use. Puts that are scattered over partitions wait in a buffer until then (`memtable.PutBuffer`).
 
-After a crash, partitions may be ahead of the group (`shared_flush.py`).
+After a crash, partitions may be ahead of the group (`flush.py`).
 """
 
 from collections import defaultdict, deque
@@ -30,17 +30,16 @@ from kvstore.core.log_entries import (
 )
 from kvstore.core.transaction_messages import LogBatch
 from kvstore.node.leader.client_table import Answers
-from kvstore.node.leader.flush import load_meta
+from kvstore.node.leader.flush import GroupFlush, GroupMeta, load_group_meta, load_meta
 from kvstore.node.leader.memtable import NEVER, PutBuffer, size_of
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.shared_entry import SharedEntry
-from kvstore.node.leader.shared_flush import GroupFlush, GroupMeta, load_group_meta
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import NO_DATA, PartitionRow, load_seal
 from kvstore.storage.keys import EXPIRY, HISTORY, TRANSACTION, table_range
-from kvstore.storage.partition_rows import NO_DATA, PartitionRow, load_seal
 
 RECLAIMED_AT_ONCE = 8
 """Partitions whose outdated rows one call of `reclaim` removes."""
@@ -412,7 +411,7 @@ class SharedState:
         self._flush = GroupFlush(self.data, self._flushed, after, states, puts, self.dirty_bytes)
         self._dirty, self.dirty_rows, self.dirty_bytes = {}, 0, 0
 
-    def flush_slice(self, batch: Batch, rows_max: int) -> int:
+    def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
         """Put the next rows of the flush into a batch. Return their number, at least 1.
 
         Earlier rows must be on disk (`end_slice`), or in the same batch.
@@ -431,7 +430,7 @@ class SharedState:
 
     # ── outdated rows ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def reclaim(self, batch: Batch, *, everything: bool) -> None:
+    def reclaim(self, batch: DiskBatch, *, everything: bool) -> None:
         """Remove outdated rows of the next few partitions, or of all (`everything`: with all history)."""
         if everything or not self._to_reclaim:
             self._to_reclaim = deque(self.rows)

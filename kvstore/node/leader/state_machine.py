@@ -70,8 +70,8 @@ from kvstore.node.leader.transactions import (
 )
 from kvstore.node.leader.write_batches import apply_batch, redo_batch, value_after
 from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree, SortedRuns
-from kvstore.storage.engine import Batch, Engine
-from kvstore.storage.partition_rows import load_seal, put_seal
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import load_seal, put_seal
 
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
@@ -251,7 +251,7 @@ class PartitionState(PartitionRows):
         self.seal = self._stored_seal = None
         self.last_change = self.applied.index
 
-    def put_adopted(self, batch: Batch) -> None:
+    def put_adopted(self, batch: DiskBatch) -> None:
         self._meta.put(batch, self.data)
         put_seal(batch, self.data, None)
 
@@ -366,7 +366,7 @@ class PartitionState(PartitionRows):
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def reclaim(self, batch: Batch, *, everything: bool) -> None:
+    def reclaim(self, batch: DiskBatch, *, everything: bool) -> None:
         """Remove some outdated rows; `everything`: also history that is not outdated."""
         if self.seal is None:
             self.collect(batch, everything=everything)
@@ -440,7 +440,7 @@ class PartitionState(PartitionRows):
         assert self._flush is not None, "no flush is in progress"
         return self._flush.after.applied
 
-    def flush_slice(self, batch: Batch, rows_max: int, free_bytes: int | None = None) -> int:
+    def flush_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int | None = None) -> int:
         """Put the next rows of the flush into a batch. Return their number, at least 1.
 
         Earlier rows must be on disk (`end_slice`), or in the same batch. `free_bytes`: of the engine, if known.

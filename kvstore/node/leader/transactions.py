@@ -48,7 +48,7 @@ from kvstore.core.transaction_messages import (
     keys_written,
 )
 from kvstore.node.leader.client_table import Answer, Answers
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import TRANSACTION, table_range, transaction_key
 from kvstore.txn.locks import LockTable, Prepared, PreparedLocks, TransactionId
 from kvstore.txn.validation import ValidationFailure, find_conflict, writes_of
@@ -336,7 +336,7 @@ class OpenTransactions:
         """Select the present transactions for the flush."""
         self._frozen = {**self.locks.prepared, **self.decided}
 
-    def put_frozen(self, batch: Batch) -> None:
+    def put_frozen(self, batch: DiskBatch) -> None:
         """Write the rows of the selected transactions, and delete all others."""
         for gone in self._on_disk - self._frozen.keys():
             batch.delete(transaction_key(self._data, *gone))

@@ -20,7 +20,7 @@ from kvstore.replication.leaderless.handoff.hint_store import LOG_TERM, HintBudg
 from kvstore.replication.leaderless.messages import NotStored, Propose, Store, Voted
 from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, put_metadata
 
 HINTS_ONLY = 2
@@ -66,7 +66,7 @@ class HintStoreHost(EventDrivenReplica):
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         return False
 
-    def remove(self, batch: Batch) -> None:
+    def remove(self, batch: DiskBatch) -> None:
         """Delete everything that belongs to it."""
         self.hint_store.drop()
         entry_log.reset(batch, self.group)
@@ -104,7 +104,7 @@ class HintStores:
 
     # ── opening and closing ──────────────────────────────────────────────────────────────────────────────────────
 
-    def open(self, batch: Batch, found: dict[GroupId, GroupMetadata], ring: Ring | None) -> None:
+    def open(self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], ring: Ring | None) -> None:
         """Open the stores that are on disk at a start, except those of dropped keyspaces."""
         for group, group_metadata in found.items():
             where = ring.place_of(group) if ring is not None else None
@@ -134,14 +134,14 @@ class HintStores:
         self._hosts[group] = host
         return host
 
-    def remove_dropped(self, batch: Batch, ring: Ring) -> list[GroupId]:
+    def remove_dropped(self, batch: DiskBatch, ring: Ring) -> list[GroupId]:
         """Delete the stores of dropped keyspaces. Return their groups."""
         dropped = [group for group in self._hosts if ring.place_of(group) is None]
         for group in dropped:
             self._hosts.pop(group).remove(batch)
         return dropped
 
-    def remove_done(self, batch: Batch) -> list[GroupId]:
+    def remove_done(self, batch: DiskBatch) -> list[GroupId]:
         """Delete the stores that have returned all hints. Return their groups."""
         done = [group for group, host in self._hosts.items() if host.hint_store.is_done]
         for group in done:

@@ -30,7 +30,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
 from kvstore.core.log_entries import Entry
 from kvstore.replication.leaderless.messages import Operation, Record
-from kvstore.storage.engine import Batch, Reader
+from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import rounds_key
 
 _ENCODER = msgspec.msgpack.Encoder()
@@ -81,7 +81,7 @@ _NO_ROUNDS = (0, 0)
 _ROUNDS = Struct(">QQ")
 
 
-def put_rounds(batch: Batch, data: int, rounds: tuple[int, int]) -> None:
+def put_rounds(batch: DiskBatch, data: int, rounds: tuple[int, int]) -> None:
     """Write the rounds. Before the first one there is no row."""
     if rounds != _NO_ROUNDS:
         batch.put(rounds_key(data), seal(_ROUNDS.pack(*rounds)))

@@ -18,7 +18,7 @@ from kvstore.placement.hashing import digest_change, key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.merkle import Tree
 from kvstore.replication.page_reader import readable_page
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 PAGE_BYTES = 1 << 20
 """Size of the records that are read at once, which takes some milliseconds."""
@@ -66,7 +66,7 @@ class QuorumTree:
                 self.tree.change(digest, 0 if key in self._damaged_keys else was, becomes)
                 self._damaged_keys.discard(key)
 
-    def put_rows(self, batch: Batch, changes: list[Change]) -> None:
+    def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
         """Do nothing: the tree has no rows."""
 
     def _recount(self) -> None:

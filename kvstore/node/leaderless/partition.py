@@ -75,7 +75,7 @@ from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.merkle import bits_for
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
 
 RESPONSE_TIME_MS = 250
@@ -140,7 +140,7 @@ class LeaderlessPartition(CausalPartition):
         """Nodes whose failures and returns matter to the replica."""
         return self.voters + self.replica.fallback_nodes
 
-    def _set_voter_status(self, batch: Batch, voter_status: int) -> None:
+    def _set_voter_status(self, batch: DiskBatch, voter_status: int) -> None:
         self.group_metadata = self.group_metadata.with_voter_status(voter_status)
         put_metadata(batch, self.group, self.group_metadata)
 

@@ -41,7 +41,7 @@ from kvstore.node.leaderless.log import LoggedStep, load_rounds, log_payload, pu
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation, Record
-from kvstore.storage.engine import Batch, Engine
+from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import VALUE, table_range, value_prefix
 
 Change = tuple[bytes, bytes | None, bytes]
@@ -64,7 +64,7 @@ class RowTree(Protocol):
         """Handle the same for many keys, with the digests of their records before and after."""
         ...
 
-    def put_rows(self, batch: Batch, changes: list[Change]) -> None:
+    def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
         """Handle that rows are replaced in this batch: put the rows that describe them after those.
 
         Rows of earlier calls need not be in the engine yet. Batches reach it in their order, each completely or not at
@@ -101,7 +101,7 @@ class QuorumFlush:
         """Whether there are more rows."""
         return self._keys_done < len(self.keys)
 
-    def put_rows(self, batch: Batch, rows_max: int) -> int:
+    def put_rows(self, batch: DiskBatch, rows_max: int) -> int:
         """Put the next rows into a batch. Return their number. Earlier rows must be on disk, or in the same batch."""
         begin = self._keys_done
         self._keys_done = end = min(len(self.keys), begin + rows_max)
@@ -119,14 +119,14 @@ class QuorumFlush:
             PartitionMeta(self._before.applied, self._before.stamp, self.after.applied.index).put(batch, self._data)
         return end - begin
 
-    def end(self, batch: Batch) -> None:
+    def end(self, batch: DiskBatch) -> None:
         """Put the last slice. All rows and answers must be on disk, or in this batch."""
         assert not (self.has_rows or self.is_done), "a flush ends once, after all of its rows"
         self.is_done = True
         self.after.put(batch, self._data)
 
 
-def _put_or_delete(batch: Batch, row_keys: list[bytes], after: list[bytes]) -> None:
+def _put_or_delete(batch: DiskBatch, row_keys: list[bytes], after: list[bytes]) -> None:
     """Put the rows of records, and delete those of removed ones, which are b"" here."""
     for row_key, record in zip(row_keys, after, strict=True):
         if record:
@@ -463,7 +463,7 @@ class QuorumState:
     def needs_flush(self) -> bool:
         return self.applied != self.flushed and not self.is_flushing
 
-    def rewrite_meta(self, batch: Batch) -> bool:
+    def rewrite_meta(self, batch: DiskBatch) -> bool:
         """Replace a damaged meta row by the same content from memory. A flush in progress writes one at its end."""
         if self._flush is None:
             self._meta.put(batch, self.data)
@@ -492,7 +492,7 @@ class QuorumState:
         assert self._flush is not None, "no flush is in progress"
         return self._flush.after.applied
 
-    def flush_slice(self, batch: Batch, rows_max: int) -> int:
+    def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
         """Put the next rows of the flush into a batch. Return their number, at least 1.
 
         Earlier rows must be on disk (`end_slice`), or in the same batch.

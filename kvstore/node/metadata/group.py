@@ -71,7 +71,7 @@ from kvstore.placement.nodes import NodeInfo
 from kvstore.replication.raft.effects import Effects, ProposalRequested, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.storage.engine import Batch, Engine, Reader
+from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.storage.keys import FLOOR, META, VALUE, meta_key, table_range, value_prefix
 
@@ -163,7 +163,7 @@ class MetadataState:
         """The log position that the next slice records as applied."""
         return self.applied
 
-    def flush_slice(self, batch: Batch, rows_max: int) -> int:
+    def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
         """Put all rows that have changed: the first slice is the last. Return their number."""
         assert self._flushing_end is not None, "no flush is in progress"
         self._flushing_end, self.has_slices = self.applied, False
@@ -176,7 +176,7 @@ class MetadataState:
         self._is_damaged = False
         return rows + 1
 
-    def _put_keyspaces(self, batch: Batch) -> int:
+    def _put_keyspaces(self, batch: DiskBatch) -> int:
         if self._is_damaged:
             batch.delete_range(*table_range(VALUE, self.data))
             self._in_rows = NO_KEYSPACES
@@ -435,7 +435,7 @@ class EpochWaiters:
 _INDEX = Struct(">Q")
 
 
-def put_floor(batch: Batch, floor: Index) -> None:
+def put_floor(batch: DiskBatch, floor: Index) -> None:
     batch.put(FLOOR, seal(_INDEX.pack(floor)))
 
 

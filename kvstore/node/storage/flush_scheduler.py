@@ -8,7 +8,7 @@ from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.replica_factory import DataHost, Host
 from kvstore.node.replicas import Replicas
 from kvstore.node.step_output import StepOutput
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 
 FREED_PER_STEP = 500
 """Flushed rows that one step frees at least, which takes some 50 µs."""
@@ -89,7 +89,7 @@ class FlushScheduler:
         self._unflushed: set[GroupId] = set()
         """Groups that may have values in memory. Idle ones are not among them."""
         self._piece_rows = max(1, min(PIECE_ROWS_MAX, config.flush_slice_rows // PIECES_PER_SLICE))
-        self._slice = Batch(urgent=True)  # accepted by a full disk, because the log can be cut afterwards
+        self._slice = DiskBatch(urgent=True)  # accepted by a full disk, because the log can be cut afterwards
         self._slice_groups: dict[GroupId, None] = {}
         self._rows_left = config.flush_slice_rows
         """Number of rows that still fit into the slice."""
@@ -240,7 +240,7 @@ class FlushScheduler:
         if self._slice_groups:
             out.write(self._slice, list(self._slice_groups))
             self._being_written.update(self._slice_groups)
-        self._slice, self._slice_groups, self._rows_left = Batch(urgent=True), {}, self._config.flush_slice_rows
+        self._slice, self._slice_groups, self._rows_left = DiskBatch(urgent=True), {}, self._config.flush_slice_rows
 
     def on_slice_written(self, group: GroupId) -> None:
         """Handle that a slice of this group is on disk."""

@@ -79,7 +79,8 @@ from kvstore.placement.ring import Ring
 from kvstore.replication.raft.recovery import VOTE_USED
 from kvstore.storage import entry_log
 from kvstore.storage.disk_history import DiskHistory, claim, owner_of
-from kvstore.storage.engine import Batch, Engine, Reader
+from kvstore.storage.engine import DiskBatch, Engine, Reader
+from kvstore.storage.entry_log import load_hard_state, put_hard_state
 from kvstore.storage.group_metadata import (
     BEHIND,
     EMPTIED,
@@ -91,7 +92,6 @@ from kvstore.storage.group_metadata import (
     next_data_id,
     put_metadata,
 )
-from kvstore.storage.hard_state import load_hard_state, put_hard_state
 from kvstore.storage.keys import PEER_DISKS, deletion_key, hard_state_key, log_key, log_range
 
 SAVE_INTERVAL_MS = 1_000
@@ -123,7 +123,7 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     """
     if owner_of(engine) in (0, incarnation):
         return
-    batch = Batch(urgent=True)
+    batch = DiskBatch(urgent=True)
     all_metadata = dict(load_all_metadata(engine))
     zero = all_metadata.get(METADATA_GROUP)
     ring = MetadataState(engine, zero.data).now.ring() if zero is not None else None
@@ -154,7 +154,7 @@ def _can_continue(reader: Reader, group: GroupId, ring: Ring | None) -> bool:
     return where.keyspace.settings.mode == "leader"
 
 
-def _move_log(reader: Reader, batch: Batch, group: GroupId, to: GroupId) -> None:
+def _move_log(reader: Reader, batch: DiskBatch, group: GroupId, to: GroupId) -> None:
     for key, row in reader.scan(*log_range(group)):
         batch.put(log_key(to, entry_log.decode_row(key, row).index), row)
     entry_log.reset(batch, group)
@@ -166,7 +166,7 @@ def accept(engine: Engine) -> list[GroupId]:
     Writes are lost that were only on this disk, and on others with older copies, after these copies were made. Raises
     Corruption or StorageFull.
     """
-    batch = Batch(urgent=True)
+    batch = DiskBatch(urgent=True)
     all_metadata = dict(load_all_metadata(engine))
     accepted = [
         group
@@ -213,7 +213,7 @@ class PeerDisks:
         self._stored = self._encoded()
         self._save_at = Millis(0)
 
-    def save(self, batch: Batch, now: Millis, *, at_once: bool = False) -> None:
+    def save(self, batch: DiskBatch, now: Millis, *, at_once: bool = False) -> None:
         """Add the states to a batch if they have changed, and the last time was long enough ago or `at_once` is set."""
         if now < self._save_at and not at_once:
             return

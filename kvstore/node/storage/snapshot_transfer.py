@@ -6,7 +6,7 @@ the transfer is over, so that all its parts are of the same time: that of the ap
 verified before it is sent: damage has to be repaired at the sender, and must not be copied to other replicas.
 
 A group that carries many partitions sends its own rows first, then those of each partition. Before these come `s` and
-the partition's number: alone with its row (`storage/partition_rows.py`), then with each row of its state. These
+the partition's number: alone with its row (`storage/group_metadata.py`), then with each row of its state. These
 states may be newer than the group's applied index, as after a crash (`node/leader/shared_state.py`). So if the
 engine closes its snapshot during a long transfer, only the present partition is sent again, from a new one. The cursor
 begins with the number of the engine's snapshot, so that rows of two of them are never mixed in one partition.
@@ -28,9 +28,19 @@ from kvstore.node.leader.row_format import unpack_superseded
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch, Engine, Snapshot
+from kvstore.storage.engine import DiskBatch, Engine, Snapshot
 from kvstore.storage.feed_archive import FeedArchive
-from kvstore.storage.group_metadata import GroupMetadata, put_metadata
+from kvstore.storage.group_metadata import (
+    NO_DATA,
+    GroupMetadata,
+    PartitionRow,
+    decode_partition,
+    delete_partition,
+    encode_partition,
+    load_partitions,
+    put_metadata,
+    put_partition,
+)
 from kvstore.storage.keys import (
     DELETING,
     EXPIRY,
@@ -44,15 +54,6 @@ from kvstore.storage.keys import (
     VALUE,
     deletion_key,
     table_range,
-)
-from kvstore.storage.partition_rows import (
-    NO_DATA,
-    PartitionRow,
-    decode_row,
-    delete_partition,
-    encode_row,
-    load_partitions,
-    put_partition,
 )
 
 DATA_ID_BYTES = 4
@@ -203,7 +204,7 @@ class SnapshotStore:
             if cursor.startswith(key) and not repeat_partition:
                 after = cursor[len(key) :]
             else:
-                yield key, encode_row(row)
+                yield key, encode_partition(row)
                 after = b""
             for name, value in _rows_of(outgoing.snapshot, row.data, after):
                 yield key + name, value
@@ -224,19 +225,19 @@ class SnapshotStore:
 
     # ── receiving ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def store(self, batch: Batch, data: int, rows: Iterable[tuple[bytes, bytes]]) -> None:
+    def store(self, batch: DiskBatch, data: int, rows: Iterable[tuple[bytes, bytes]]) -> None:
         """Put received rows under a data id."""
         number = data.to_bytes(DATA_ID_BYTES, "big")
         for row, value in rows:
             batch.put(row[:1] + number + row[1:], value)
 
-    def reserve(self, batch: Batch) -> int:
+    def reserve(self, batch: DiskBatch) -> int:
         """Return a new data id whose rows are deleted at the next start, unless `keep` is called before."""
         data = self.new_data_id()
         batch.put(deletion_key(data), b"")
         return data
 
-    def keep(self, batch: Batch, data: int) -> None:
+    def keep(self, batch: DiskBatch, data: int) -> None:
         """Keep the rows of a reserved data id."""
         batch.delete(deletion_key(data))
 
@@ -246,19 +247,19 @@ class SnapshotStore:
     def has_deletions(self) -> bool:
         return bool(self._to_delete)
 
-    def schedule_deletion(self, batch: Batch, data: int) -> None:
+    def schedule_deletion(self, batch: DiskBatch, data: int) -> None:
         """Schedule the deletion of an unused state. Its rows are deleted in slices, also after a restart."""
         batch.put(deletion_key(data), b"")
         self._to_delete.append(data)
 
-    def delete_partition(self, batch: Batch, partition: GroupId, row: PartitionRow, archive: FeedArchive) -> None:
+    def delete_partition(self, batch: DiskBatch, partition: GroupId, row: PartitionRow, archive: FeedArchive) -> None:
         """Delete the row and the archive of a partition in a shared group, and schedule the deletion of its state."""
         delete_partition(batch, partition, row)
         archive.discard(batch, partition)
         if row.data != NO_DATA:
             self.schedule_deletion(batch, row.data)
 
-    def delete_some(self, batch: Batch) -> None:
+    def delete_some(self, batch: DiskBatch) -> None:
         """Delete the next slice of such a state. Many small ones, as of a dropped keyspace, share a slice."""
         rows_left = DELETED_ROWS_PER_BATCH
         for _ in range(min(DELETED_STATES_PER_BATCH, 1 + len(self._to_delete) // 16)):
@@ -266,7 +267,7 @@ class SnapshotStore:
             if not rows_left:
                 return
 
-    def _delete_rows(self, batch: Batch, rows_left: int) -> int:
+    def _delete_rows(self, batch: DiskBatch, rows_left: int) -> int:
         """Delete up to this many rows of each table of the next state. Return how many more the slice can take."""
         data, rows_max = self._to_delete[0], rows_left
         for table in STATE_TABLES:
@@ -288,7 +289,7 @@ class SnapshotReceiver:
     def __init__(self, group: GroupId, snapshots: SnapshotStore) -> None:
         self._group, self._snapshots = group, snapshots
 
-    def store(self, batch: Batch, metadata: GroupMetadata, chunk: SnapshotChunk) -> GroupMetadata:
+    def store(self, batch: DiskBatch, metadata: GroupMetadata, chunk: SnapshotChunk) -> GroupMetadata:
         """Store a chunk. The first one of a snapshot replaces what was received before."""
         if not chunk.cursor or not metadata.staging:
             metadata = self.discard(batch, metadata).with_staging(self._snapshots.new_data_id(), chunk.mark)
@@ -296,17 +297,17 @@ class SnapshotReceiver:
         self._store_rows(batch, metadata.staging, decode_part(chunk.data))
         return metadata
 
-    def _store_rows(self, batch: Batch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
+    def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
         self._snapshots.store(batch, data, rows)
 
-    def discard(self, batch: Batch, metadata: GroupMetadata) -> GroupMetadata:
+    def discard(self, batch: DiskBatch, metadata: GroupMetadata) -> GroupMetadata:
         """Delete the rows of a snapshot that was received in part. The caller has to store the metadata."""
         if not metadata.staging:
             return metadata
         self._snapshots.schedule_deletion(batch, metadata.staging)
         return metadata.with_staging(0)
 
-    def install(self, batch: Batch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+    def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         """Replace the state and the log with the complete snapshot."""
         self._snapshots.schedule_deletion(batch, metadata.data)
         entry_log.compact(batch, self._group, mark.index)
@@ -326,14 +327,14 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         self._rows, self._archive = rows, archive
         self._received: dict[GroupId, PartitionRow] = {}
 
-    def discard(self, batch: Batch, metadata: GroupMetadata) -> GroupMetadata:
+    def discard(self, batch: DiskBatch, metadata: GroupMetadata) -> GroupMetadata:
         for row in self._received.values():
             if row.data != NO_DATA:
                 self._snapshots.schedule_deletion(batch, row.data)
         self._received = {}
         return super().discard(batch, metadata)
 
-    def _store_rows(self, batch: Batch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
+    def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
         own = [row for row in rows if row[0][:1] != PARTITION]
         super()._store_rows(batch, data, own)
         for key, value in rows[len(own) :]:
@@ -341,12 +342,12 @@ class SharedSnapshotReceiver(SnapshotReceiver):
             if name:
                 self._snapshots.store(batch, self._received[partition].data, [(name, value)])
                 continue
-            earlier, row = self._received.get(partition), decode_row(partition, value)
+            earlier, row = self._received.get(partition), decode_partition(partition, value)
             if earlier is not None and earlier.data != NO_DATA:  # the sender has begun this partition again
                 self._snapshots.schedule_deletion(batch, earlier.data)
             self._received[partition] = row.with_data(row.data and self._snapshots.reserve(batch))
 
-    def install(self, batch: Batch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+    def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         for partition, row in self._rows.items():
             self._snapshots.delete_partition(batch, partition, row, self._archive)
         for partition, row in self._received.items():

@@ -27,7 +27,7 @@ from kvstore.node.environment import (
 )
 from kvstore.node.requests import Answer
 from kvstore.server.storage.journal import Journal
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 from kvstore.v1 import testing_pb2 as pb
 
@@ -97,12 +97,12 @@ class FailpointEnvironment:
         self._environment.send(peer, messages)
         self._visit("after-send")
 
-    def persist(self, batch: Batch, ticket: int) -> None:
+    def persist(self, batch: DiskBatch, ticket: int) -> None:
         self._visit("before-persist")
         self._environment.persist(batch, ticket)
         self._visit("after-persist")
 
-    def write_rows(self, rows: Batch, ticket: int) -> None:
+    def write_rows(self, rows: DiskBatch, ticket: int) -> None:
         self._visit("before-rows")
         self._environment.write_rows(rows, ticket)
         self._visit("after-rows")

@@ -1,7 +1,7 @@
 """Data directory: a folder that belongs to one node, and is open in one process at a time.
 
     DIR/lock                 locked with flock while a process has the directory open; contains its process id
-    DIR/manifest.json        which node the data belongs to (see storage/manifest.py); replaced whole, never edited
+    DIR/manifest.json        which node the data belongs to; replaced whole, never edited
     DIR/manifest.json.new    the next manifest while it is being written; ignored, and removed at the next start
     DIR/data/                the LMDB environment and its files
     DIR/data/journal         rows that are durable but not yet in the environment (see storage/journal.py)
@@ -9,6 +9,17 @@
 The manifest is written before the environment is created. So rows without a manifest, or the manifest of a founded
 cluster without rows, mean that something was lost or mixed up: the directory is refused with a message that says what
 to do.
+
+The manifest identifies the owner of a data directory, so that a node never starts on another node's data.
+
+A small JSON file for people and programs. The checksum covers the content, not the layout: the file may be reformatted,
+but no value may be changed. Later formats may differ completely; only the format number is read from them.
+
+The format is a format level (`core/format_levels.py`). It rises before the node writes the first row of that level, so
+that older versions refuse the directory before they open its rows.
+
+    {"format": 1, "checksum": "8 hex digits", "cluster": …, "node": …, "incarnation": …, "timeline": …,
+     "members": {node: incarnation, …}, "created_ms": …}
 """
 
 import fcntl
@@ -21,17 +32,97 @@ from errno import ENOSPC
 from pathlib import Path
 from types import TracebackType
 from typing import Self
+from zlib import crc32
 
 import msgspec
 
-from kvstore.core.errors import ConfigError, Corruption, StorageFull, Unavailable
+from kvstore.core import format_levels
+from kvstore.core.errors import ConfigError, Corruption, ForeignData, StorageFull, Unavailable, VersionSkew
 from kvstore.core.ids import ClusterId, GroupId, Incarnation, Millis, NodeId, TimelineId
 from kvstore.node.storage.rollback import accept
 from kvstore.server.storage.journal import Journal
-from kvstore.storage import manifest as manifests
 from kvstore.storage.journal import load_position
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, MAP_BYTES_START, SNAPSHOT_MS_MAX, LmdbEngine
-from kvstore.storage.manifest import NO_TIMELINE, Manifest
+
+FORMAT = format_levels.FIRST_LEVEL
+"""The format of a new manifest."""
+NO_TIMELINE = TimelineId(0)
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The owner of the data. `members` is empty until the cluster is founded, and fixed from then on."""
+
+    format: int = FORMAT
+    checksum: str = ""
+    cluster: ClusterId
+    node: NodeId
+    incarnation: Incarnation
+    timeline: TimelineId = NO_TIMELINE
+    members: dict[NodeId, Incarnation] = {}
+    """The incarnations of the first members when the cluster was founded."""
+    created_ms: Millis
+    """Wall clock time, in milliseconds since 1970."""
+
+    @property
+    def is_founded(self) -> bool:
+        return bool(self.members)
+
+    def as_founded(self, members: Mapping[NodeId, Incarnation], timeline: TimelineId = NO_TIMELINE) -> "Manifest":
+        """Return the manifest to write once the cluster is founded."""
+        return msgspec.structs.replace(self, timeline=timeline, members=dict(members))
+
+
+class _Outline(msgspec.Struct):
+    """The one field that every format has."""
+
+    format: int
+
+
+_OUTLINE = msgspec.json.Decoder(_Outline)
+_MANIFEST = msgspec.json.Decoder(Manifest)
+_ENCODER = msgspec.json.Encoder(order="sorted")
+
+
+def encode_manifest(manifest: Manifest) -> bytes:
+    """Return the content of the file."""
+    sealed = msgspec.structs.replace(manifest, checksum=_checksum(manifest))
+    return msgspec.json.format(_ENCODER.encode(sealed), indent=2) + b"\n"
+
+
+def parse_manifest(content: bytes, where: str) -> Manifest:
+    """Parse the content of the file; `where` is its name, for messages. Raises VersionSkew or Corruption."""
+    try:
+        outline = _OUTLINE.decode(content)
+        if outline.format > format_levels.NEWEST_LEVEL:
+            raise VersionSkew(
+                f"{where} is of format {outline.format}, this version of kvstore knows {format_levels.NEWEST_LEVEL}: "
+                "the data was made by a newer version, start that one"
+            )
+        manifest = _MANIFEST.decode(content)
+    except (msgspec.DecodeError, msgspec.ValidationError, UnicodeDecodeError) as error:
+        raise _corrupt(where, f"it is half-written or damaged: {error}") from error
+    if manifest.checksum != _checksum(manifest):
+        raise _corrupt(where, "its checksum does not match its content")
+    return msgspec.structs.replace(manifest, checksum="")
+
+
+def check_owner(manifest: Manifest, cluster: ClusterId, node: NodeId, where: str) -> None:
+    """Check that the data belongs to this node of this cluster. Raises ForeignData."""
+    for what, theirs, ours in (("cluster", manifest.cluster, cluster), ("node", manifest.node, node)):
+        if theirs != ours:
+            raise ForeignData(f"{where} belongs to {what} {theirs!r}, not {ours!r}: check the node's configuration")
+
+
+def _checksum(manifest: Manifest) -> str:
+    return f"{crc32(_ENCODER.encode(msgspec.structs.replace(manifest, checksum=''))):08x}"
+
+
+def _corrupt(where: str, what: str) -> Corruption:
+    return Corruption(
+        f"{where}: {what}. Restore the file from a backup; or move the whole data directory away, so that the node "
+        "starts empty, under a new incarnation, and fetches its data from the other replicas"
+    )
+
 
 MANIFEST_FILE = "manifest.json"
 NEW_MANIFEST_FILE = "manifest.json.new"
@@ -66,7 +157,7 @@ class DataDirectory:
                 if manifest is None:
                     manifest = _first_manifest(cluster, node)
                     _write_manifest(path, manifest)
-                manifests.check_owner(manifest, cluster, node, str(path))
+                check_owner(manifest, cluster, node, str(path))
             except BaseException:
                 os.close(lock)
                 raise
@@ -203,7 +294,7 @@ def _read_manifest(path: Path) -> Manifest | None:
             f"{path} holds data ({rows}) but no {MANIFEST_FILE}, so its node is unknown. Restore the manifest "
             "from a backup; or move the directory away, so that the node starts empty and fetches its data again"
         ) from None
-    manifest = manifests.parse(content, str(where))
+    manifest = parse_manifest(content, str(where))
     if manifest.is_founded and not has_rows:
         raise Corruption(
             f"{path} took part in cluster {manifest.cluster!r} but its data ({rows}) is gone. Restore it; or move the "
@@ -234,7 +325,7 @@ def _write_manifest(path: Path, manifest: Manifest) -> None:
     new = path / NEW_MANIFEST_FILE
     descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     with os.fdopen(descriptor, "wb") as file:
-        file.write(manifests.encode(manifest))
+        file.write(encode_manifest(manifest))
         file.flush()
         os.fsync(descriptor)
     new.replace(path / MANIFEST_FILE)

@@ -42,7 +42,7 @@ from kvstore.server.storage.write_jobs import (
     route,
     run_write,
 )
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 NO_ORDER = 1 << 62
@@ -88,7 +88,7 @@ class DiskWriter:
 
     # ── submission ──
 
-    def submit(self, batch: Batch, ticket: int) -> None:
+    def submit(self, batch: DiskBatch, ticket: int) -> None:
         """Commit a batch; `on_done` reports its ticket. Batches are committed in the order in which they were
         submitted.
 
@@ -98,14 +98,14 @@ class DiskWriter:
         self._waiting_bytes += batch.size_bytes
         self._start()
 
-    def submit_rows(self, rows: Batch, ticket: int) -> None:
+    def submit_rows(self, rows: DiskBatch, ticket: int) -> None:
         """Commit rows of states; `on_rows_done` reports their ticket. See
         `kvstore.node.environment.Environment.write_rows`.
         """
         self._rows.append(self._enqueued(rows, ticket, for_journal=False))
         self._start()
 
-    def _enqueued(self, batch: Batch, ticket: int, for_journal: bool) -> QueuedBatch:
+    def _enqueued(self, batch: DiskBatch, ticket: int, for_journal: bool) -> QueuedBatch:
         if self._is_closed:
             raise Unavailable("the disk writer is closed")
         self._order += 1

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from kvstore.core.errors import Corruption, OutcomeUnknown, StorageFull
-from kvstore.storage.engine import Batch, Operation
+from kvstore.storage.engine import DiskBatch, Operation
 from kvstore.storage.journal import (
     JournalPosition,
     PendingRows,
@@ -113,7 +113,7 @@ class Journal:
         self._position += len(record)
         self.pending.add(operations)
 
-    def begin_copy(self) -> Batch:
+    def begin_copy(self) -> DiskBatch:
         """Return a batch with the pending rows, to be written to the data file while more records are appended.
 
         Call `end_copy` once it is there. The records stay in the journal, and a start after a crash repeats them.
@@ -127,7 +127,7 @@ class Journal:
     def end_copy(self) -> None:
         self.copying.clear()
 
-    def take_over_batch(self, before: Batch | None = None) -> Batch:
+    def take_over_batch(self, before: DiskBatch | None = None) -> DiskBatch:
         """Return a batch with the journal's rows, the position up to which they are taken over, and the operations of
         `before`.
 
@@ -181,15 +181,15 @@ def _take_over(file: Path, engine: LmdbEngine, position: JournalPosition) -> Jou
     return mark
 
 
-def _mark_batch(position: JournalPosition) -> Batch:
-    batch = Batch(urgent=True)
+def _mark_batch(position: JournalPosition) -> DiskBatch:
+    batch = DiskBatch(urgent=True)
     put_position(batch, position)
     return batch
 
 
-def _mark_removal_batch() -> Batch:
+def _mark_removal_batch() -> DiskBatch:
     """Return a batch that removes the journal's position: there is no journal any more."""
-    batch = Batch()
+    batch = DiskBatch()
     batch.delete(JOURNAL_POSITION)
     return batch
 

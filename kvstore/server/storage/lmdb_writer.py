@@ -36,7 +36,7 @@ from typing import TypeGuard
 from kvstore.core.errors import KvError, StorageFull, Unavailable
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Completion, Job, Worker, dependent_error, run_write
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine, WriteTransaction
 
 log = logging.getLogger("kvstore.server")
@@ -133,7 +133,7 @@ class DataFile:
         )
         return job.completions(duration_s, error) if refused is None else refused
 
-    def _fill(self, batch: Batch) -> bool:
+    def _fill(self, batch: DiskBatch) -> bool:
         """Apply the batch to the open transaction. Return False if the batches must be applied again.
 
         The event loop waits for this and is released however it ends.
@@ -147,7 +147,7 @@ class DataFile:
         finally:
             self._filled.release()
 
-    def _commit_with_retries(self, job: Job, rows: Batch, is_filled: bool) -> list[Completion] | None:
+    def _commit_with_retries(self, job: Job, rows: DiskBatch, is_filled: bool) -> list[Completion] | None:
         """Commit rows as `_commit_rows` does, but retry urgent ones until there is space or the node ends."""
         refused = self._commit_rows(job, rows, is_filled)
         if not (rows.urgent and _is_storage_full(refused)):
@@ -168,7 +168,7 @@ class DataFile:
             log.warning("there is space again: writes continue")
         return refused
 
-    def _commit_rows(self, job: Job, rows: Batch, is_filled: bool) -> list[Completion] | None:
+    def _commit_rows(self, job: Job, rows: DiskBatch, is_filled: bool) -> list[Completion] | None:
         """Commit rows. Return None if the result is the same for all, else the completion of each batch.
 
         Raises OutcomeUnknown or Unavailable.
@@ -199,7 +199,7 @@ class DataFile:
         finally:
             transaction.abort()
 
-    def _commit_separately(self, job: Job, rows: Batch) -> list[Completion]:
+    def _commit_separately(self, job: Job, rows: DiskBatch) -> list[Completion]:
         """Commit all batches in one transaction. If that is refused, commit each in its own, so that only the faulty
         ones fail.
         """
@@ -236,7 +236,7 @@ class DataFile:
             return None
         return job.completions(0.0, error)
 
-    def _commit_one(self, batch: Batch, tickets: list[int]) -> list[Completion]:
+    def _commit_one(self, batch: DiskBatch, tickets: list[int]) -> list[Completion]:
         started = time.perf_counter()
         error: KvError | None = None
         try:

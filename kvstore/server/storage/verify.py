@@ -31,10 +31,16 @@ from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
 from kvstore.node.leader.row_format import unpack_superseded
 from kvstore.node.storage.snapshot_transfer import check_row
-from kvstore.server.storage.data_directory import ENGINE_FOLDER, JOURNAL_FILE, LOCK_FILE, MANIFEST_FILE
-from kvstore.storage import entry_log, group_metadata, hard_state, partition_rows
-from kvstore.storage import manifest as manifests
-from kvstore.storage.engine import ROW_KEY_BYTES_MAX, Batch, Reader
+from kvstore.server.storage.data_directory import (
+    ENGINE_FOLDER,
+    JOURNAL_FILE,
+    LOCK_FILE,
+    MANIFEST_FILE,
+    Manifest,
+    parse_manifest,
+)
+from kvstore.storage import entry_log, group_metadata
+from kvstore.storage.engine import ROW_KEY_BYTES_MAX, DiskBatch, Reader
 from kvstore.storage.journal import PendingRows, load_position, read_records
 from kvstore.storage.keys import (
     ARCHIVE,
@@ -62,7 +68,6 @@ from kvstore.storage.keys import (
     seal_key,
 )
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine
-from kvstore.storage.manifest import Manifest
 
 TABLES = {
     HARD_STATE: "ballots",
@@ -188,7 +193,7 @@ def _locked(path: Path) -> Iterator[None]:
 
 def _verify_manifest(report: VerifyReport, file: Path) -> None:
     try:
-        report.manifest = manifests.parse(file.read_bytes(), str(file))
+        report.manifest = parse_manifest(file.read_bytes(), str(file))
     except FileNotFoundError:
         report.add(MANIFEST_FILE, "is missing, so the node of this data is unknown")
     except KvError as error:
@@ -220,7 +225,7 @@ def _verify_rows(report: VerifyReport, rows: Path) -> None:
         report.add("rows", f"reading stopped: {error}")
 
 
-def _verify_journal(report: VerifyReport, reader: Reader, file: Path) -> Batch:
+def _verify_journal(report: VerifyReport, reader: Reader, file: Path) -> DiskBatch:
     """Check the journal and return its rows that the data file does not have yet. After an orderly end there are
     none.
     """
@@ -228,7 +233,7 @@ def _verify_journal(report: VerifyReport, reader: Reader, file: Path) -> Batch:
     try:
         position = load_position(reader)
         if position is None:
-            return Batch()  # written by a version without journals, or with `storage.journal_bytes = 0`
+            return DiskBatch()  # written by a version without journals, or with `storage.journal_bytes = 0`
         for operations in read_records(file.read_bytes(), position):
             pending.add(operations)
     except FileNotFoundError:
@@ -283,16 +288,16 @@ def _check_deletion(key: bytes, value: bytes) -> None:
 
 _CHECKS: dict[bytes, Callable[[bytes, bytes], object]] = {
     HISTORY: _check_superseded,
-    HARD_STATE: lambda key, value: hard_state.decode_row(_group_of(key), value),
+    HARD_STATE: lambda key, value: entry_log.decode_hard_state(_group_of(key), value),
     GROUP_METADATA: lambda key, value: group_metadata.decode_row(_group_of(key), value),
     LOG: entry_log.decode_row,
-    PARTITION: lambda key, value: partition_rows.decode_row(partition_rows.partition_of(key), value),
+    PARTITION: lambda key, value: group_metadata.decode_partition(group_metadata.partition_of(key), value),
     DELETING: _check_deletion,
     EXPIRY: lambda key, value: check_row(EXPIRY, value),
 }
 
 
-def _verify_logs(report: VerifyReport, reader: Reader, journaled: Batch) -> None:
+def _verify_logs(report: VerifyReport, reader: Reader, journaled: DiskBatch) -> None:
     """Check that each group's log begins directly after its log start and has no holes. Only keys are compared here."""
     starts: dict[int, int] = {}
     for key, value in reader.scan(GROUP_METADATA, bytes([GROUP_METADATA[0] + 1])):
@@ -312,7 +317,7 @@ def _verify_logs(report: VerifyReport, reader: Reader, journaled: Batch) -> None
         expected[group] = index + 1
 
 
-def _log_keys(reader: Reader, journaled: Batch) -> Iterator[bytes]:
+def _log_keys(reader: Reader, journaled: DiskBatch) -> Iterator[bytes]:
     """Return the keys of log entries as a starting node would find them, sorted."""
     ranges = [(start, end) for start, _, end in journaled.operations if end is not None]
     latest = {key: value for key, value, end in journaled.operations if end is None and key[:1] == LOG}

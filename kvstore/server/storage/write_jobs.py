@@ -15,7 +15,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from kvstore.core.errors import KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.server.storage.journal import Journal
-from kvstore.storage.engine import ROW_KEY_BYTES_MAX, Batch, Operation
+from kvstore.storage.engine import ROW_KEY_BYTES_MAX, DiskBatch, Operation
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 R = TypeVar("R")
@@ -37,7 +37,7 @@ class QueuedBatch(NamedTuple):
     """A batch whose writing has not started. `order` numbers everything that was submitted."""
 
     order: int
-    batch: Batch
+    batch: DiskBatch
     ticket: int
     for_journal: bool
 
@@ -63,24 +63,24 @@ class Job:
         """The order of the first batch."""
         self.for_journal = for_journal
         """Whether its batches consist of log writes."""
-        self.batches: list[Batch] = []
+        self.batches: list[DiskBatch] = []
         self.tickets: list[int] = []
         self.size_bytes = 0
         self.record: bytes | None = None
         """The record that is written to the journal; None if the job is for the data file."""
         self.operations: list[Operation] = []
         """The operations in `record`."""
-        self.rows: Batch | None = None
+        self.rows: DiskBatch | None = None
         """The rows that are written to the data file otherwise."""
         self.includes_journal = False
         """Whether `rows` includes everything that the journal holds."""
         self.is_filled_on_loop = False
         """Whether the event loop waits until `rows` are in a transaction."""
 
-    def merge(self) -> Batch:
+    def merge(self) -> DiskBatch:
         if len(self.batches) == 1:
             return self.batches[0]
-        merged = Batch()
+        merged = DiskBatch()
         for batch in self.batches:
             merged.extend(batch)
         return merged
@@ -130,7 +130,7 @@ def route(job: Job, engine: LmdbEngine, journal: Journal | None) -> None:
     job.rows = journal.take_over_batch(batch) if job.includes_journal else batch
 
 
-def _encode_record(journal: Journal, batch: Batch) -> bytes | None:
+def _encode_record(journal: Journal, batch: DiskBatch) -> bytes | None:
     """Encode a record. Return None if it does not fit or the batch is invalid; the data file then reports the error."""
     for key, _, _ in batch.operations:
         if not 0 < len(key) <= ROW_KEY_BYTES_MAX:

@@ -1,8 +1,7 @@
 """LmdbEngine: the engine on disk. One LMDB environment, one writer at a time, and an fsync for each commit.
 
     engine.py        LmdbEngine: reads, writes, growth of the map, size limits
-    transactions.py  the LMDB environment, its write transaction and its read views
-    disk_space.py    the room that the data file has left, and its reserve
+    transactions.py  the LMDB environment, its write transaction and its read views; the room left in its file
 
 When is a batch on disk? `WriteTransaction.commit` returns after LMDB (1) wrote every changed page to a new place in the
 file, (2) waited for fdatasync, (3) wrote the meta page that points at them, through a descriptor with O_DSYNC. A crash
@@ -19,7 +18,7 @@ Unavailable: take a new one. The same happens to those that `close_old_snapshots
 
 The limit, `map_bytes_max`, applies to live pages. The map itself may exceed it by a reserve, since a transaction needs
 new pages before it frees old ones: so deletes work when the store is full. For a full disk the data file has a reserve
-of allocated blocks, see `disk_space.py`.
+of allocated blocks, see `transactions.DiskSpace`.
 
 NB: an unreadable sector below the map ends the process with SIGBUS, as in every program that maps files.
 """

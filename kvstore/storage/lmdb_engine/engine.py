@@ -12,14 +12,15 @@ import lmdb
 
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.core.ids import Millis
-from kvstore.storage.engine import Batch, Row, check_row_key
-from kvstore.storage.lmdb_engine.disk_space import DiskSpace, free_pages
+from kvstore.storage.engine import DiskBatch, Row, check_row_key
 from kvstore.storage.lmdb_engine.transactions import (
     DATA_FILE,
+    DiskSpace,
     LmdbSnapshot,
     View,
     WriteTransaction,
     file_bytes,
+    free_pages,
     fsync_folder,
     make_folder,
     open_environment,
@@ -200,7 +201,7 @@ class LmdbEngine:
 
     # ── writing: only on the writer's thread ──
 
-    def commit(self, batch: Batch) -> None:
+    def commit(self, batch: DiskBatch) -> None:
         """Begin, apply and commit, growing the map as needed. See `Engine.commit`.
 
         If this runs on another thread than the one that opened the engine, the latter must call `refresh` afterwards.
@@ -231,7 +232,7 @@ class LmdbEngine:
         lack of them, each retry would fail as well, because only a commit advances the transaction's number. Another
         thread's read transaction must be renewed, too, before the pages can be used. Return False if this failed.
         """
-        batch = Batch(urgent=True)
+        batch = DiskBatch(urgent=True)
         batch.put(_NO_ROW, b"")
         batch.delete(_NO_ROW)
         transaction = self.begin()

@@ -1,9 +1,27 @@
-"""The LMDB environment and its transactions.
+"""The LMDB environment: its transactions, and the disk space of its file.
 
 The write transaction lasts from `begin` to the fsync at the end of `commit`. A view is one read transaction, shared by
 all scans and snapshots that begin at the same time.
 
 LMDB's errors are translated here: the engine raises no errors but KvErrors.
+
+`DiskSpace` knows how much the data file may still grow, and allocates blocks for it in advance.
+
+A full disk must not prevent the operations that free space. A delete, a vote and a compaction each write new pages
+before old ones are free. So the file is always longer than its last used page by a reserve, whose blocks are allocated:
+neither this process nor another one can use them for anything else. Ordinary writes stop before the reserve is touched.
+
+`free_pages` reads the list of free pages from an LMDB data file. LMDB does not write a page that a transaction took at
+the end of the file and freed before its commit. The file is then shorter than its meta page says, but complete: the
+missing pages are free. py-lmdb gives no access to the tree of free pages, so it is read here, in the format of LMDB 0.9
+on 64-bit machines:
+
+    page    number u64 · pad u16 · flags u16 · lower u16 · upper u16, then an offset u16 for each node
+    meta    a page whose content is: magic u32 · version u32 · two u64 · the free tree's record, with its root at 40 ·
+            the main tree's record · last page u64 · transaction u64
+    node    low u16 · high u16 · flags u16 · key's length u16 · key · data. Of a leaf `high low` is the data's length,
+            of a branch `flags high low` is the child's page
+    data    the number of pages u64, and their numbers; if the flag BIG is set, the number of the page where that begins
 """
 
 import ctypes
@@ -14,9 +32,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from errno import ENOSPC
 from pathlib import Path
-from struct import Struct
+from struct import Struct, iter_unpack, unpack_from
 from threading import get_ident
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import lmdb
 
@@ -31,7 +49,10 @@ from kvstore.core.errors import (
     VersionSkew,
 )
 from kvstore.core.ids import Millis
-from kvstore.storage.engine import Batch, Operation, Row, check_row_key
+from kvstore.storage.engine import DiskBatch, Operation, Row, check_row_key
+
+if TYPE_CHECKING:
+    from kvstore.storage.lmdb_engine.engine import LmdbEngine
 
 DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"
@@ -177,10 +198,6 @@ def translated(error: lmdb.Error, action: str) -> KvError:
     return translation(f"{action}: {error}", **facts)
 
 
-if TYPE_CHECKING:
-    from kvstore.storage.lmdb_engine.engine import LmdbEngine
-
-
 class WriteTransaction:
     """One atomic write to disk, from `begin` to `commit` or `abort` on one thread, as LMDB requires."""
 
@@ -193,7 +210,7 @@ class WriteTransaction:
         self._is_finished = False
         self._thread = get_ident()
 
-    def apply(self, batch: Batch, rows_deleted_max: int | None = None) -> None:
+    def apply(self, batch: DiskBatch, rows_deleted_max: int | None = None) -> None:
         """Apply the batch's writes in order. After an error the transaction can only be aborted.
 
         Raises StorageFull (with the fact `map_full` if a larger map would help), EmptyKey, KeyTooLarge, Corruption, and
@@ -356,3 +373,132 @@ def _backward(cursor: "lmdb.Cursor[bytes]", start: bytes, end: bytes) -> Iterato
             if row[0] < start:
                 return
             yield row
+
+
+# ── disk space ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_SHARE_OF_DISK: Final = 16
+"""The reserve is at most this part of the disk …"""
+RESERVE_BYTES_MIN: Final = 512 << 10
+"""… and at most half of the data and this: deletes from a small tree need little space."""
+_STEP_BYTES_MAX: Final = 8 << 20
+"""Largest step in which the file grows; otherwise it grows by a quarter."""
+_SURPLUS_BYTES_MAX: Final = 2 * _STEP_BYTES_MAX
+"""Unused space behind the reserve that the file may keep."""
+
+
+class DiskSpace:
+    """Disk space of one data file, which must exist. Raises OSError if the system call fails."""
+
+    def __init__(self, file: Path, reserve_bytes_max: int) -> None:
+        self.reserve_bytes_max = reserve_bytes_max
+        self._descriptor: int | None = os.open(file, os.O_RDWR | os.O_CLOEXEC)
+        self._used_bytes = 0
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Update the sizes of disk and file."""
+        assert self._descriptor is not None, "closed"
+        disk = os.fstatvfs(self._descriptor)
+        self.file_bytes = os.fstat(self._descriptor).st_size
+        self.disk_bytes, self.disk_free_bytes = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+        self.reserve_bytes = min(
+            self.reserve_bytes_max, self.disk_bytes // _SHARE_OF_DISK, RESERVE_BYTES_MIN + self._used_bytes // 2
+        )
+
+    @property
+    def capacity_bytes(self) -> int:
+        """Largest size of the live pages that leaves the reserve free. Freed pages are used again."""
+        return self.file_bytes + self.disk_free_bytes - self.reserve_bytes
+
+    def is_full(self) -> bool:
+        """Whether the disk has less left than any write needs."""
+        self.refresh()
+        return self.disk_free_bytes < self.reserve_bytes
+
+    def allocate(self, size_bytes: int) -> int:
+        """Allocate space for live pages of this size and the reserve, or as much as the disk has. Return the size of
+        the live pages for which there is space. Does not raise.
+        """
+        while (missing := size_bytes + self.reserve_bytes - self.file_bytes) > 0:  # the reserve may grow meanwhile
+            before = self.file_bytes
+            self._extend(max(missing, min(_STEP_BYTES_MAX, self.file_bytes // 4)))
+            if self.file_bytes <= before:
+                break
+        return self.file_bytes - self.reserve_bytes
+
+    def allocate_ahead(self, used_bytes: int) -> None:
+        """Keep the reserve behind the last used page, or as much of it as the disk has. Does not raise."""
+        self._used_bytes = used_bytes
+        if not self.reserve_bytes or self.file_bytes >= used_bytes + self.reserve_bytes:
+            return
+        self._extend(used_bytes + self.reserve_bytes * 5 // 4 - self.file_bytes)  # some more, to do this seldom
+
+    def release(self, used_bytes: int) -> None:
+        """Return to the disk what is allocated behind the reserve, if that is much. Does not raise.
+
+        `used_bytes` must include every page that was written, also by a transaction that is not committed.
+        """
+        kept_bytes = used_bytes + self.reserve_bytes
+        if self._descriptor is not None and self.file_bytes > kept_bytes + _SURPLUS_BYTES_MAX:
+            with suppress(OSError):
+                os.ftruncate(self._descriptor, kept_bytes)
+                self.refresh()
+
+    def _extend(self, more_bytes: int) -> None:
+        """Extend the file by allocated blocks, at most by what the disk has."""
+        if self._descriptor is None:
+            return
+        with suppress(OSError):  # the next commit reports a fault of the disk
+            self.refresh()
+            size_bytes = min(more_bytes, self.disk_free_bytes)
+            if size_bytes > 0:
+                os.posix_fallocate(self._descriptor, self.file_bytes, size_bytes)
+                self.refresh()
+
+    def close(self) -> None:
+        if self._descriptor is not None:
+            os.close(self._descriptor)
+            self._descriptor = None
+
+
+# ── free pages ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_HEAD: Final = 16
+_BRANCH: Final = 1
+_BIG: Final = 1
+_NO_PAGE: Final = (1 << 64) - 1
+_ROOT_AT: Final = _HEAD + 24 + 40
+_TRANSACTION_AT: Final = _HEAD + 24 + 2 * 48 + 8
+
+
+def free_pages(file: Path, page_bytes: int) -> set[int]:
+    """Return the numbers of all free pages. Raises EOFError if the file ends before the tree of free pages does."""
+    with file.open("rb") as data:
+
+        def read(number: int, size: int = page_bytes) -> bytes:
+            data.seek(number * page_bytes)
+            found = data.read(size)
+            if len(found) < size:
+                raise EOFError(f"{file} ends before page {number} does")
+            return found
+
+        def walk(number: int) -> Iterator[int]:
+            page = read(number)
+            _, _, flags, lower, _ = unpack_from("<QHHHH", page)
+            for (at,) in iter_unpack("<H", page[_HEAD:lower]):
+                low, high, kind, key_bytes = unpack_from("<HHHH", page, at)
+                if flags & _BRANCH:
+                    yield from walk(low | high << 16 | kind << 32)
+                    continue
+                begin, size = at + 8 + key_bytes, low | high << 16
+                content = page[begin : begin + size]
+                if kind & _BIG:
+                    (first,) = unpack_from("<Q", page, begin)
+                    content = read(first, _HEAD + size)[_HEAD:]
+                (count,) = unpack_from("<Q", content)
+                yield from unpack_from(f"<{count}Q", content, 8)
+
+        newest = max((read(0), read(1)), key=lambda meta: int(unpack_from("<Q", meta, _TRANSACTION_AT)[0]))
+        (root,) = unpack_from("<Q", newest, _ROOT_AT)
+        return set() if root == _NO_PAGE else set(walk(root))

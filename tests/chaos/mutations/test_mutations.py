@@ -12,7 +12,7 @@ from chaos.mutations.table import TABLE, Detection, read_table
 from chaos.simulation.process_pool import limit_memory
 from chaos.simulation.run import Report, run_seed
 from kvstore.replication.raft import election
-from kvstore.storage import hard_state
+from kvstore.storage import entry_log
 
 QUICK = (
     "vote-for-longer-logs",
@@ -56,11 +56,11 @@ def test_a_refresh_passes_over_seeds_that_fail_another_check(monkeypatch: pytest
 
 
 def test_a_patch_is_removed_afterwards() -> None:
-    kept = hard_state.put_hard_state, election.may_vote_for
+    kept = entry_log.put_hard_state, election.may_vote_for
     for name in ("ballot-on-disk", "vote-for-longer-logs"):
         with RULES[name].broken():
-            assert (hard_state.put_hard_state, election.may_vote_for) != kept
-    assert (hard_state.put_hard_state, election.may_vote_for) == kept
+            assert (entry_log.put_hard_state, election.may_vote_for) != kept
+    assert (entry_log.put_hard_state, election.may_vote_for) == kept
 
 
 def test_every_patch_can_be_applied_and_removed() -> None:
@@ -92,7 +92,7 @@ def test_the_command_reports_undetected_rules() -> None:
 
 
 def test_a_patch_that_no_longer_fits_is_no_detection(monkeypatch: pytest.MonkeyPatch) -> None:
-    outdated = Rule("outdated", "Has too few parameters.", replace_with(hard_state, "put_hard_state", lambda: None))
+    outdated = Rule("outdated", "Has too few parameters.", replace_with(entry_log, "put_hard_state", lambda: None))
     monkeypatch.setitem(RULES, "outdated", outdated)
     with outdated.broken():
         assert "TypeError" in run_seed(0, 1).message

@@ -5,8 +5,8 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState
 from kvstore.node.effects import Effects
 from kvstore.replication.raft.messages import Heartbeat, TimeoutNow
-from kvstore.storage import entry_log, hard_state
-from kvstore.storage.engine import Batch
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
 
 A, B = NodeId("n1"), NodeId("n2")
 GROUP = GroupId(7)
@@ -36,8 +36,8 @@ def test_a_subscription_cancelled_by_another_subscriber_gets_no_event() -> None:
 
 
 def test_events_are_derived_from_the_effects_of_a_step() -> None:
-    batch = Batch()
-    hard_state.put_hard_state(batch, GROUP, HardState(Term(3), B))
+    batch = DiskBatch()
+    entry_log.put_hard_state(batch, GROUP, HardState(Term(3), B))
     entry_log.append(batch, GROUP, [Entry(Term(3), Index(5), b"p")], Index(5))
     beat = Heartbeat(Term(3), Index(4), Index(4), Millis(0))
     effects = Effects()
@@ -47,5 +47,5 @@ def test_events_are_derived_from_the_effects_of_a_step() -> None:
         "heartbeat sent", "TimeoutNow sent", "hard state written", "vote granted", "entry appended",
     ]  # fmt: skip
     assert {event.group for event in events_in(effects, A)} == {GROUP}
-    hard_state.put_hard_state(batch, GROUP, HardState(Term(4), A))
+    entry_log.put_hard_state(batch, GROUP, HardState(Term(4), A))
     assert "election started" in [event.name for event in events_in(effects, A)]

@@ -11,7 +11,7 @@ from kvstore.node.config import ConflictsConfig
 from kvstore.node.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage
 from kvstore.node.requests import ConflictsRequest
 from kvstore.node.step_output import StepOutput
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import CONFLICT, CONFLICT_INDEX, CONFLICT_TABLES, CONFLICT_TOTALS
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -35,7 +35,7 @@ class LedgerHarness:
 
     def __init__(self, delay: int = 0, **config: int) -> None:
         self.engine, self.config, self.delay = MemoryEngine(), ConflictsConfig(**config), delay
-        self.pending: deque[Batch] = deque()
+        self.pending: deque[DiskBatch] = deque()
         self.now = 0
         self.ledger = ConflictLedger(self.config, self.engine)
 
@@ -210,7 +210,7 @@ def test_a_damaged_row_is_skipped_and_reported() -> None:
     harness = LedgerHarness()
     harness.step(lost(1), lost(2))
     for table in (CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS):
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(harness.rows(table)[0], b"rubbish")
         harness.engine.commit(batch)
     tick = harness.tick()

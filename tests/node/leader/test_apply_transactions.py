@@ -22,7 +22,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.leader import state_machine
 from kvstore.node.leader.client_table import WINDOW_STAMPS
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, table_range, value_prefix
 from kvstore.txn import validation
 from tests.node.crashing_state import DATA, Replica
@@ -111,7 +111,7 @@ class RandomLog:
         elif what < 0.5:
             replica.go_on_flushing(self.rng.choice([1, 1, 2, 9]))
         elif what < 0.55 and not replica.state.is_flushing:
-            batch, is_full = Batch(), self.rng.random() < 0.5
+            batch, is_full = DiskBatch(), self.rng.random() < 0.5
             replica.state.collect(batch, everything=is_full)
             replica.state.remove_expired(batch, everything=is_full)
             replica.engine.commit(batch)
@@ -192,10 +192,10 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     replica.state.apply(entry(1, batch_of(1, 0, [Command(1, Kind.PUT, key, b"x" * 100)]), wall=1_000))
     replica.state.apply(entry(2, batch_of(1, 0, [Command(2, Kind.DELETE, key)]), wall=2_000))
     replica.flush()
-    batch = Batch()
+    batch = DiskBatch()
     replica.state.collect(batch, everything=True)
     replica.engine.commit(batch)
-    replica.state.collect(again := Batch(), everything=True)
+    replica.state.collect(again := DiskBatch(), everything=True)
     assert not again, "it is not looked at for ever"
     assert sum(len(row) for _, row in replica.engine.scan(*table_range(HISTORY, DATA))) < 50, "the value is gone"
     with pytest.raises(HistoryGone):
@@ -204,6 +204,6 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     assert plain(replica.state.apply(entry(3, late, wall=3_000)))[0][0][0] == Status.CONFLICT  # type: ignore[index]
     replica.state.apply(entry(4, batch_of(1, 0, [Command(3, Kind.PUT, b"b", b"")]), wall=200_000))
     replica.flush()
-    replica.state.collect(batch := Batch())
+    replica.state.collect(batch := DiskBatch())
     replica.engine.commit(batch)
     assert replica.state.row_stamp(key) == 0, "it is no longer needed"

@@ -8,7 +8,7 @@ from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.leader import client_table
 from kvstore.node.leader.client_table import ROW_SEQUENCES, WINDOW_STAMPS, Answer, ClientTable
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -25,7 +25,7 @@ def give(kept: ClientTable, answers: dict[int, Answer], client: int = CLIENT) ->
 def flush(kept: ClientTable, engine: MemoryEngine, slice_answers: int = 1_000) -> None:
     kept.freeze()
     while kept.has_slices:
-        batch = Batch()
+        batch = DiskBatch()
         kept.flush_slice(batch, slice_answers)
         engine.commit(batch)
     kept.end_flush(DeferredFree())
@@ -64,7 +64,7 @@ def test_answers_are_the_same_in_memory_in_a_flush_and_in_rows(
     kept.freeze()
     assert {sequence: kept.find(CLIENT, sequence, NOW + 10) for sequence in ANSWERS} == ANSWERS
     while kept.has_slices:
-        batch = Batch()
+        batch = DiskBatch()
         assert kept.flush_slice(batch, slice_answers) <= slice_answers
         engine.commit(batch)
     kept.end_flush(DeferredFree())
@@ -108,7 +108,7 @@ def test_runs_are_the_same_in_memory_in_a_flush_and_in_rows(
     kept.freeze()
     check(kept)
     while kept.has_slices:
-        batch = Batch()
+        batch = DiskBatch()
         assert kept.flush_slice(batch, slice_parts) <= slice_parts
         engine.commit(batch)
         check(kept)
@@ -144,11 +144,11 @@ def test_a_row_is_as_new_as_its_newest_answer_in_any_order(engine: MemoryEngine)
     window.record_answer(1, (1, 0, NOW))
     window.written(2, 50, NOW + 10)
     flush(kept, engine)
-    batch = Batch()
+    batch = DiskBatch()
     kept.sweep(batch, NOW + 59 + WINDOW_STAMPS, rows_max=10)
     engine.commit(batch)
     assert kept.find(CLIENT, 51, NOW + 59 + WINDOW_STAMPS) == (0, NOW + 59)
-    batch = Batch()
+    batch = DiskBatch()
     ClientTable(engine, DATA).sweep(batch, NOW + 60 + WINDOW_STAMPS, rows_max=10)
     assert batch.operations == [(outcome_key(DATA, CLIENT, 0), None, None)]
 
@@ -192,7 +192,7 @@ def test_a_client_that_returns_after_long_keeps_its_new_answer(kept: ClientTable
     late = NOW + 2 * WINDOW_STAMPS
     give(kept, {2: (0, late)})
     kept.freeze()
-    batch = Batch()
+    batch = DiskBatch()
     kept.sweep(batch, late + 1, rows_max=100)
     kept.flush_slice(batch, 100)
     engine.commit(batch)
@@ -207,7 +207,7 @@ def test_expired_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: ClientT
     late = NOW + 10 + WINDOW_STAMPS
     seen = []
     for _ in range(8):
-        batch = Batch()
+        batch = DiskBatch()
         kept.sweep(batch, late, rows_max=3)
         engine.commit(batch)
         seen.append(sum(1 for _ in engine.scan(*table_range(OUTCOME, DATA))))
@@ -227,7 +227,7 @@ def test_the_last_expired_row_bounds_the_age_of_an_operation(
 
     def swept(stamp: int) -> list[tuple[int, int]]:
         for _ in range(20):
-            batch = Batch()
+            batch = DiskBatch()
             kept.sweep(batch, stamp, rows_max)
             engine.commit(batch)
         keys = [key for key, _ in engine.scan(*table_range(OUTCOME, DATA))]
@@ -245,11 +245,11 @@ def test_the_last_expired_row_bounds_the_age_of_an_operation(
 @pytest.mark.usefixtures("forgetful")
 def test_rounds_of_the_sweep_have_a_minimum_interval(kept: ClientTable, engine: MemoryEngine) -> None:
     """So soon after a round, too little has expired for another one."""
-    kept.sweep(Batch(), NOW, rows_max=3)
+    kept.sweep(DiskBatch(), NOW, rows_max=3)
     give(kept, {1: (0, NOW - WINDOW_STAMPS)})
     flush(kept, engine)
     for stamp, expected in ((NOW + client_table.SWEEP_STAMPS - 1, 0), (NOW + client_table.SWEEP_STAMPS, 1)):
-        batch = Batch()
+        batch = DiskBatch()
         kept.sweep(batch, stamp, rows_max=3)
         assert len(batch.operations) == expected
 
@@ -263,7 +263,7 @@ def test_the_cache_of_clients_is_bounded_and_no_client_is_mistaken_for_new(
     kept.freeze()
     for client in range(1, 11):  # the flush has not reached the disk
         assert kept.window(client).sequence_max == client
-    batch = Batch()
+    batch = DiskBatch()
     kept.flush_slice(batch, 1_000)
     engine.commit(batch)
     kept.end_flush(DeferredFree())
@@ -297,7 +297,7 @@ def test_the_last_expired_row_of_runs_bounds_the_age_of_an_operation(engine: Mem
         give(kept, {1_000 * row - 500: (1, 0, NOW + 10 * row - 5)})
         flush(kept, engine)
     for _ in range(20):
-        batch = Batch()
+        batch = DiskBatch()
         kept.sweep(batch, NOW + 32 + WINDOW_STAMPS, 2)
         engine.commit(batch)
     rows = engine.scan(*table_range(OUTCOME_RUNS, DATA))
@@ -309,7 +309,7 @@ def test_the_last_expired_row_of_runs_bounds_the_age_of_an_operation(engine: Mem
 
 
 def test_a_damaged_row_of_runs_is_reported(engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(outcome_key(DATA, CLIENT, 9_000, OUTCOME_RUNS), b"damaged")
     engine.commit(batch)
     with pytest.raises(Corruption, match="outcomes"):
@@ -323,7 +323,7 @@ def test_a_damaged_row_is_never_taken_for_an_unknown_operation(kept: ClientTable
     """The write would happen twice."""
     give(kept, {1: (0, NOW)})
     flush(kept, engine)
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(outcome_key(DATA, CLIENT, 0), b"damaged")
     engine.commit(batch)
     fresh = ClientTable(engine, DATA)

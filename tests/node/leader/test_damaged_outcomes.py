@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME_RUNS
 from kvstore.testing import SimCluster
 
@@ -35,7 +35,7 @@ def test_the_write_succeeds_and_the_leader_is_repaired(write):
         cluster.sleep(30)
         group, nodes = db.where(b"key:1").group, [machine.node for machine in cluster._cluster.machines.values()]
         (leader,) = (node for node in nodes if node.groups.partition(group).raft.is_leader)
-        batch = Batch()
+        batch = DiskBatch()
         for key, row in leader.engine.scan(OUTCOME_RUNS, OUTCOME_RUNS + b"\xff"):
             batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
         leader.engine.commit(batch)

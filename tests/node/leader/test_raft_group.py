@@ -9,7 +9,7 @@ from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import Persisted
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, Found, ReadLevel, ReadRequest, TransferRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, META, OUTCOME, VALUE, meta_key, table_range
 from tests.node.three_nodes import SteppedCluster
 
@@ -39,7 +39,7 @@ def damage(cluster: SteppedCluster, name: NodeId, group: int, table: bytes, endi
     rows = table_range(table, data_of(cluster, name, group))
     key, row = next((key, row) for key, row in cluster.engines[name].scan(*rows) if key.endswith(ending))
     damaged = row[:-1] + bytes([row[-1] ^ 1])
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(key, damaged)
     cluster.engines[name].commit(batch)
     return damaged

@@ -39,11 +39,17 @@ from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, d
 from kvstore.node.leader import memtable, shared_entry
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
-from kvstore.storage.engine import Batch
-from kvstore.storage.group_metadata import GroupMetadata, next_data_id, put_metadata
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import (
+    GroupMetadata,
+    delete_partition,
+    load_partitions,
+    next_data_id,
+    put_metadata,
+    put_partition,
+)
 from kvstore.storage.keys import STATE_TABLES
 from kvstore.storage.memory_engine import MemoryEngine
-from kvstore.storage.partition_rows import delete_partition, load_partitions, put_partition
 from tests.node.partition_model import PartitionModel, whole
 
 GROUP, DATA = GroupId(9), 1
@@ -56,7 +62,7 @@ class Replica:
 
     def __init__(self) -> None:
         self.engine = MemoryEngine()
-        batch = Batch()
+        batch = DiskBatch()
         put_metadata(batch, GROUP, GroupMetadata(DATA))
         self.engine.commit(batch)
         self.open()
@@ -65,11 +71,11 @@ class Replica:
         self.snapshots = SnapshotStore(self.engine, 1000, next_data_id(self.engine))
         rows = dict(load_partitions(self.engine))
         self.state = SharedState(GROUP, self.engine, DATA, rows, self.snapshots, alone=False, sealed_rows=pytest.fail)
-        self.slice: Batch | None = None
+        self.slice: DiskBatch | None = None
 
     def apply(self, entry: Entry) -> list[object]:
         answers = self.state.apply(entry)
-        batch = Batch()
+        batch = DiskBatch()
         for partition, row in self.state.changed_rows.items():
             put_partition(batch, partition, row)
         self.state.changed_rows.clear()
@@ -86,18 +92,18 @@ class Replica:
         elif self.state.has_slices or self.state.needs_flush:
             if not self.state.is_flushing:
                 self.state.begin_flush()
-            self.slice = self.slice or Batch()
+            self.slice = self.slice or DiskBatch()
             assert self.state.flush_slice(self.slice, rows_max) >= 1
 
     def _remove_dropped(self) -> None:
-        batch = Batch()
+        batch = DiskBatch()
         for partition, row in self.state.pop_removable().items():
             delete_partition(batch, partition, row)
             self.snapshots.schedule_deletion(batch, row.data)
         self.engine.commit(batch)
 
     def reclaim(self) -> None:
-        batch = Batch()
+        batch = DiskBatch()
         self.state.reclaim(batch, everything=False)
         self.engine.commit(batch)
 
@@ -273,7 +279,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
 def _check_rows(replica: Replica) -> None:
     """Once dropped states are deleted, each row belongs to a partition or to the group."""
     while replica.snapshots.has_deletions:
-        batch = Batch()
+        batch = DiskBatch()
         replica.snapshots.delete_some(batch)
         replica.engine.commit(batch)
     rows = (key for table in STATE_TABLES for key, _ in replica.engine.scan(table, bytes((table[0] + 1,))))

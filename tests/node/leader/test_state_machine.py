@@ -16,7 +16,7 @@ from kvstore.node.leader import client_table, flush, state_machine
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.mvcc_store import History, Row
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import EXPIRY, HISTORY, VALUE, expiry_key, table_range
 from tests.node.crashing_state import DATA, Replica
 from tests.node.partition_model import PartitionModel, whole
@@ -160,7 +160,7 @@ class PartitionMachine(RuleBasedStateMachine):
         """As a node does between flushes; `everything` when its disk is full."""
         replica = self.replicas[which]
         if not replica.state.is_flushing:
-            batch = Batch()
+            batch = DiskBatch()
             replica.state.collect(batch, everything=everything)
             replica.state.remove_expired(batch, everything=everything)
             replica.engine.commit(batch)
@@ -282,7 +282,7 @@ class PartitionMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             replica.flush()
             for _ in range(3):
-                batch = Batch()
+                batch = DiskBatch()
                 replica.state.collect(batch)
                 replica.state.remove_expired(batch)
                 replica.engine.commit(batch)
@@ -345,7 +345,7 @@ def test_a_damaged_old_version_does_not_stop_the_removal_of_others(row: bytes) -
     replica, sequence = Replica((2, 10**6)), 1
     for _ in range(5):
         sequence = written(replica, sequence, [b"key"])
-    batch = Batch()
+    batch = DiskBatch()
     batch.put([key for key, _ in replica.engine.scan(*table_range(HISTORY, DATA))][2], row)
     replica.engine.commit(batch)
     for _ in range(50):

@@ -10,7 +10,7 @@ from kvstore.node.leaderless.hint_stores import HintStoreHost
 from kvstore.node.requests import AdminResult, DropKeyspaceRequest, Failure, Sloppy, Written
 from kvstore.node.status import hints_status
 from kvstore.replication.leaderless.messages import NotStored, Store
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
 from tests.node.leaderless.test_partition import Carts
@@ -115,7 +115,7 @@ def test_a_new_store_does_not_read_rows_whose_deletion_is_not_on_disk_yet() -> N
     five.start(five.b)
     five.run(4_000)
     assert rows and five.hint_store(name) is None
-    batch = Batch()
+    batch = DiskBatch()
     for key, row in rows:
         batch.put(key, row)
     five.engines[name].commit(batch)

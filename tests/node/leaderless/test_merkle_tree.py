@@ -13,7 +13,7 @@ from kvstore.node.leaderless.merkle_tree import QuorumTree
 from kvstore.node.leaderless.state import QuorumState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -46,13 +46,13 @@ class Replica:
     def flush(self) -> None:
         self.state.begin_flush()
         while self.state.is_flushing:
-            batch = Batch()
+            batch = DiskBatch()
             self.state.flush_slice(batch, 10)
             self.engine.commit(batch)
             self.state.end_slice()
 
     def damage(self, key: bytes) -> None:
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(value_prefix(DATA) + key, b"rotten")
         self.engine.commit(batch)
 

@@ -30,7 +30,7 @@ from kvstore.node.leaderless.state import Change, QuorumState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation
 from kvstore.replication.leaderless.record_store import RecordTable
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, VALUE, outcome_key, table_range, value_prefix
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -67,7 +67,7 @@ class SumTree:
         assert before is not None
         self.in_memory[_leaf(key)] ^= _term(key, before) ^ _term(key, after)
 
-    def put_rows(self, batch: Batch, changes: list[Change]) -> None:
+    def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
         for key, before, after in changes:
             assert before is not None
             self.on_disk[_leaf(key)] ^= _term(key, before) ^ _term(key, after)
@@ -95,7 +95,7 @@ class Replica:
     def open(self) -> None:
         self.state = QuorumState(self.engine, DATA, lww=self.lww)
         self.state.tree = self.tree = SumTree(self.engine)
-        self.slice = Batch()
+        self.slice = DiskBatch()
         self.pieces = 0
         self.slice_is_out = False
         for entry in self.log[self.state.applied.index :]:
@@ -130,7 +130,7 @@ class Replica:
             self.state.end_slice()
         elif self.pieces and (self.pieces >= pieces or not self.state.has_slices):
             self.engine.commit_unsynced(self.slice)
-            self.slice, self.pieces, self.slice_is_out = Batch(), 0, True
+            self.slice, self.pieces, self.slice_is_out = DiskBatch(), 0, True
         elif self.state.has_slices or self.state.needs_flush:
             if not self.state.is_flushing:
                 self.state.begin_flush()
@@ -428,7 +428,7 @@ def test_a_page_is_smaller_than_a_message(replica: Replica, monkeypatch: pytest.
 def damage(engine: MemoryEngine, key: bytes) -> None:
     row = engine.get(key)
     assert row is not None
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
     engine.commit(batch)
 
@@ -471,7 +471,7 @@ def test_the_tree_is_notified_that_the_content_of_a_damaged_row_is_unknown(repli
         def on_change(self, key: bytes, before: bytes | None, after: bytes) -> None:
             reported.append((key, before))
 
-        def put_rows(self, batch: Batch, changes: list[Change]) -> None:
+        def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
             reported.extend((key, before) for key, before, _ in changes)
 
     replica.take([(b"a", one(b"1"))], [])

@@ -19,7 +19,7 @@ from kvstore.node.metadata.state import (
 )
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.wire.rings import RingFeed, encode_compact, encode_keyspace, encode_ring
@@ -56,7 +56,7 @@ def test_the_changes_between_any_two_versions_lead_from_one_to_the_other(seed):
 
 
 def flush(state, engine):
-    batch = Batch()
+    batch = DiskBatch()
     state.begin_flush()
     rows = state.flush_slice(batch, 1)
     engine.commit(batch)
@@ -79,7 +79,7 @@ def test_a_restart_reads_the_flushed_state_and_a_flush_writes_only_changes(seed)
 
 def test_damaged_rows_are_written_again(seed):
     engine, (changes, states) = MemoryEngine(), history(seed)
-    state, batch = MetadataState(engine, 5), Batch()
+    state, batch = MetadataState(engine, 5), DiskBatch()
     for index, change in enumerate(changes, 1):
         state.apply(Entry(1, index, encode_change(change)))
     flush(state, engine)

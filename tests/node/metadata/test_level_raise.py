@@ -12,7 +12,7 @@ from kvstore.node.effects import FrameArrived, NodeHeartbeat
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests import AdminResult, HoldLevelRequest
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import meta_key
 from tests.node.three_nodes import SteppedCluster
@@ -149,8 +149,8 @@ def test_the_manifest_rises_before_a_row_of_the_level_is_written(
     assert early == []
 
 
-def _check_rows(cluster: SteppedCluster, name: NodeId, commit: Callable[[Batch], None], early: list[str]) -> None:
-    def checked(batch: Batch) -> None:
+def _check_rows(cluster: SteppedCluster, name: NodeId, commit: Callable[[DiskBatch], None], early: list[str]) -> None:
+    def checked(batch: DiskBatch) -> None:
         marked = [key for key, value, _ in batch.operations if key[:1] == b"m" and (value or b"")[20:21] == b"\xc1"]
         if marked and cluster.format_levels[name] == 1:
             early.append(f"{name} {marked}")

@@ -38,7 +38,7 @@ from kvstore.node.metadata.state import (
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo, OfflineLeader
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import meta_key
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -161,7 +161,7 @@ def test_a_multileader_keyspace_has_a_leader_in_each_zone(zones: str, replicas: 
 
 
 def flush(state: MetadataState, engine: MemoryEngine) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     state.begin_flush()
     state.flush_slice(batch, 1)
     engine.commit(batch)
@@ -206,7 +206,7 @@ def test_a_flush_may_span_several_steps() -> None:
     state = MetadataState(engine, 5)
     first, second, *_ = entries()
     state.apply(first)
-    batch = Batch()
+    batch = DiskBatch()
     state.begin_flush()
     state.flush_slice(batch, 1)
     state.apply(second)
@@ -226,7 +226,7 @@ def test_damage_is_noticed() -> None:
     flush(state, engine)
     row = engine.get(meta_key(5))
     assert row is not None
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(meta_key(5), row[:-1] + bytes([row[-1] ^ 1]))
     engine.commit(batch)
     with pytest.raises(Corruption, match="metadata"):
@@ -258,7 +258,7 @@ def test_an_offline_leader_has_one_name_in_one_keyspace_until_it_is_forgotten() 
 
 
 def test_a_state_from_before_offline_leaders_is_read() -> None:
-    state, engine, batch = apply_change(FORMED, create("carts")), MemoryEngine(), Batch()
+    state, engine, batch = apply_change(FORMED, create("carts")), MemoryEngine(), DiskBatch()
     plain = msgspec.to_builtins(state, enc_hook=list)
     plain["keyspaces"] = [keyspace[:3] for keyspace in plain["keyspaces"]]
     batch.put(meta_key(5), seal(bytes(16) + msgspec.msgpack.encode(plain)))

@@ -12,7 +12,7 @@ from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
 from kvstore.node.storage.flush_scheduler import PAUSE_FACTOR, SlicePacer
 from kvstore.placement.keyspaces import Settings
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import STATE_TABLES, VALUE, table_range
 from tests.node.three_nodes import SteppedCluster
 
@@ -236,7 +236,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes = SlowDisks(1, storage=StorageConfig(flush_interval_ms=200, flush_rows_max=50, flush_slice_rows=40))
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
-    doomed, batch = host.group_metadata.data, Batch()
+    doomed, batch = host.group_metadata.data, DiskBatch()
     nodes.nodes[N1].groups.snapshots.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
     nodes.engines[N1].commit(batch)
     host.carrier._drop_state()

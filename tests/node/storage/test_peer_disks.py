@@ -16,7 +16,7 @@ from kvstore.sim.cluster import SimCluster, SimSettings
 from kvstore.sim.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop
 from kvstore.sim.scheduler import SECOND
 from kvstore.storage.disk_history import DiskHistory
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import PEER_DISKS
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.node.three_nodes import SteppedCluster
@@ -38,7 +38,7 @@ def test_changed_states_are_stored_once_per_interval_and_loaded_again() -> None:
     disks = PeerDisks(engine, known)
 
     def saved(now: int, *, at_once: bool = False) -> bool:
-        batch = Batch()
+        batch = DiskBatch()
         disks.save(batch, Millis(now), at_once=at_once)
         engine.commit(batch)
         return bool(batch)
@@ -64,7 +64,7 @@ def test_the_first_heartbeat_after_a_start_names_the_stored_state() -> None:
 
 
 def test_a_damaged_row_is_reported() -> None:
-    engine, batch = MemoryEngine(), Batch()
+    engine, batch = MemoryEngine(), DiskBatch()
     batch.put(PEER_DISKS, b"damaged")
     engine.commit(batch)
     with pytest.raises(Corruption, match="disk states of the peers"):

@@ -9,7 +9,7 @@ from kvstore.node.effects import Persisted
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
 from kvstore.node.storage.scrubber import ScrubStatus
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import META, OUTCOME, VALUE, table_range
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
 from tests.node.three_nodes import SteppedCluster
@@ -34,7 +34,7 @@ def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, en
     data = host.data if isinstance(host, LeaderPartition) else host.group_metadata.data
     rows = [row for row in cluster.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
     key, row = rows[0]
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
     cluster.engines[name].commit(batch)
     return key

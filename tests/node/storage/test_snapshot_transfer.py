@@ -16,7 +16,7 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.storage import snapshot_transfer
 from kvstore.node.storage.snapshot_transfer import Part, SnapshotStore, decode_part
 from kvstore.replication.raft.effects import SnapshotChunkRequest
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import EXPIRY, HISTORY, META, OUTCOME, STATE_TABLES, VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -41,7 +41,7 @@ class Source:
         self.state.apply(Entry(Term(1), Index(self.sequence), payload))
         self.state.begin_flush()
         while self.state.has_slices:
-            batch = Batch()
+            batch = DiskBatch()
             self.state.flush_slice(batch, 100)
             self.engine.commit(batch)
             self.state.end_slice()
@@ -51,7 +51,7 @@ class Source:
 
     def damage(self, table: bytes, which: int = -1) -> None:
         key, row = self.rows(table)[which]
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(key, row[:-1] + bytes([row[-1] ^ 4]))
         self.engine.commit(batch)
 
@@ -88,7 +88,7 @@ def copied(parts: list[Part]) -> MemoryEngine:
     engine = MemoryEngine()
     receiver = SnapshotStore(engine, 1024, 1)
     for part in parts:
-        batch = Batch()
+        batch = DiskBatch()
         receiver.store(batch, COPY, decode_part(part.data))
         engine.commit(batch)
     return engine
@@ -194,16 +194,16 @@ def test_a_damaged_row_is_never_sent(source: Source, table: bytes, which: int, c
 @pytest.mark.parametrize("row", [b"", b"\0", b"\0\0\xff\xffkey"])
 def test_a_truncated_or_overlong_row_is_never_sent(source: Source, row: bytes) -> None:
     for table in (META, VALUE, HISTORY, OUTCOME, *([EXPIRY] if row else [])):
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(table_range(table, DATA)[0] + b"\0\0\0\0\0\0\0\1", row)
         if table == META:
-            batch = Batch()
+            batch = DiskBatch()
             batch.put(table_range(table, DATA)[0], row)
         before = source.rows(table)
         source.engine.commit(batch)
         with pytest.raises(Corruption):
             list(parts_of(SnapshotStore(source.engine, 1 << 20, 100)))
-        mend = Batch()
+        mend = DiskBatch()
         mend.delete_range(*table_range(table, DATA))
         for key, value in before:
             mend.put(key, value)
@@ -212,7 +212,7 @@ def test_a_truncated_or_overlong_row_is_never_sent(source: Source, row: bytes) -
 
 
 def test_rows_of_other_states_are_not_sent(source: Source) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     for data in (DATA - 1, DATA + 1):
         for table in STATE_TABLES:
             batch.put(table_range(table, data)[0] + b"x", b"foreign")
@@ -237,7 +237,7 @@ def test_closing_releases_the_views(source: Source) -> None:
 
 @given(st.binary(max_size=40))
 def test_any_bytes_are_rows_or_malformed(data: bytes) -> None:
-    batch = Batch()
+    batch = DiskBatch()
     try:
         SnapshotStore(MemoryEngine(), 300, 100).store(batch, COPY, decode_part(data))
     except MalformedFrame as error:
@@ -255,7 +255,7 @@ def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatc
     monkeypatch.setattr(snapshot_transfer, "DELETED_ROWS_PER_BATCH", 7)
     replica = SnapshotStore(source.engine, 300, 100)
     left = bare(source.engine, DATA)
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(table_range(VALUE, COPY)[0] + b"kept", b"row")
     replica.schedule_deletion(batch, DATA)
     source.engine.commit(batch)
@@ -264,7 +264,7 @@ def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatc
         if not replica.has_deletions:
             break
         replica = SnapshotStore(source.engine, 300, 100)  # a restart in the middle changes nothing
-        batch = Batch()
+        batch = DiskBatch()
         replica.delete_some(batch)
         source.engine.commit(batch)
         now = bare(source.engine, DATA)

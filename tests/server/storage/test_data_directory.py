@@ -12,7 +12,7 @@ import pytest
 from kvstore.core.errors import ConfigError, Corruption, ForeignData, Unavailable, VersionSkew
 from kvstore.core.ids import ClusterId, NodeId, TimelineId
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, NEW_MANIFEST_FILE, DataDirectory, locked
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import DATA_FILE
 
 ROOT = Path(__file__).parents[3]
@@ -27,7 +27,7 @@ def live_through(path: Path, founded: bool = True) -> int:
     """Run a node's first process: it writes a row, perhaps founds a cluster, and stops. Return its incarnation."""
     with open_it(path) as directory:
         engine = directory.open_engine()
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(b"key", b"value")
         engine.commit(batch)
         engine.close()

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.core.errors import EmptyKey, KeyTooLarge, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.server.storage import lmdb_writer
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine, WriteTransaction
 from tests.server.disk_writer_fixture import KIB, MIB, WriterHarness, batch_of, harness_on, put
 from tests.sigkill import last_output
@@ -181,7 +181,7 @@ async def test_accepted_rows_wait_only_until_the_freed_pages_can_be_used(tmp_pat
     async with harness_on(tmp_path, **sizes) as harness:  # the map cannot grow, which would end the read transaction
         harness.writer.submit(batch_of(*((b"old%d" % row, b"v" * 100_000, None) for row in range(70))), 1)
         await harness.completed(1)
-        wipe, accepted = batch_of((b"old", None, b"ole")), Batch(urgent=True)
+        wipe, accepted = batch_of((b"old", None, b"ole")), DiskBatch(urgent=True)
         for row in range(60):
             accepted.put(b"new%d" % row, b"v" * 100_000)
         harness.writer.submit(wipe, 2)
@@ -261,7 +261,7 @@ async def test_closing_waits_until_the_event_loop_has_filled_the_transaction(
         fill = WriteTransaction.apply
         closed_too_soon = []
 
-        def fill_while_closing(self: WriteTransaction, batch: Batch, rows_deleted_max: int | None = None) -> None:
+        def fill_while_closing(self: WriteTransaction, batch: DiskBatch, rows_deleted_max: int | None = None) -> None:
             closer.start()
             closer.join(timeout=0.3)
             closed_too_soon.append(not closer.is_alive())
@@ -282,7 +282,7 @@ LOOP_THAT_ENDS_EARLY = """
     from kvstore.server.storage.disk_writer import DiskWriter
     from kvstore.server.fault_injection.disk import FaultyDisk
     from kvstore.server.fault_injection.disk import Failpoints
-    from kvstore.storage.engine import Batch
+    from kvstore.storage.engine import DiskBatch
     from kvstore.storage.lmdb_engine import LmdbEngine
 
     engine = LmdbEngine.open(Path(sys.argv[1]))
@@ -290,10 +290,10 @@ LOOP_THAT_ENDS_EARLY = """
     async def main():
         started = asyncio.Event()
         writer = DiskWriter(engine, lambda completions: started.set())
-        writer.submit(Batch(), 0)
+        writer.submit(DiskBatch(), 0)
         await started.wait()
         FaultyDisk(engine, None, Failpoints(), Random(1)).set_fsync_delay(100_000, 100_000)
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(b"a", b"1")
         writer.submit(batch, 1)
         return writer
@@ -317,7 +317,7 @@ ACKNOWLEDGER = """
     import asyncio, sys
     from pathlib import Path
     from kvstore.server.storage.disk_writer import DiskWriter
-    from kvstore.storage.engine import Batch
+    from kvstore.storage.engine import DiskBatch
     from kvstore.storage.lmdb_engine import LmdbEngine
 
     async def main():
@@ -327,7 +327,7 @@ ACKNOWLEDGER = """
         def submit():
             nonlocal number
             number += 1
-            batch = Batch()
+            batch = DiskBatch()
             batch.put(b"latest", b"%d" % number)
             batch.put(b"row%09d" % number, b"v" * 500)
             writer.submit(batch, number)

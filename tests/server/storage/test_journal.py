@@ -12,7 +12,7 @@ import pytest
 from kvstore.core.errors import Corruption, OutcomeUnknown, StorageFull
 from kvstore.core.ids import Index
 from kvstore.server.storage.journal import Journal
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.journal import load_position
 from kvstore.storage.keys import JOURNAL_POSITION, log_key, log_range
 from kvstore.storage.lmdb_engine import LmdbEngine
@@ -89,7 +89,7 @@ def test_a_truncated_file_is_reported(data_folder: DataFolder) -> None:
 @pytest.mark.parametrize("value", [b"", b"rubbish", b"\0" * 24])
 def test_a_damaged_mark_is_reported(data_folder: DataFolder, value: bytes) -> None:
     with data_folder.opened() as (engine, _):
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(JOURNAL_POSITION, value)
         engine.commit(batch)
     with pytest.raises(Corruption, match="the journal's position"):
@@ -119,7 +119,7 @@ def test_a_later_journal_knows_nothing_of_an_earlier_one(data_folder: DataFolder
     old = data_folder.file.read_bytes()
     assert data_folder.entries(0) == list(range(1, 9))
     with data_folder.engine() as engine:
-        batch = Batch()
+        batch = DiskBatch()
         batch.delete_range(*log_range(G))
         engine.commit(batch)
     if left_behind:
@@ -257,7 +257,7 @@ def test_killed_between_the_hand_over_and_the_next_record(data_folder: DataFolde
     with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
         engine.commit(journal.take_over_batch())
-        batch = Batch()
+        batch = DiskBatch()
         batch.delete_range(*log_range(G))
         engine.commit(batch)
     assert data_folder.entries() == []
@@ -266,7 +266,7 @@ def test_killed_between_the_hand_over_and_the_next_record(data_folder: DataFolde
 def test_the_batch_it_is_handed_over_with_comes_after_it(data_folder: DataFolder) -> None:
     with data_folder.opened() as (engine, journal):
         append_all(journal, 1, 2, 3)
-        batch = Batch()
+        batch = DiskBatch()
         batch.delete_range(log_range(G)[0], log_key(G, Index(3)))
         batch.delete_range(JOURNAL_POSITION, JOURNAL_POSITION + b"\0")
         batch.put(log_key(G, Index(3)), b"another")

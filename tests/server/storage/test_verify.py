@@ -13,9 +13,9 @@ from kvstore.node.leader.row_format import pack_superseded
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, JOURNAL_FILE, MANIFEST_FILE, DataDirectory
 from kvstore.server.storage.verify import FINDINGS_MAX, VerifyReport, verify_directory
 from kvstore.storage import entry_log
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.entry_log import put_hard_state
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
-from kvstore.storage.hard_state import put_hard_state
 from kvstore.storage.keys import (
     GROUP_METADATA,
     HARD_STATE,
@@ -34,14 +34,14 @@ from kvstore.storage.keys import (
 from kvstore.storage.lmdb_engine import DATA_FILE
 
 GROUP = GroupId(3)
-Change = Callable[[Batch], None]
+Change = Callable[[DiskBatch], None]
 
 
 def change(path: Path, *changes: Change) -> None:
     """Open the directory as a node would and commit something."""
     with DataDirectory.open_or_create(path, ClusterId("c1"), NodeId("n1")) as directory:
         engine = directory.open_engine()
-        batch = Batch()
+        batch = DiskBatch()
         for each in changes:
             each(batch)
         engine.commit(batch)
@@ -56,7 +56,7 @@ def delete(key: bytes) -> Change:
     return lambda batch: batch.delete(key)
 
 
-def a_life(batch: Batch) -> None:
+def a_life(batch: DiskBatch) -> None:
     """Rows of every table."""
     put_hard_state(batch, GROUP, HardState(Term(2), NodeId("n1")))
     put_metadata(batch, GROUP, GroupMetadata(1, LogPosition(Term(1), Index(10))))
@@ -252,7 +252,7 @@ def killed(path: Path) -> Path:
         journal = directory.open_journal(engine, 1 << 16)
         assert journal is not None
         for first in (29, 34):
-            batch = Batch()
+            batch = DiskBatch()
             put_hard_state(batch, GROUP, HardState(Term(3), NodeId("n2")))
             entries = [Entry(Term(3), Index(index), b"later") for index in range(first, first + 5)]
             entry_log.append(batch, GROUP, entries, Index(first))
@@ -307,7 +307,7 @@ def test_a_journal_that_is_missing_or_was_cut_off(killed: Path) -> None:
 def test_a_damaged_mark(killed: Path) -> None:
     with DataDirectory.open_or_create(killed, ClusterId("c1"), NodeId("n1")) as directory:
         engine = directory.open_engine()
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(JOURNAL_POSITION, b"rubbish")
         engine.commit(batch)
         engine.close()
@@ -327,7 +327,7 @@ def test_a_bad_row_in_the_journal(killed: Path) -> None:
         engine = directory.open_engine()
         journal = directory.open_journal(engine, 1 << 16)
         assert journal is not None
-        batch = Batch()
+        batch = DiskBatch()
         batch.put(log_key(GROUP, Index(39)), b"never sealed")
         record = journal.next_record(batch.operations)
         assert record is not None

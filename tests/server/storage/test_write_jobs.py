@@ -13,7 +13,7 @@ from kvstore.core.errors import KeyTooLarge, OutcomeUnknown, StorageFull, Unavai
 from kvstore.core.ids import GroupId, Index
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Job, route
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import (
     HARD_STATE,
     JOURNAL_POSITION,
@@ -195,7 +195,7 @@ async def test_a_refused_batch_takes_nothing_of_the_journal_along(tmp_path: Path
     rng, model = Random(seed), MemoryEngine()
     refused = 0
     async with harness_on(tmp_path, 200 * KIB, reserve_bytes=4 * MIB, journal_bytes=128 * KIB) as harness:
-        batches: list[Batch] = []
+        batches: list[DiskBatch] = []
         while len(batches) < 300:
             for _ in range(rng.choice((1, 1, 1, 4))):
                 batches.append(some_batch(rng))
@@ -236,7 +236,7 @@ async def test_no_batch_overtakes_a_journal_that_cannot_be_handed_over(
     """A delete would pass on its own, and the journal would bring back at the next start what it deleted."""
     real = WriteTransaction.apply
 
-    def apply(transaction: WriteTransaction, batch: Batch, *more: Any) -> None:
+    def apply(transaction: WriteTransaction, batch: DiskBatch, *more: Any) -> None:
         if any(key == JOURNAL_POSITION for key, _, _ in batch.operations):
             raise StorageFull("no room for what the journal holds")
         real(transaction, batch, *more)
@@ -256,8 +256,8 @@ async def test_no_batch_overtakes_a_journal_that_cannot_be_handed_over(
     assert rows_in(harness.engine) == {} and not journal_of(harness).pending
 
 
-def some_batch(rng: Random) -> Batch:
-    batch = Batch()
+def some_batch(rng: Random) -> DiskBatch:
+    batch = DiskBatch()
     batch.urgent = rng.random() < 0.3
     for _ in range(rng.randint(1, 3)):
         group, index = GroupId(rng.randint(1, 2)), rng.randint(1, 30)

@@ -11,7 +11,7 @@ from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.merkle import Tree
-from kvstore.storage.engine import Batch
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
 
@@ -101,7 +101,7 @@ def test_a_damaged_row_is_repaired_and_the_tree_with_it(carts: Carts) -> None:
     for number in range(30):
         carts.write(N1, b"k%d" % number, b"v")
     carts.run(3_000)
-    batch = Batch()
+    batch = DiskBatch()
     batch.put(value_prefix(host(carts, N2).group_metadata.data) + b"k7", b"rotten")
     carts.engines[N2].commit(batch)
     carts.crash(N2)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.errors import Corruption, ForeignData, VersionSkew
 from kvstore.core.ids import ClusterId, Incarnation, Millis, NodeId, TimelineId
-from kvstore.storage.manifest import Manifest, check_owner, encode, parse
+from kvstore.server.storage.data_directory import Manifest, check_owner, encode_manifest, parse_manifest
 
 PLAIN = Manifest(
     cluster=ClusterId("c1"), node=NodeId("n1"), incarnation=Incarnation(77), created_ms=Millis(1_700_000_000_000)
@@ -28,36 +28,36 @@ MANIFESTS = st.builds(
 
 @given(MANIFESTS)
 def test_what_was_encoded_is_parsed(manifest: Manifest) -> None:
-    assert parse(encode(manifest), "here") == manifest
+    assert parse_manifest(encode_manifest(manifest), "here") == manifest
 
 
 def test_the_founding_is_recorded() -> None:
     assert not PLAIN.is_founded
     assert FOUNDED.is_founded
-    assert parse(encode(FOUNDED), "here").members == {"n1": 77, "n2": 78}
-    assert parse(encode(FOUNDED), "here").timeline == 5
+    assert parse_manifest(encode_manifest(FOUNDED), "here").members == {"n1": 77, "n2": 78}
+    assert parse_manifest(encode_manifest(FOUNDED), "here").timeline == 5
 
 
 def test_a_reformatted_manifest_is_accepted() -> None:
-    content = json.dumps(json.loads(encode(FOUNDED)), indent=8).encode()
-    assert parse(content, "here") == FOUNDED
+    content = json.dumps(json.loads(encode_manifest(FOUNDED)), indent=8).encode()
+    assert parse_manifest(content, "here") == FOUNDED
 
 
 @given(st.data())
 def test_half_a_manifest_is_refused(data: st.DataObject) -> None:
-    content = encode(FOUNDED)
+    content = encode_manifest(FOUNDED)
     length = data.draw(st.integers(0, len(content) - 3))  # the last two bytes are "}\n"
     with pytest.raises(Corruption, match=r"here: it is half-written or damaged.*move the whole data directory away"):
-        parse(content[:length], "here")
+        parse_manifest(content[:length], "here")
 
 
 @given(st.data())
 def test_no_flipped_bit_goes_unnoticed(data: st.DataObject) -> None:
-    content = bytearray(encode(FOUNDED))
+    content = bytearray(encode_manifest(FOUNDED))
     place = data.draw(st.integers(0, len(content) - 1))
     content[place] ^= 1 << data.draw(st.integers(0, 7))
     try:
-        parsed = parse(bytes(content), "here")
+        parsed = parse_manifest(bytes(content), "here")
     except (Corruption, VersionSkew):
         return
     assert parsed == FOUNDED, "only layout may change without being noticed"
@@ -65,21 +65,21 @@ def test_no_flipped_bit_goes_unnoticed(data: st.DataObject) -> None:
 
 @pytest.mark.parametrize("field", ["cluster", "node", "incarnation", "timeline", "members", "created_ms", "checksum"])
 def test_a_missing_field_is_refused(field: str) -> None:
-    fields = json.loads(encode(FOUNDED))
+    fields = json.loads(encode_manifest(FOUNDED))
     del fields[field]
     with pytest.raises(Corruption):
-        parse(json.dumps(fields).encode(), "here")
+        parse_manifest(json.dumps(fields).encode(), "here")
 
 
 def test_a_changed_value_is_refused() -> None:
-    content = encode(FOUNDED).replace(b'"n2"', b'"n9"')
+    content = encode_manifest(FOUNDED).replace(b'"n2"', b'"n9"')
     with pytest.raises(Corruption, match="checksum does not match"):
-        parse(content, "here")
+        parse_manifest(content, "here")
 
 
 def test_a_newer_format_is_refused_whatever_else_it_holds() -> None:
     with pytest.raises(VersionSkew, match="here is of format 3, this version of kvstore knows 2"):
-        parse(b'{"format": 3, "soul": {"weight_g": 21}}', "here")
+        parse_manifest(b'{"format": 3, "soul": {"weight_g": 21}}', "here")
 
 
 @pytest.mark.parametrize(("cluster", "node", "reported"), [("c2", "n1", "cluster 'c1'"), ("c1", "n2", "node 'n1'")])
