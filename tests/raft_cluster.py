@@ -28,8 +28,7 @@ from kvstore.replication.raft.effects import (
     VoterStatus,
 )
 from kvstore.replication.raft.messages import Message, SnapshotChunk
-from kvstore.replication.raft.replica import RaftReplica
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 
 Rows = tuple[Entry, ...]
 CHUNK_ROWS = 2

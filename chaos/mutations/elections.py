@@ -13,8 +13,7 @@ from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.follower import FollowerState
 from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat
-from kvstore.replication.raft.replica import RaftReplica
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from kvstore.storage import entry_log
 
 

@@ -39,7 +39,7 @@ from typing import Final
 from kvstore.core import format_levels
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import ClusterFormation, DiskSeen, NodeHeartbeat
-from kvstore.replication.raft.settings import next_tick
+from kvstore.replication.raft.replica import next_tick
 from kvstore.storage.disk_history import DiskHistory, refutes, writer_of
 
 SAMPLES_MAX: Final = 100

@@ -59,8 +59,8 @@ from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber
-from kvstore.node.usage import UsageCounter
 from kvstore.placement.ring import Ring
+from kvstore.placement.spreading import UsageCounter
 from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import DiskBatch, Engine
 
@@ -213,7 +213,7 @@ class Node:
                 if self.identity.founded:
                     self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
             case CpuMeasured():
-                usage = self.usage.take(event)
+                usage = self.usage.take(event.duration_ms, event.used_cores, event.idle_cores)
                 if self.config.raft.auto_spread and self.groups.metadata.level >= GROUPS_LEVEL:
                     self._report(out, UsageReport(self.me, usage))
 

@@ -26,14 +26,13 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
-from kvstore.replication.leaderless.handoff.coordinator import fallback_nodes_of
+from kvstore.replication.leaderless.handoff import fallback_nodes_of
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.raft.effects import VoterStatus
-from kvstore.replication.raft.replica import RaftReplica
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.feed_archive import FeedArchive, Headers

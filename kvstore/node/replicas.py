@@ -42,7 +42,7 @@ from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
 from kvstore.placement.ring import Ring
-from kvstore.replication.leaderless.handoff.hint_store import HintBudget
+from kvstore.replication.leaderless.hint_store import HintBudget
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.effects import TransferLeadership
 from kvstore.storage.engine import Engine

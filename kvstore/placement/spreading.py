@@ -196,3 +196,21 @@ class SpreadPolicy:
 
 def _operations(window: Iterable[NodeUsage]) -> Counter[KeyspaceId]:
     return sum((Counter(usage.operations) for usage in window), Counter())
+
+
+REPORTED_KEYSPACES_MAX: Final = 16
+
+
+class UsageCounter:
+    """Counts the operations of each keyspace on a node since the last measurement of the CPU."""
+
+    def __init__(self) -> None:
+        self.operations: Counter[KeyspaceId] = Counter()
+        self.idle_cores = 0.0
+        """At the last measurement."""
+
+    def take(self, duration_ms: int, used_cores: float, idle_cores: float) -> NodeUsage:
+        """Return the usage in the time of a measurement, and begin to count anew."""
+        busiest, self.idle_cores = dict(self.operations.most_common(REPORTED_KEYSPACES_MAX)), idle_cores
+        self.operations.clear()
+        return NodeUsage(duration_ms, used_cores, idle_cores, busiest)

@@ -6,6 +6,6 @@ depends on it leaves. This makes replicas easy to test under thousands of faults
 to run on a server (`kvstore.server`).
 
 `quorum.py` counts majorities and votes. The two protocols in which several replicas take writes share more: `events.py`
-has their common events, `merkle.py` finds where two replicas differ, `tombstones.py` finds deleted keys, and
-`page_reader.py` reads past damaged rows.
+has their common events, `merkle.py` finds where two replicas differ, and `table_scans.py` reads past
+damaged rows and finds deleted keys.
 """

@@ -18,8 +18,7 @@ from kvstore.replication.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from kvstore.replication.raft.replica import Role
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftSettings, Role
 from tests.raft_cluster import Observer, RaftCluster
 from tests.replication.raft.invariants import Invariants
 

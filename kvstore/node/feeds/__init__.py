@@ -1,5 +1,5 @@
 """Change feeds: clients that watch a partition get its changes from here.
 
-Start with `watchers.py`, which holds requests until there are changes. `leader_feed.py`, `leaderless_feed.py` and
-`multileader_feed.py` read the changes from a replica's log, one module for each mode.
+Start with `watchers.py`, which holds requests until there are changes. `leader_feed.py` reads the changes from the
+log of a Raft group, `causal_feeds.py` from that of a leaderless or multileader replica.
 """

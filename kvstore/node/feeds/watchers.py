@@ -17,9 +17,8 @@ from kvstore.core.errors import KvError, NotReady
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import decode_position
+from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.leader_feed import LogFeed
-from kvstore.node.feeds.leaderless_feed import ReplicaFeed
-from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition

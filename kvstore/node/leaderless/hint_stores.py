@@ -16,7 +16,7 @@ from kvstore.node.effects import PeerMessage
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.ring import Ring
-from kvstore.replication.leaderless.handoff.hint_store import LOG_TERM, HintBudget, HintStore, HintStoreEvent
+from kvstore.replication.leaderless.hint_store import LOG_TERM, HintBudget, HintStore, HintStoreEvent
 from kvstore.replication.leaderless.messages import NotStored, Propose, Store, Voted
 from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 from kvstore.storage import entry_log

@@ -17,7 +17,7 @@ from kvstore.node.leaderless.state import Change, QuorumState
 from kvstore.placement.hashing import digest_change, key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.merkle import Tree
-from kvstore.replication.page_reader import readable_page
+from kvstore.replication.table_scans import readable_page
 from kvstore.storage.engine import DiskBatch
 
 PAGE_BYTES = 1 << 20

@@ -19,8 +19,8 @@ compare-and-set. With R + W <= N, or with sloppy quorums while replicas are down
 write is lost only if all disks that acknowledged it are lost.
 
 *Sloppy quorums*: while replicas are down, a write that allows it (`sloppy`) can still reach its quorum. Fallback nodes,
-which are not replicas of the key, store hints for the missing replicas on disk (`handoff/coordinator.py`) and return
-them later (`handoff/hint_store.py`).
+which are not replicas of the key, store hints for the missing replicas on disk (`handoff.py`) and return
+them later (`hint_store.py`).
 
 *Expiry*: the coordinator computes when a value expires from its stamp and the ttl, and the time travels with the value.
 Replicas do nothing when it passes. The coordinator of a read treats an expired value as deleted, by its hybrid clock,
@@ -48,8 +48,8 @@ replicas may still have what it sent before that, so each incarnation writes as 
     range_reads.py     reads by range, rebuild of a lost disk     staleness.py      stale replicas, many siblings
     tombstone_gc.py    removal of tombstones, by vote
 
-    handoff/coordinator.py            hints that a coordinator keeps in memory; fallback nodes for sloppy writes
-    handoff/hint_store.py             the hints of a fallback node, on disk
+    handoff.py                        hints that a coordinator keeps in memory; fallback nodes for sloppy writes
+    hint_store.py                     the hints of a fallback node, on disk
     anti_entropy/driver.py            connects anti-entropy to the steps of a replica
     anti_entropy/scheduler.py         when to compare with which replica; requests and timeouts
     anti_entropy/merkle_exchange.py   the active side of a comparison

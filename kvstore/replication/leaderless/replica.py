@@ -24,7 +24,7 @@ from kvstore.replication.leaderless.effects import (
     WriteRequested,
     WritesRequested,
 )
-from kvstore.replication.leaderless.handoff.coordinator import Hints
+from kvstore.replication.leaderless.handoff import Hints
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.messages import (
     Collection,

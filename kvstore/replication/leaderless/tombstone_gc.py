@@ -54,7 +54,7 @@ from kvstore.replication.leaderless.messages import (
     Propose,
     Voted,
 )
-from kvstore.replication.tombstones import SCAN_INTERVAL_MS, Tombstones
+from kvstore.replication.table_scans import SCAN_INTERVAL_MS, Tombstones
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica

@@ -1,8 +1,8 @@
 """Replicates records and counts the acknowledgements that a write or read waits for.
 
 One `Store` goes to every replica that is up, and is repeated while a request waits for the acknowledgement. Afterwards,
-and for replicas that are down, the coordinator keeps a hint (`handoff/coordinator.py`). If hints may count for the
-quorum, fallback nodes are asked to store some for the replicas that are down (`handoff/coordinator.py`).
+and for replicas that are down, the coordinator keeps a hint (`handoff.py`). If hints may count for the
+quorum, fallback nodes are asked to store some for the replicas that are down (`handoff.py`).
 """
 
 from typing import TYPE_CHECKING, Protocol
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.handoff.coordinator import FallbackNodes
+from kvstore.replication.leaderless.handoff import FallbackNodes
 from kvstore.replication.leaderless.messages import NotStored, Record, Store, Stored, Superseded
 
 if TYPE_CHECKING:

@@ -52,7 +52,7 @@ from kvstore.replication.multileader.state_transfer import (
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
 from kvstore.replication.multileader.writes import OpenWrites
-from kvstore.replication.page_reader import readable_page
+from kvstore.replication.table_scans import readable_page
 
 
 class LocalReads:

@@ -38,7 +38,7 @@ from kvstore.replication.multileader.change_sets import Commit, Record, is_ready
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import FetchState, FetchTree, StateFetched, TreeFetched
-from kvstore.replication.page_reader import readable_page
+from kvstore.replication.table_scans import readable_page
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica

@@ -16,7 +16,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.multileader.effects import Effects
-from kvstore.replication.tombstones import SCAN_INTERVAL_MS, TOMBSTONES_MAX, Tombstones
+from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX, Tombstones
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica

@@ -18,7 +18,7 @@ numbers in comments refer to it.
                   └── recovery.py         replicas whose disk was lost
 
     log.py       entries in memory                   follower.py  election timeout, freshness
-    leader.py    state and followers of a leader     settings.py  limits and times
+    leader.py    state and followers of a leader
 
 Read `messages.py` first, then `effects.py` with the ordering rules between events and effects, then `replica.py`, then
 one rule at a time. Each rule is a module of plain functions on the replica; `become_follower`, `become_candidate` and

@@ -27,7 +27,7 @@ from kvstore.replication.leaderless.effects import (
     WriteDone,
     WriteRequested,
 )
-from kvstore.replication.leaderless.handoff.hint_store import HintBudget, HintStore
+from kvstore.replication.leaderless.hint_store import HintBudget, HintStore
 from kvstore.replication.leaderless.messages import Message, Operation, Record, Store
 from kvstore.replication.leaderless.record_store import LOG_TERM
 from kvstore.replication.leaderless.replica import LeaderlessReplica

@@ -11,7 +11,7 @@ from kvstore.replication.raft.effects import (
     TransferLeadership,
     VoterStatus,
 )
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import Node, RaftCluster
 from tests.replication.raft.invariants import Invariants
 

@@ -36,7 +36,7 @@ from kvstore.replication.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import Envelope, Node, RaftCluster
 from tests.replication.raft.invariants import Invariants
 

@@ -6,7 +6,7 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.replication.raft.effects import ProposalRequested, Received, TransferLeadership
 from kvstore.replication.raft.messages import AppendReply, AppendRequest
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import RaftCluster
 from tests.replication.raft.invariants import Invariants
 

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from kvstore.replication.raft.effects import Effects, Event
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import Node, RaftCluster
 from tests.replication.raft.invariants import Invariants
 from tests.replication.raft.random_events import RandomRun

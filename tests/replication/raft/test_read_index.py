@@ -3,7 +3,7 @@
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received
 from kvstore.replication.raft.messages import HeartbeatReply
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import Observer, RaftCluster
 from tests.replication.raft.invariants import Invariants
 

@@ -10,8 +10,7 @@ from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardS
 from kvstore.replication.raft import effects, messages
 from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, Persisted, Received, TimePassed, VoterStatus
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
-from kvstore.replication.raft.replica import RaftReplica
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from tests.raft_cluster import RaftCluster
 from tests.replication.raft.invariants import Invariants
 

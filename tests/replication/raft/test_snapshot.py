@@ -22,7 +22,7 @@ from kvstore.replication.raft.messages import (
     TimeoutNow,
     VoteReply,
 )
-from kvstore.replication.raft.settings import RaftSettings
+from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import Observer, RaftCluster
 from tests.replication.raft.invariants import Invariants
 

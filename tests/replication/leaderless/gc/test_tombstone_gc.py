@@ -6,7 +6,7 @@ from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication import tombstones
+from kvstore.replication import table_scans
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless.effects import Refused, TombstoneKept, WhyNotGcRequested
 from kvstore.replication.leaderless.messages import Collect, Fetch, Fetched, Message, Propose, Store, Voted
@@ -76,9 +76,9 @@ def test_the_collector_finds_tombstones_from_before_its_start() -> None:
 
 def test_many_values_that_expire_late_do_not_keep_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are more than the collector keeps in memory; in the end it finds them all."""
-    monkeypatch.setattr(tombstones, "TOMBSTONES_MAX", 8)
+    monkeypatch.setattr(table_scans, "TOMBSTONES_MAX", 8)
     late, table = WALL + 100_000, MemoryTable()
-    found = tombstones.Tombstones(table, Millis(0))
+    found = table_scans.Tombstones(table, Millis(0))
     for number in range(50):
         expires = late + number if number < 40 else 0
         value = b"v" if expires else None

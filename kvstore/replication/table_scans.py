@@ -1,7 +1,8 @@
-"""Finds tombstones that may be collected: records of keys that are deleted, or were set to expire.
+"""Scans of a replica's table of records: pages that pass damaged rows, and the search for tombstones.
 
-A key is added when it is deleted or gets a value with a time to live. After a start, and when there were too many to
-keep in memory, a scan over all records finds them, a few at a time.
+Tombstones that may be collected are the records of keys that are deleted, or were set to expire. `Tombstones`
+adds a key when it is deleted or gets a value with a time to live. After a start, and when there were too many to keep
+in memory, a scan over all records finds them, a few at a time.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,7 +14,38 @@ from kvstore.core.causality import Versions, decode, fully_expired_at
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import NEVER, Millis
-from kvstore.replication.page_reader import PageReader, readable_page
+
+Records = list[tuple[bytes, bytes]]
+"""Pairs of key and encoded versions."""
+
+
+class PageReader(Protocol):
+    """A table with records in the order of their keys."""
+
+    def page(self, start: bytes, end: bytes, limit: int, bytes_max: int) -> tuple[Records, bytes]:
+        """Return records from `start` to before `end` (b"": no end), and the key up to which they are complete (b"":
+        the end).
+
+        Raises Corruption, with the key among its facts.
+        """
+        ...
+
+
+def readable_page(
+    table: PageReader, start: bytes, end: bytes, limit: int, bytes_max: int
+) -> tuple[Records, bytes, list[bytes]]:
+    """Return a page that ends behind the first damaged row, if there is one, and that row's key."""
+    try:
+        records, upto = table.page(start, end, limit, bytes_max)
+        return records, upto, []
+    except Corruption as error:
+        key = error.facts.get("key")
+        if not isinstance(key, bytes) or key < start:
+            raise
+    records, upto = table.page(start, key, limit, bytes_max) if key > start else ([], b"")
+    assert not upto, "the page before a damaged row ends there: the same page has just come to it"
+    after = key + b"\0"
+    return records, after if not end or after < end else b"", [key]
 
 
 class ScannedTable(PageReader, Protocol):

@@ -9,7 +9,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
-from kvstore.replication.leaderless.handoff.hint_store import (
+from kvstore.replication.leaderless.hint_store import (
     LOG_TERM,
     SLACK_BYTES,
     HintBudget,
