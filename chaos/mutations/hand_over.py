@@ -10,6 +10,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader import partition, state_machine
+from kvstore.node.leader.carried_partitions import CarriedPartitions
 from kvstore.node.leader.hand_over import SealedRows
 from kvstore.node.leader.partition_changes import PartitionChanges, SharedPartitionChanges
 from kvstore.node.leader.partition_group import PartitionGroup
@@ -97,7 +98,7 @@ RULES = (
     Rule(
         "positions-continue",
         "The positions of an adopted partition continue after its seal.",
-        wrap_with(SharedState, "_open", _without_offset),
+        wrap_with(CarriedPartitions, "_load", _without_offset),
     ),
     Rule(
         "adopted-rows-leave-the-source",

@@ -6,8 +6,8 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
-from kvstore.node.leader import shared_entry, transactions
-from kvstore.node.leader.shared_state import SharedState
+from kvstore.node.leader import shared_state, transactions
+from kvstore.node.leader.shared_state import SharedEntry, SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
 from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
@@ -43,9 +43,9 @@ def _apply_again(partition: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _forget_opened(apply_change: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: SharedState, position: LogPosition, entry: GroupEntry, change: Any, *more: Any) -> None:
+    def broken(self: SharedEntry, position: LogPosition, entry: GroupEntry, change: Any) -> None:
         if not isinstance(change, OpenPartitions) or position.index % 2:
-            apply_change(self, position, entry, change, *more)
+            apply_change(self, position, entry, change)
 
     return broken
 
@@ -81,7 +81,7 @@ RULES = (
     Rule(
         "partitions-ahead-skip",
         "After a crash, a partition skips the entries that its rows contain.",
-        wrap_with(SharedState, "_partition", _apply_again),
+        wrap_with(SharedState, "partition", _apply_again),
     ),
     Rule(
         "idle-partitions-advance",
@@ -91,7 +91,7 @@ RULES = (
     Rule(
         "opened-by-the-log",
         "Every replica opens the partitions that the log opens.",
-        wrap_with(SharedState, "_apply_change", _forget_opened),
+        wrap_with(SharedEntry, "apply_change", _forget_opened),
     ),
     Rule(
         "snapshots-have-all-partitions",
@@ -107,7 +107,7 @@ RULES = (
     Rule(
         "all-shares-or-none",
         "A transaction over several partitions of a group is written in all of them or in none.",
-        wrap_with(shared_entry, "apply_together", _decide_separately),
+        wrap_with(shared_state, "apply_together", _decide_separately),
         mode="transactions",
     ),
 )

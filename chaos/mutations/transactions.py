@@ -11,7 +11,8 @@ from kvstore.client.transactions.requests import Commits, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.transaction_messages import DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.leader import joint_commit, partition, reads, state_machine, transactions
-from kvstore.node.leader.client_table import Answer
+from kvstore.node.leader.client_table import Answer, ClientTable
+from kvstore.node.leader.mvcc_store import PartitionRows
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.proposals import ClosedTimestamps
 from kvstore.node.leader.state_machine import PartitionState
@@ -61,7 +62,7 @@ def _decide_before_prepared(begin: Callable[..., list[LogRequest]]) -> Callable[
 
 def _answer_without_record(self: PartitionState, inquiry: DecisionQuery, stamp: int) -> Answer:
     decided = self.open.decided.get((inquiry.client, inquiry.sequence))  # type: ignore[call-overload]
-    known = self.known_answer(inquiry.client, inquiry.sequence, stamp)
+    known = self.client_table.known_answer(inquiry.client, inquiry.sequence, stamp)
     return (Status.WRITTEN.value, decided.committed, stamp) if decided else known or (Status.ABORTED.value, 0, stamp)
 
 
@@ -85,7 +86,7 @@ async def _skip_confirmation(*arguments: Any) -> None:
     """Do not read again."""
 
 
-def _forget_results(self: PartitionState, client: int, sequence: int, stamp: int) -> None:
+def _forget_results(self: ClientTable, client: int, sequence: int, stamp: int) -> None:
     return None
 
 
@@ -164,7 +165,7 @@ RULES = (
     _rule(
         "transactions-once",
         "A repeated transaction gets its first result.",
-        replace_with(PartitionState, "known_answer", _forget_results),
+        replace_with(ClientTable, "known_answer", _forget_results),
     ),
     _rule(
         "decided-after-prepared",
@@ -174,7 +175,7 @@ RULES = (
     _rule(
         "one-instant-for-all",
         "Snapshot reads see all writes of a transaction from the same stamp on.",
-        wrap_with(PartitionState, "put", _ignore_commit_stamp),
+        wrap_with(PartitionRows, "put", _ignore_commit_stamp),
     ),
     _rule(
         "told-binds-successors",
@@ -224,6 +225,6 @@ RULES = (
     _rule(
         "checks-at-the-entrys-time",
         "A condition or check finds no value that has expired by the time of its entry.",
-        replace_with(PartitionState, "lasting_stamp", PartitionState.stamp_of),
+        replace_with(PartitionRows, "lasting_stamp", PartitionRows.stamp_of),
     ),
 )

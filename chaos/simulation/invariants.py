@@ -204,7 +204,10 @@ class Invariants:
             # repeated.
             seen.consistent_from = max(begun, load_meta(machine.disk.engine, state.data).redo_until)
         if isinstance(state, SharedState) and not machine.has_bit_rot:
-            until = [(load_meta(machine.disk.engine, row.data).redo_until, row.offset) for row in state.rows.values()]
+            until = [
+                (load_meta(machine.disk.engine, row.data).redo_until, row.offset)
+                for row in state.partitions.rows.values()
+            ]
             redone = [position - offset for position, offset in until if position]
             seen.consistent_from = max([begun, *redone])
         if seen.consistent_from == begun == state.applied.index:
@@ -504,22 +507,23 @@ def _check_snapshot_on_disk(machine: Machine, oracle: GroupOracle, index: int) -
 
 def check_partitions(oracle: GroupOracle, state: SharedState, name: str) -> None:
     """Check that a group that has applied the same entries has the same partitions and the same time."""
-    partitions = {partition for partition, row in state.rows.items() if not row.dropped_at}
-    if (partitions, state.opened, state.stamp) != (set(oracle.carried), oracle.opened, oracle.next_stamp):
+    partitions = {partition for partition, row in state.partitions.rows.items() if not row.dropped_at}
+    opened = state.partitions.opened
+    if (partitions, opened, state.stamp) != (set(oracle.carried), oracle.opened, oracle.next_stamp):
         raise Violation(
             "members agree on partitions",
-            f"group {oracle.group}: {name} at {state.applied} has {sorted(partitions)} up to {state.opened} and stamp "
+            f"group {oracle.group}: {name} at {state.applied} has {sorted(partitions)} up to {opened} and stamp "
             f"{state.stamp}, the log {sorted(oracle.carried)} up to {oracle.opened} and stamp {oracle.next_stamp}",
         )
 
 
 def _partition_states(state: SharedState) -> Iterator[tuple[GroupId, PartitionState]]:
     """Yield the partitions of a group. Those that the node has not opened yet are opened for the check only."""
-    for partition, row in state.rows.items():
+    for partition, row in state.partitions.rows.items():
         if row.dropped_at or row.data == NO_DATA:
             continue
-        known = state._states.get(partition)
-        found = state._open(row) if known is None else state.partition(partition)
+        known = state.partitions.states.get(partition)
+        found = state.partitions._load(row) if known is None else state.partition(partition)
         assert found is not None, "the partition is not dropped"
         if not found.has_applied(state.applied.index):
             found.advance(state.applied, state.stamp, state.closed_timestamp)
@@ -551,7 +555,7 @@ def _check_outcomes(oracle: GroupOracle, state: PartitionState, name: str) -> No
     applied = ((operation, at) for operation, at in reversed(oracle.answered_at.items()) if at <= state.applied.index)
     for (client, sequence), at in islice(applied, OUTCOMES_CHECKED):
         is_recent = oracle.stamp_at(at) > state.stamp - WINDOW_STAMPS // 2
-        found, expected = state.recorded_answer(client, sequence), oracle.answers[client, sequence]
+        found, expected = state.client_table.recorded(client, sequence), oracle.answers[client, sequence]
         if is_recent and (found is None or found[:2] != expected):
             raise Violation(
                 "outcomes are retained",

@@ -378,7 +378,7 @@ def _partition_statuses(host: SharedGroup, places: list[Place], status: GroupSta
     """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
     shared = host.state
     for keyspace, number, partition in places:
-        state = shared.opened_state(partition.group) if shared is not None else None
+        state = shared.partitions.states.get(partition.group) if shared is not None else None
         yield msgspec.structs.replace(
             status,
             group=partition.group,

@@ -179,7 +179,7 @@ class LogFeed:
 
     def _was_executed(self, batch: WriteBatch, command: Command, stamp: int) -> bool:
         """Whether this command wrote its value in this entry. Raises FeedCompacted if that is not known any more."""
-        answer = self._state.recorded_answer(batch.client, command.sequence)
+        answer = self._state.client_table.recorded(batch.client, command.sequence)
         if not self._may_be_removed(answer, stamp):
             return answer is not None and answer[0] == _WRITTEN and answer[1] == stamp
         newest = next((version[0] for version in self._state.versions_of(command.key)), 0)
@@ -190,7 +190,7 @@ class LogFeed:
         return True
 
     def _was_committed(self, share: PrepareRequest, stamp: int) -> bool:
-        answer = self._state.recorded_answer(share.client, share.sequence)
+        answer = self._state.client_table.recorded(share.client, share.sequence)
         if self._may_be_removed(answer, stamp):
             raise FeedCompacted("it is not known any more whether a transaction was committed")
         return answer is not None and answer[0] == _WRITTEN and answer[-1] == stamp

@@ -13,7 +13,7 @@ A group that carries many partitions, and their hand-over to another group:
 
     shared_group.py     the rows of its partitions               shared_state.py             the states of all of them
     joint_commit.py     a transaction in one entry               partition_changes.py        opens, seals, adopts
-    hand_over.py        flushes, reports, rows that change group shared_entry.py             applies an entry to them
+    hand_over.py        flushes, reports, rows that change group carried_partitions.py       their rows, open states
     spanning.py         requests for many partitions
 
 Start with `partition.py`, `partition_group.py` and `proposals.py`, then read `state_machine.py`.

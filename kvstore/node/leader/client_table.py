@@ -234,6 +234,17 @@ class ClientTable:
                 raise
             return None
 
+    def known_answer(self, client: int, sequence: int, stamp: int) -> Answer | None:
+        """Return the same for an operation that is being applied. No row is read for a new one."""
+        return None if sequence > self.window(client).sequence_max else self.find_or_ignore(client, sequence, stamp)
+
+    def known_outcome(self, client: int, sequence: int, stamp: int) -> Answer | None:
+        """Return the same for a client; None if it was not executed. Raises OperationExpired if that is unknown."""
+        answer = self.find(client, sequence, stamp)
+        if answer is None:
+            self.check_age(client, sequence, stamp - WINDOW_STAMPS)
+        return answer
+
     def recorded(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation, of any age. Raises Corruption."""
         window, flushing = self._windows.get(client), self._flushing.get(client)

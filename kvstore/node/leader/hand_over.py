@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import AdoptPartition, Seal
+from kvstore.node.leader.carried_partitions import rows_missing
 from kvstore.node.leader.log_retention import archive_next_piece
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.leader.shared_state import SharedState, rows_missing
+from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.requests import HandOverReport
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
@@ -96,9 +97,9 @@ class HandOverMember:
 
     def _has_adopted(self, hand_over: HandOver, target: SharedGroup) -> bool:
         state = target.state
-        if state is None or state.adopted < hand_over.number:
+        if state is None or state.partitions.adopted < hand_over.number:
             return False
-        if state.flushed_adopted < hand_over.number:
+        if state.partitions.flushed.adopted < hand_over.number:
             self._node.flush_scheduler.flush_now(target)
             return False
         return True
@@ -139,7 +140,7 @@ class SealedRows:
         source = self._open_group(adoption.source)
         shared = None if source is None else source.state
         if isinstance(shared, SharedState):
-            put_partition(out.batch, adoption.partition, shared.give_away(adoption.partition))
+            put_partition(out.batch, adoption.partition, shared.partitions.give_away(adoption.partition))
             return
         if source is not None:
             self._close_group(out, source)

@@ -133,7 +133,7 @@ def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
 def _is_usual(shares: Shares, unlocked: Mapping[GroupId, PartitionState]) -> bool:
     """Whether a transaction is serializable and no retry, in partitions without locks: `_admit` has nothing to do."""
     for number, share in shares.items():
-        if share.snapshot or number not in unlocked or not unlocked[number].is_new(share):
+        if share.snapshot or number not in unlocked or not unlocked[number].takes_at_once(share):
             return False
     return True
 

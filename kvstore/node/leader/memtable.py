@@ -164,13 +164,13 @@ class PutBuffer:
     the client has in all such partitions. The group has to `uncheck` a partition when it applies anything else to it.
     """
 
-    __slots__ = ("_checked", "_clients_of", "_sequence_max", "puts")
+    __slots__ = ("_checked", "_sequence_max", "clients_of", "puts")
 
     def __init__(self) -> None:
         self.puts: defaultdict[GroupId, BufferedPuts] = defaultdict(list)
         self._checked: defaultdict[int, set[GroupId]] = defaultdict(set)
         """The partitions that were checked for each client."""
-        self._clients_of: defaultdict[GroupId, list[int]] = defaultdict(list)
+        self.clients_of: defaultdict[GroupId, list[int]] = defaultdict(list)
         """The same, by partition."""
         self._sequence_max: dict[int, int] = {}
 
@@ -183,11 +183,11 @@ class PutBuffer:
     def set_checked(self, partition: GroupId, client: int, sequence_max: int) -> None:
         """Record that a partition writes all puts of a client after this sequence."""
         self._checked[client].add(partition)
-        self._clients_of[partition].append(client)
+        self.clients_of[partition].append(client)
         self._sequence_max[client] = max(sequence_max, self._sequence_max.get(client, 0))
 
     def uncheck(self, partition: GroupId) -> None:
-        for client in self._clients_of.pop(partition, ()):
+        for client in self.clients_of.pop(partition, ()):
             self._checked[client].remove(partition)
 
     def is_new(self, batch: PutBatch) -> bool:
@@ -211,7 +211,7 @@ class PutBuffer:
         """Remove and return all puts."""
         if len(self._checked) > BUFFERING_CLIENTS_MAX:
             self._checked.clear()
-            self._clients_of.clear()
+            self.clients_of.clear()
             self._sequence_max.clear()
         puts, self.puts = self.puts, defaultdict(list)
         return puts

@@ -1,4 +1,4 @@
-"""Multi-version store of a partition in leader mode: reads the present state, or that at a stamp.
+"""Multi-version store of a partition in leader mode: takes writes, and reads the present state or that at a stamp.
 
 Newest first, a key's versions are in the memory table, in the one that is being flushed, and on disk behind the current
 row (`row_format.py`). A read of the past gets the newest version that had taken effect then; or HistoryGone if that may
@@ -8,6 +8,7 @@ have been dropped, because it was too many versions or too long ago.
 from collections.abc import Iterator
 from itertools import islice
 
+from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.errors import Corruption, HistoryGone
 from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
 from kvstore.core.ids import Millis
@@ -34,6 +35,9 @@ PageRow = tuple[bytes, int, bytes] | tuple[bytes, int, bytes, int]
 """The same, after the key."""
 
 COLLECTED_ROWS_MIN = 256
+DAMAGED_ROW_STAMP = 1
+"""Stands for the stamp of a damaged row. No write has so small a stamp."""
+_PUT = int(Kind.PUT)  # members of an enum are slow to look up
 
 
 class History:
@@ -68,8 +72,9 @@ class History:
 class PartitionRows:
     """The rows of `data` in the engine, with everything that was applied since they were written."""
 
-    def __init__(self, engine: Engine, data: int, history: History) -> None:
-        """Load the metadata. Raises Corruption."""
+    def __init__(self, engine: Engine, data: int, history: History, *, alone: bool) -> None:
+        """Load the metadata. Raises Corruption. `alone`: no other replica can repair a damaged row."""
+        self._is_single_replica = alone
         self._engine, self.data, self._history = engine, data, history
         self._meta = load_meta(engine, data)
         self.applied, self.stamp = self._meta.applied, self._meta.stamp
@@ -88,6 +93,25 @@ class PartitionRows:
         """Rows of expired values that were removed since this was opened."""
         self._prefix = value_prefix(data)
         self._dirty, self._flushing = MemoryTable(), NO_WRITES
+
+    # ── writes ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def put(self, command: Command, stamp: int, committed: int) -> None:
+        """Write a put or a delete at a stamp. `committed` is when its whole batch or transaction took effect (0:
+        `stamp`).
+        """
+        if command.kind != _PUT:
+            self._dirty.put(command.key, stamp, None, 0, committed)
+            return
+        expires = 0
+        if command.ttl_ms:
+            expires = self.log_time + command.ttl_ms
+            self._expiries.add(expires)
+            self.is_expiring = True
+        self._dirty.put(command.key, stamp, command.value, expires, committed)
+
+    def put_all(self, batch: PutBatch, stamp: int) -> None:
+        self._dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
 
     # ── the present ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -108,6 +132,32 @@ class PartitionRows:
         if not expires:
             return None if value is None else (stamp, value)
         return (stamp, value, expires) if value is not None and expires > self.log_time else None
+
+    def stamp_of(self, key: bytes) -> int:
+        """Return the stamp of the value that a reader would get; 0 if there is none."""
+        try:
+            current = self.read(key)
+        except Corruption:
+            if not self._is_single_replica:
+                raise
+            return DAMAGED_ROW_STAMP
+        return current[0] if current is not None else 0
+
+    def lasting_stamp(self, key: bytes) -> int | None:
+        """Return the same for any later time of the log; None if the value expires, or its row is damaged."""
+        try:
+            row = self.read(key)
+        except Corruption:
+            return None
+        return 0 if row is None else row[0] if len(row) == 2 else None
+
+    def row_stamp(self, key: bytes) -> int:
+        """Return the stamp of the key's row, also of a tombstone; 0 if there is none."""
+        version = self._dirty.get(key)
+        if version is not None:
+            return version[0]
+        record = self._engine.get(self._prefix + key)
+        return 0 if record is None else read_current(record)[0]
 
     def page(
         self, start: bytes, end: bytes, limit: int, bytes_max: int, keys_only: bool, as_of: int = 0

@@ -162,7 +162,9 @@ class LeaderPartition(LeaderPartitionReads):
                     write = write if state is None else _with_writes(write, state)
                 elif write.runs:
                     check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
-                elif state is not None and not state.is_new(batch):  # None: the entry that opens it is not applied yet
+                elif state is None:
+                    pass  # the entry that opens it is not applied yet
+                elif batch.first <= state.client_table.new_after(batch.client):
                     state.client_table.check_retry(batch.client, batch.first, max(stamp_at(out.now.wall), state.stamp))
             except (OperationExpired, WrongPartition) as error:
                 self.fail(out, [write.handle], error)

@@ -49,7 +49,7 @@ class PartitionChanges:
 
     def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
         """Whether this leader, which has applied its log, may propose writes for a partition with this `state_of`."""
-        return state is not None and partition != self.being_sealed
+        return state is not None and (partition != self._sealing or not self._is_unapplied)
 
     @property
     def being_sealed(self) -> GroupId | None:
@@ -164,7 +164,9 @@ class SharedPartitionChanges(PartitionChanges):
             self._unsettled = self._carried(self.metadata.keyspaces) ^ self._rows.keys()
         unsettled = self._unsettled = {each for each in self._unsettled if self._owns(each) != (each in self._rows)}
         arriving = hand_over.partition if hand_over is not None and hand_over.target == self._group.group else None
-        self._opening = {each for each in unsettled if self._owns(each) and each > state.opened and each != arriving}
+        self._opening = {
+            each for each in unsettled if self._owns(each) and each > state.partitions.opened and each != arriving
+        }
         new = _ranges(sorted(self._opening), self._settings_of)
         gone = sorted(each for each in unsettled if each in self._rows and self._has_left(each, self._rows[each]))
         return [
@@ -193,7 +195,7 @@ class SharedPartitionChanges(PartitionChanges):
         if hand_over is None or hand_over.target != self._group.group or hand_over.stage != Stage.ADOPTING:
             return []
         seal = hand_over.seal
-        if seal is None or state.adopted >= hand_over.number:
+        if seal is None or state.partitions.adopted >= hand_over.number:
             return []
         if wait_ms := self._group.closed_timestamps.ms_until(seal.closed_timestamp, out.now.wall):
             self.adopt_at = Millis(out.now.monotonic + wait_ms)

@@ -99,4 +99,4 @@ def build_answer(state: PartitionState, request: AnyRead, receipt: Receipt) -> F
         case OutcomeRequest(client=client, sequence=sequence):
             if TransactionId(client, sequence) in state.open.locks.prepared:
                 return OutcomeFound(encode(None), receipt)  # accepted here, and decided elsewhere
-            return OutcomeFound(encode(state.known_outcome(client, sequence)), receipt)
+            return OutcomeFound(encode(state.client_table.known_outcome(client, sequence, state.stamp)), receipt)

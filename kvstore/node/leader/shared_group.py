@@ -80,13 +80,13 @@ class SharedGroup(PartitionGroup):
         return None if state is None or state.seal is not None else state
 
     def _may_have_transactions(self) -> list[GroupId]:
-        return [] if self._state is None else self._state.with_open_transactions()
+        return [] if self._state is None else self._state.partitions.with_open_transactions()
 
     def seals(self) -> dict[GroupId, Seal]:
-        return {} if self._state is None else self._state.seals()
+        return {} if self._state is None else self._state.partitions.seals()
 
     def flushed_seal(self, partition: GroupId) -> Seal | None:
-        return None if self._state is None else self._state.flushed_seal(partition)
+        return None if self._state is None else self._state.partitions.flushed_seal(partition)
 
     def has_row(self, partition: GroupId) -> bool:
         return partition in self.rows
@@ -123,23 +123,23 @@ class SharedGroup(PartitionGroup):
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
         state = self._state  # damage in a later entry drops it, but the earlier ones count
         super()._on_committed(out, entries)
-        if state is None or not state.changed_rows:
+        if state is None or not state.partitions.changed_rows:
             return
-        for adoption, adopted in state.adoptions:
+        for adoption, adopted in state.partitions.adoptions:
             self._sealed_rows.take(out, adoption)
             adopted.put_adopted(out.batch)
             self.archive.take_over(out.batch, adoption.partition, adoption.source, adoption.seal.position)
-        for partition, row in state.changed_rows.items():
+        for partition, row in state.partitions.changed_rows.items():
             put_partition(out.batch, partition, row)
             if not row.dropped_at and not row.adopted_at:
                 self.archive.add(out.batch, partition, 0, 0)
-        self.changes.on_rows_changed(state.changed_rows)
-        state.adoptions, state.changed_rows = [], {}
+        self.changes.on_rows_changed(state.partitions.changed_rows)
+        state.partitions.adoptions, state.partitions.changed_rows = [], {}
         out.effects.ring_changed = True  # clients learn that the partitions have a leader
 
     def on_slice_done(self, out: StepOutput) -> None:
         super().on_slice_done(out)
-        for partition, row in (self._state.pop_removable() if self._state is not None else {}).items():
+        for partition, row in (self._state.partitions.pop_removable() if self._state is not None else {}).items():
             self._snapshots.delete_partition(out.batch, partition, row, self.archive)
             self.archive.drop_cached(partition)
 

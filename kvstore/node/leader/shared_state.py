@@ -1,18 +1,20 @@
 """State machine of a Raft group that carries many partitions: a `PartitionState` for each, and one time for all.
 
 An entry has the batches of some partitions. The others only advance: to its index, to its time, and to its closed
-timestamp. They do so when they are used next, so that idle partitions cost nothing; their states are opened at first
-use. Puts that are scattered over partitions wait in a buffer until then (`memtable.PutBuffer`).
+timestamp. They do so when they are used next, so that idle partitions cost nothing. Puts that are scattered over
+partitions wait in a buffer until then (`memtable.PutBuffer`). `carried_partitions.py` keeps the set of partitions.
 
 After a crash, partitions may be ahead of the group (`flush.py`).
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from itertools import groupby, islice
+from operator import attrgetter
 
-from kvstore.core.commands import PutBatch
+from kvstore.core.commands import PutBatch, StampRun, WriteBatch
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import (
     AdoptPartition,
@@ -23,34 +25,30 @@ from kvstore.core.log_entries import (
     OpenPartitions,
     PartitionChange,
     Run,
-    Seal,
     SealPartition,
+    Share,
     UnsealPartition,
     decode_entry,
 )
-from kvstore.core.transaction_messages import LogBatch
-from kvstore.node.leader.client_table import Answers
-from kvstore.node.leader.flush import GroupFlush, GroupMeta, load_group_meta, load_meta
-from kvstore.node.leader.memtable import NEVER, PutBuffer, size_of
-from kvstore.node.leader.mvcc_store import History
-from kvstore.node.leader.shared_entry import SharedEntry
+from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
+from kvstore.node.leader.carried_partitions import CarriedPartitions
+from kvstore.node.leader.client_table import Answer, Answers
+from kvstore.node.leader.flush import GroupFlush, GroupMeta, load_group_meta
+from kvstore.node.leader.memtable import NEVER, size_of
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.storage.amortized import DeferredFree
+from kvstore.node.leader.transactions import JointShare, apply_together, commit_puts, has_valid_puts
+from kvstore.node.leader.write_batches import as_puts
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import NO_DATA, PartitionRow, load_seal
-from kvstore.storage.keys import EXPIRY, HISTORY, TRANSACTION, table_range
+from kvstore.storage.group_metadata import PartitionRow
+from kvstore.storage.keys import HISTORY
 
 RECLAIMED_AT_ONCE = 8
 """Partitions whose outdated rows one call of `reclaim` removes."""
 SPARSE_PARTITIONS_MIN = 256
 SPARSE_ROWS_MAX = 32
 """The flush of a partition takes as long as that of this many rows, before it has written any."""
-
-
-def rows_missing(partition: GroupId) -> Corruption:
-    """Return the error for a partition that cannot be adopted. A snapshot repairs that, as it does damage."""
-    return Corruption(f"partition {partition} was handed over, and this node lacks its rows", is_missing=True)
+_JOINT_OF = attrgetter("joint")
 
 
 class SharedState:
@@ -68,108 +66,71 @@ class SharedState:
         sealed_rows: Callable[[AdoptPartition], int],
     ) -> None:
         """`sealed_rows` returns the data id of a partition to adopt. Raises Corruption."""
-        self._sealed_rows = sealed_rows
-        self._group, self._engine, self.data, self.rows, self._snapshots = group, engine, data, rows, snapshots
-        self._is_single_replica = alone
-        self._flushed = load_group_meta(engine, data)
-        self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted = self._flushed
+        self._engine, self.data, flushed = engine, data, load_group_meta(engine, data)
+        self.partitions = partitions = CarriedPartitions(
+            group, engine, rows, flushed, snapshots, alone=alone, sealed_rows=sealed_rows
+        )
+        self._states, self._buffer, self.deferred_free = partitions.states, partitions.buffer, partitions.deferred_free
+        self.applied, self.stamp, self.closed_timestamp = flushed.applied, flushed.stamp, flushed.closed_timestamp
         self.log_time = wall_of(Stamp(self.stamp))
-        self.changed_rows: dict[GroupId, PartitionRow] = {}
-        """Rows of partitions that were opened, adopted or dropped, and that the caller has to store."""
-        self.adoptions: list[tuple[AdoptPartition, PartitionState]] = []
-        """Partitions whose rows the caller has to take from their former group, in the same batch."""
         self.logged: defaultdict[int, list[int]] = defaultdict(lambda: [0, 0])
         """Shares and bytes that were applied for each keyspace, since the caller last cleared this."""
         self.damage: Corruption | None = None
         """Why the state of a partition could not be opened. The caller has to handle it at the end of the step."""
-        self._sealed: dict[GroupId, PartitionState] = {}
-        self.deferred_free = DeferredFree()
         self.dirty_rows = self.dirty_bytes = 0
         """Number and approximate size of the writes that are in no flush yet."""
-        self._buffer = PutBuffer()
-        self._states: dict[GroupId, PartitionState] = {}
-        self._dirty: dict[GroupId, PartitionState] = {}
-        self._expiring: dict[GroupId, PartitionState] = {}
-        self._next_expiry = Millis(0)
-        self._with_transactions: dict[GroupId, PartitionState] = {}
         self._redo_until = Index(0)
         self._flush: GroupFlush | None = None
-        self._dropped = {partition: row.dropped_at for partition, row in rows.items() if row.dropped_at}
         self._to_reclaim: deque[GroupId] = deque()
-        self._open_unfinished()
-
-    def _open_unfinished(self) -> None:
-        """Find interrupted flushes, and open the states that have values that expire, transactions or a seal."""
-        for partition, row in self.rows.items():
+        for partition in rows:
             try:
-                if self._is_here(row):
-                    self._open_if_unfinished(partition, row)
+                self._redo_until = max(self._redo_until, partitions.open_if_unfinished(partition))
             except Corruption as error:
                 self.damage = error
 
-    def _open_if_unfinished(self, partition: GroupId, row: PartitionRow) -> None:
-        data = row.data
-        redo_until = load_meta(self._engine, data).redo_until
-        if redo_until:
-            self._redo_until = max(self._redo_until, Index(redo_until - row.offset))
-        if self._has_rows(EXPIRY, data) or self._has_rows(TRANSACTION, data) or load_seal(self._engine, data):
-            state = self._partition(partition)
-            assert state is not None, "its row was just read"
-            self._register(partition, state)
-
-    def _is_here(self, row: PartitionRow) -> bool:
-        """Whether the group has the partition's rows."""
-        return row.data != NO_DATA and not 0 < row.dropped_at <= self.applied.index
-
-    def _has_rows(self, table: bytes, data: int) -> bool:
-        return any(True for _ in self._engine.scan(*table_range(table, data)))
-
-    # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
+    # ── partitions ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def partition(self, partition: GroupId) -> PartitionState | None:
         """Return the state of a partition as of the group's applied entry; None if it is not open, or is damaged.
 
         After a restart it may be ahead of the group.
         """
-        try:
-            return self._partition(partition)
-        except Corruption as error:
-            self.damage = error
-            return None
-
-    def _partition(self, partition: GroupId) -> PartitionState | None:
-        """Return the same for an entry, which must not skip a damaged partition. Raises Corruption."""
         state = self._states.get(partition)
         if state is None:
-            row = self.rows.get(partition)
-            if row is None or not self._is_here(row):
+            try:
+                state = self.partitions.open(partition, self.applied.index)
+            except Corruption as error:
+                self.damage = error
+            if state is None:
                 return None
-            state = self._states[partition] = self._open(row)
         elif self._flush is not None or partition in self._buffer.puts:
             self._catch_up(partition)
         if state.applied.index < self.applied.index + state.offset:
             state.advance(self.applied, self.stamp, self.closed_timestamp)
         return state
 
+    def to_change(self, partition: GroupId) -> PartitionState | None:
+        """Return the same for an entry, which must not skip a damaged partition. Raises Corruption."""
+        self._buffer.uncheck(partition)
+        if partition not in self._states:
+            self.partitions.open(partition, self.applied.index)
+        return self.partition(partition)
+
+    def to_append(self, partition: GroupId) -> PartitionState | None:
+        """Return the same if it is in use, without advancing it."""
+        if partition in self._buffer.clients_of:
+            self._buffer.uncheck(partition)
+        if self._flush is not None or partition in self._buffer.puts:
+            self._catch_up(partition)
+        return self._states.get(partition)
+
     def _catch_up(self, partition: GroupId) -> None:
         """Begin the flush of a partition if it is waiting, and then give it its buffered puts."""
         if self._flush is not None and partition in self._flush.waiting:
             self._flush.begin_partition(partition)
         if partition in self._buffer.puts:
-            state = self._dirty[partition] = self._states[partition]
+            state = self.partitions.dirty[partition] = self._states[partition]
             state.apply_buffered(self._buffer.puts.pop(partition))
-
-    def to_change(self, partition: GroupId) -> PartitionState | None:
-        """Return the state of a partition, to apply something to it. Raises Corruption."""
-        self._buffer.uncheck(partition)
-        return self._partition(partition)
-
-    def to_append(self, partition: GroupId) -> PartitionState | None:
-        """Return the same if it is in use, without advancing it."""
-        self._buffer.uncheck(partition)
-        if self._flush is not None or partition in self._buffer.puts:
-            self._catch_up(partition)
-        return self._states.get(partition)
 
     def unflushed_rows(self, partition: GroupId) -> int:
         """Return the number of a partition's writes that are in no flush yet."""
@@ -177,73 +138,17 @@ class SharedState:
         is_waiting = flush is not None and partition in flush.waiting
         return self._buffer.count(partition) + (0 if state is None or is_waiting else state.dirty_rows)
 
-    def opened_state(self, partition: GroupId) -> PartitionState | None:
-        """Return the state of a partition if it is in use. It may lack the latest entries."""
-        return self._states.get(partition)
-
-    def _open(self, row: PartitionRow) -> PartitionState:
-        settings = row.settings
-        state = PartitionState(
-            self._engine,
-            row.data,
-            History(settings.history_versions, settings.history_seconds),
-            alone=self._is_single_replica,
-            value_bytes_max=settings.value_bytes_max,
-            offset=row.offset,
-            is_shared=True,
-        )
-        state.deferred_free = self.deferred_free
-        state.advance_flushed(*self._flushed[:3])
-        return state
-
-    def _register(self, partition: GroupId, state: PartitionState) -> None:
-        """Remember a state that has values that expire, open transactions or a seal."""
-        if state.seal is not None:
-            self._sealed[partition] = state
-        if state.is_expiring:
-            self._expiring[partition] = state
-            self._next_expiry = min(self._next_expiry, state.next_expiry())
-        if state.open:
-            self._with_transactions[partition] = state
-
-    def _close(self, partition: GroupId) -> None:
-        self._buffer.uncheck(partition)
-        self._buffer.puts.pop(partition, None)
-        for states in (self._states, self._dirty, self._expiring, self._with_transactions, self._sealed):
-            states.pop(partition, None)
-
-    def seals(self) -> dict[GroupId, Seal]:
-        """Return the sealed partitions."""
-        return {partition: state.seal for partition, state in self._sealed.items() if state.seal is not None}
-
-    def flushed_seal(self, partition: GroupId) -> Seal | None:
-        """Return the seal of a partition if no restart applies an entry before it again."""
-        state = self._sealed.get(partition)
-        if state is None or state.seal is None or not state.is_frozen:
-            return None
-        return state.seal if self.flushed.index + state.offset >= state.seal.position else None
-
-    def give_away(self, partition: GroupId) -> PartitionRow:
-        """Handle that another group has taken the rows of a partition. Return its row, which the caller stores."""
-        self._close(partition)
-        row = self.rows[partition] = self.rows[partition].with_data(NO_DATA)
-        return row
-
-    def with_open_transactions(self) -> list[GroupId]:
-        """Return the partitions that have open transactions."""
-        self._with_transactions = {each: state for each, state in self._with_transactions.items() if state.open}
-        return list(self._with_transactions)
-
     @property
     def is_expiring(self) -> bool:
-        return bool(self._expiring)
+        return bool(self.partitions.expiring)
 
     def next_expiry(self) -> Millis:
         """Return when the next value of any partition may expire, by the log's time; `memtable.NEVER` if none does."""
-        if self._next_expiry <= self.log_time:
-            states = (self.partition(partition) for partition in list(self._expiring))
-            self._next_expiry = min((state.next_expiry() for state in states if state is not None), default=NEVER)
-        return self._next_expiry
+        partitions = self.partitions
+        if partitions.next_expiry <= self.log_time:
+            states = map(self.partition, list(partitions.expiring))
+            partitions.next_expiry = min((state.next_expiry() for state in states if state is not None), default=NEVER)
+        return partitions.next_expiry
 
     @property
     def expired_rows(self) -> int:
@@ -261,16 +166,15 @@ class SharedState:
         if entry.payload:
             content = decode_entry(entry.payload)
             application = SharedEntry(self, entry.index)
-            touched = application.touched
             for change in content.changes:
-                self._apply_change(position, content, change, touched)
+                application.apply_change(position, content, change)
             answers = application.apply_shares(content.shares, batches)
-            self.stamp, self.log_time = content.next_stamp, wall_of(Stamp(content.next_stamp))
+            self.stamp, self.log_time = content.next_stamp, Millis(content.next_stamp >> COUNTER_BITS)
             self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
-            for partition, state in touched.items():
+            for partition, state in application.touched.items():
                 state.advance(position, self.stamp, self.closed_timestamp)
                 if state.is_expiring or state.seal or state.open.locks.prepared or state.open.decided:
-                    self._register(partition, state)
+                    self.partitions.register(partition, state)
         self.applied = position
         return answers
 
@@ -289,88 +193,12 @@ class SharedState:
             self._buffer.set_checked(partition, batch.client, sequence_max)
         return self._buffer.is_new(batch)
 
-    def buffer(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[Run]) -> None:
-        """Apply a batch for which `can_buffer` holds."""
-        self._buffer.add(index, stamp, batch, runs)
-        self.dirty_rows += len(batch)
-        self.dirty_bytes += size_of(batch.keys, batch.values)
-
-    def add_dirty(self, partition: GroupId, state: PartitionState, rows: int, size_bytes: int) -> None:
-        """Count writes that a partition has applied."""
-        self._dirty[partition] = state
-        self.dirty_rows += rows
-        self.dirty_bytes += size_bytes
-
-    def _apply_change(
-        self, position: LogPosition, entry: GroupEntry, change: PartitionChange, touched: dict[GroupId, PartitionState]
-    ) -> None:
-        match change:
-            case OpenPartitions():
-                self._open_partitions(change)
-            case DropPartitions():
-                for partition in map(GroupId, range(change.first, change.first + change.count)):
-                    self._drop(position.index, partition)
-            case SealPartition() | UnsealPartition():
-                state = self.to_change(change.partition)
-                if state is None or (state.has_applied(position.index) and change.partition not in touched):
-                    return
-                if state.apply_seal(position.index, entry.first_stamp, change):
-                    touched[change.partition] = self._dirty[change.partition] = state
-            case AdoptPartition() if change.seal.hand_over > self.adopted:
-                self._adopt(position, entry, change)
-
-    def _open_partitions(self, change: OpenPartitions) -> None:
-        for partition in map(GroupId, range(max(change.first, self.opened + 1), change.first + change.count)):
-            if partition not in self.rows:
-                row = PartitionRow(self._group, self._snapshots.new_data_id(), change.settings)
-                self.rows[partition] = self.changed_rows[partition] = row
-        self.opened = max(self.opened, change.first + change.count - 1)
-
-    def _drop(self, index: Index, partition: GroupId) -> None:
-        row = self.rows.get(partition)
-        if row is not None and row.adopted_at > index:
-            return  # after a restart: the partition has come back since
-        if row is not None and not row.dropped_at:
-            self.rows[partition] = self.changed_rows[partition] = row.as_dropped(index)
-            self._dropped[partition] = index
-        self._close(partition)
-
-    def _adopt(self, position: LogPosition, entry: GroupEntry, change: AdoptPartition) -> None:
-        """Take over the sealed rows of a partition. Raises Corruption if this node does not have them."""
-        partition, seal = change.partition, change.seal
-        row = self.rows.get(partition)
-        if row is None:
-            offset = seal.position + 1 - position.index
-            data = self._sealed_rows(change)
-            row = PartitionRow(self._group, data, change.settings, 0, position.index, offset, seal.hand_over)
-            state = self._open(row)
-            state.adopt(position, entry.next_stamp, max(self.closed_timestamp, entry.closed_timestamp))
-            self._states[partition] = state
-            self.rows[partition] = self.changed_rows[partition] = row
-            self.adoptions.append((change, state))
-            self._register(partition, state)
-        elif row.adopted_at < position.index:
-            raise rows_missing(partition)  # this replica is so far behind that it has the partition of an earlier time
-        self.opened, self.adopted = max(self.opened, partition), seal.hand_over
-
-    def pop_removable(self) -> dict[GroupId, PartitionRow]:
-        """Remove and return the dropped partitions that no restart needs any more."""
-        done = [partition for partition, index in self._dropped.items() if index <= self.flushed.index]
-        for partition in done:
-            del self._dropped[partition]
-        return {partition: self.rows.pop(partition) for partition in done}
-
     # ── flushes ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def flushed(self) -> LogPosition:
         """The log position up to which the rows of all partitions are complete."""
-        return self._flushed.applied
-
-    @property
-    def flushed_adopted(self) -> int:
-        """The last hand-over to this group that no restart applies again."""
-        return self._flushed.adopted
+        return self.partitions.flushed.applied
 
     @property
     def is_flushing(self) -> bool:
@@ -400,16 +228,19 @@ class SharedState:
     @property
     def is_sparse(self) -> bool:
         """Whether so many partitions have so few writes each that their flush would be mostly overhead."""
-        return SPARSE_PARTITIONS_MIN <= len(self._dirty.keys() | self._buffer.puts) > self.dirty_rows // SPARSE_ROWS_MAX
+        written = len(self.partitions.dirty.keys() | self._buffer.puts)
+        return SPARSE_PARTITIONS_MIN <= written > self.dirty_rows // SPARSE_ROWS_MAX
 
     def begin_flush(self) -> None:
         """Begin a flush of everything applied so far."""
         assert not self.is_flushing, "one flush at a time"
-        after = GroupMeta(self.applied, self.stamp, self.closed_timestamp, self.opened, self.adopted)
+        after = GroupMeta(
+            self.applied, self.stamp, self.closed_timestamp, self.partitions.opened, self.partitions.adopted
+        )
         puts = self._buffer.take_all()
-        states = self._dirty | {partition: self._states[partition] for partition in puts}
-        self._flush = GroupFlush(self.data, self._flushed, after, states, puts, self.dirty_bytes)
-        self._dirty, self.dirty_rows, self.dirty_bytes = {}, 0, 0
+        states = self.partitions.dirty | {partition: self._states[partition] for partition in puts}
+        self._flush = GroupFlush(self.data, self.partitions.flushed, after, states, puts, self.dirty_bytes)
+        self.partitions.dirty, self.dirty_rows, self.dirty_bytes = {}, 0, 0
 
     def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
         """Put the next rows of the flush into a batch. Return their number, at least 1.
@@ -425,7 +256,7 @@ class SharedState:
         self._flush.end_slice()
         if not self._flush.is_done:
             return False
-        self._flushed, self._flush = self._flush.after, None
+        self.partitions.flushed, self._flush = self._flush.after, None
         return True
 
     # ── outdated rows ────────────────────────────────────────────────────────────────────────────────────────────
@@ -433,14 +264,167 @@ class SharedState:
     def reclaim(self, batch: DiskBatch, *, everything: bool) -> None:
         """Remove outdated rows of the next few partitions, or of all (`everything`: with all history)."""
         if everything or not self._to_reclaim:
-            self._to_reclaim = deque(self.rows)
+            self._to_reclaim = deque(self.partitions.rows)
         for _ in range(len(self._to_reclaim) if everything else min(RECLAIMED_AT_ONCE, len(self._to_reclaim))):
             partition = self._to_reclaim.popleft()
-            if partition not in self.rows or not self._is_here(self.rows[partition]):
+            if not self.partitions.is_here(partition, self.applied.index):
                 continue
-            if partition not in self._states and not self._has_rows(HISTORY, self.rows[partition].data):
+            if partition not in self._states and not self.partitions.has_rows(partition, HISTORY):
                 continue
             state = self.partition(partition)
             if state is not None:
-                state.advance_flushed(*self._flushed[:3])
+                state.advance_flushed(*self.partitions.flushed[:3])
                 state.reclaim(batch, everything=everything)
+
+
+class SharedEntry:
+    """The entry at `index`, while it is applied. Its methods raise Corruption."""
+
+    __slots__ = ("_answers", "_index", "_shared", "touched")
+
+    def __init__(self, shared: SharedState, index: Index) -> None:
+        self._shared, self._index = shared, index
+        self._answers: list[Answers | None] = []
+        self.touched: dict[GroupId, PartitionState] = {}
+        """The partitions that got more than new puts. The caller has to advance them."""
+
+    def apply_change(self, position: LogPosition, entry: GroupEntry, change: PartitionChange) -> None:
+        shared, partitions = self._shared, self._shared.partitions
+        match change:
+            case OpenPartitions():
+                partitions.add(change)
+            case DropPartitions():
+                for partition in map(GroupId, range(change.first, change.first + change.count)):
+                    partitions.drop(position.index, partition)
+            case SealPartition() | UnsealPartition():
+                state = shared.to_change(change.partition)
+                if state is None or (state.has_applied(position.index) and change.partition not in self.touched):
+                    return
+                if state.apply_seal(position.index, entry.first_stamp, change):
+                    self.touched[change.partition] = partitions.dirty[change.partition] = state
+            case AdoptPartition() if change.seal.hand_over > partitions.adopted:
+                closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)
+                partitions.adopt(change, position, entry.next_stamp, closed_timestamp)
+
+    def apply_shares(self, shares: list[Share], batches: Sequence[LogBatch] | None) -> list[Answers | None]:
+        """Return the answers by batch. `batches` are the decoded ones, if known."""
+        known = iter(batches or [decode_logged(data) for share in shares for data in share.batches])
+        for is_joint, same in groupby(shares, key=lambda share: share.joint > 0):
+            if is_joint:
+                self._apply_joints(list(same), known)
+            else:
+                for share in same:
+                    self._apply_share(share, list(islice(known, len(share.batches))))
+        return self._answers
+
+    def _apply_share(self, share: Share, batches: list[LogBatch]) -> None:
+        self._count(share)
+        if not share.runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
+            self._answers += self._apply_batches(share.partition, share.first_stamp, batches)
+            return
+        batch = batches[0]
+        assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
+        runs = share.runs or [(share.partition, len(batch))]
+        shared = self._shared
+        if share.runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
+            shared.partitions.buffer.add(self._index, share.first_stamp, batch, runs)
+            shared.dirty_rows += len(batch)
+            shared.dirty_bytes += size_of(batch.keys, batch.values)
+            self._answers.append(StampRun(share.first_stamp, len(batch)))
+        else:
+            self._answers.append(self._apply_runs(share.first_stamp, batch, runs))
+
+    def _apply_runs(self, stamp: int, batch: WriteBatch, runs: Iterable[Run]) -> Answers | None:
+        """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
+        shared, index, end = self._shared, self._index, 0
+        others: list[tuple[int, int, Answers | None]] = []
+        for partition, count in runs:
+            start, end, state = end, end + count, shared.to_append(partition)
+            size_bytes = 0
+            if state is not None and state.applied.index < index + state.offset:
+                if isinstance(batch, PutBatch):
+                    size_bytes = state.apply_new_puts(index, stamp + start, batch, start, end)
+                elif puts := as_puts(state, batch.client, batch.commands[start:end]):
+                    size_bytes = state.apply_new_puts(index, stamp + start, puts, 0, count)
+            if state is not None and size_bytes:
+                shared.partitions.dirty[partition] = state
+                shared.dirty_rows += count
+                shared.dirty_bytes += size_bytes
+            else:
+                (found,) = self._apply_batches(partition, stamp + start, [batch.part(start, end)])
+                others.append((start, end, found))
+        run = StampRun(stamp, end)
+        if not others:
+            return run
+        answers: list[Answer] = list(run)  # type: ignore[arg-type]  # it has no contexts
+        for start, end, found in others:
+            if found is None:
+                return None
+            answers[start:end] = found  # type: ignore[assignment]
+        return answers
+
+    def _apply_batches(self, partition: GroupId, stamp: int, batches: list[LogBatch]) -> list[Answers | None]:
+        state = self._shared.to_change(partition)
+        if state is None or state.has_applied(self._index):
+            return [None] * len(batches)
+        before = state.dirty_size
+        answers = state.apply_batches(self._index, stamp, batches)
+        self._on_changed(partition, state, before)
+        return answers
+
+    def _apply_joints(self, shares: list[Share], known: Iterator[LogBatch]) -> None:
+        """Apply transactions, each with all its shares or none."""
+        index = self._index
+        states = {each: self._shared.to_change(each) for each in {share.partition: None for share in shares}}
+        behind = {each: state for each, state in states.items() if state is not None and not state.has_applied(index)}
+        sizes = [state.dirty_size for state in behind.values()]
+        for state in behind.values():
+            state.begin_entry(index, shares[0].first_stamp)
+        usual = {each: state for each, state in behind.items() if not state.is_redoing and not state.open.locks}
+        for _, same in groupby(shares, key=_JOINT_OF):
+            own, is_usual = [], True
+            for share in same:
+                self._count(share)
+                batch, partition = next(known), share.partition
+                assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
+                own.append((partition, batch, share.first_stamp))
+                is_usual = is_usual and partition in usual and has_valid_puts(usual[partition], batch)
+            if is_usual:
+                for partition, batch, stamp in own:
+                    self._answers.append([commit_puts(usual[partition], batch, stamp, own[0][2])])
+            else:
+                self._answers += _apply_joint(own, states, behind)
+        for (partition, state), before in zip(behind.items(), sizes, strict=True):
+            state.end_entry()
+            self._on_changed(partition, state, before)
+
+    def _on_changed(self, partition: GroupId, state: PartitionState, before: tuple[int, int]) -> None:
+        """Count what a partition has applied since its `dirty_size` was `before`."""
+        rows, size_bytes = state.dirty_size
+        self._shared.dirty_rows += rows - before[0]
+        self._shared.dirty_bytes += size_bytes - before[1]
+        self.touched[partition] = self._shared.partitions.dirty[partition] = state
+
+    def _count(self, share: Share) -> None:
+        """Count a share for its keyspace."""
+        row = self._shared.partitions.rows.get(share.partition)
+        if row is not None:
+            logged = self._shared.logged[row.settings.keyspace]
+            logged[0] += len(share.runs) or 1
+            for data in share.batches:
+                logged[1] += len(data)
+
+
+def _apply_joint(
+    shares: list[tuple[GroupId, PrepareRequest, int]],
+    states: Mapping[GroupId, PartitionState | None],
+    behind: Container[GroupId],
+) -> list[Answers | None]:
+    """Apply the shares of any transaction, each with its stamp. Partitions that are not `behind` have the entry."""
+    parts = []
+    for partition, share, stamp in shares:
+        state = states[partition]
+        if state is None:  # the group was never sent the partition, because it was dropped before
+            return [None] * len(shares)
+        parts.append(JointShare(state, share, stamp, partition not in behind))
+    return [None if answer is None else [answer] for answer in apply_together(parts)]

@@ -17,8 +17,6 @@ from collections.abc import Iterable, Sequence
 
 from kvstore.core.commands import (
     SEQUENCE_MAX,
-    Command,
-    Kind,
     PutBatch,
     Status,
     WriteBatch,
@@ -51,7 +49,6 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.leader.client_table import (
     PARTS_PER_ROW,
     SWEEP_ROWS_MIN,
-    WINDOW_STAMPS,
     Answer,
     Answers,
     ClientTable,
@@ -59,7 +56,6 @@ from kvstore.node.leader.client_table import (
 from kvstore.node.leader.flush import Flush, PartitionMeta
 from kvstore.node.leader.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
 from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
-from kvstore.node.leader.row_format import read_current
 from kvstore.node.leader.transactions import (
     OpenTransactions,
     apply_decision,
@@ -73,11 +69,8 @@ from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree, S
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import load_seal, put_seal
 
-DAMAGED_ROW_STAMP = 1
-"""Stands for the stamp of a damaged row. No write has so small a stamp."""
 RUN_WRITES = 2_048
 """Keys are sorted for the flush in runs of this length, as they come."""
-_PUT = int(Kind.PUT)  # members of an enum are slow to look up
 
 
 class PartitionState(PartitionRows):
@@ -99,11 +92,11 @@ class PartitionState(PartitionRows):
         offset: int = 0,
         is_shared: bool = False,
     ) -> None:
-        super().__init__(engine, data, history)
+        super().__init__(engine, data, history, alone=alone)
         self.offset = offset
         self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
         """Set while the partition is being handed over. It then serves no requests."""
-        self._is_single_replica, self._value_bytes_max = alone, value_bytes_max
+        self._value_bytes_max = value_bytes_max
         self.client_table = ClientTable(engine, data, alone=alone, has_run_table=is_shared)
         self.open = OpenTransactions(engine, data)
         self.is_redoing = False
@@ -128,20 +121,21 @@ class PartitionState(PartitionRows):
         """
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         answers: list[Answers | None] = []
+        position = LogPosition(entry.term, entry.index)
         if is_group_entry(entry.payload):
             content = decode_entry(entry.payload)
             for change in content.changes:
                 assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
                 self.apply_seal(entry.index, content.first_stamp, change)
-            self._set_stamp(content.next_stamp)
-            self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
+            self.advance(position, content.next_stamp, max(self.closed_timestamp, content.closed_timestamp))
         elif entry.payload:
             payload = decode_payload(entry.payload)
             decoded = list(map(decode_logged, payload.batches)) if batches is None else batches
             answers = self.apply_batches(entry.index, payload.first_stamp, decoded)
-            self._set_stamp(payload.first_stamp + sum(map(len, decoded)))
-            self.closed_timestamp = max(self.closed_timestamp, payload.closed_timestamp)
-        self.applied = LogPosition(entry.term, entry.index)
+            stamp = payload.first_stamp + sum(map(len, decoded))
+            self.advance(position, stamp, max(self.closed_timestamp, payload.closed_timestamp))
+        else:
+            self.applied = position
         return answers
 
     def apply_batches(self, index: Index, stamp: int, batches: Iterable[LogBatch]) -> list[Answers | None]:
@@ -156,7 +150,7 @@ class PartitionState(PartitionRows):
             if isinstance(batch, PLAIN_BATCHES):
                 answers.append((redo_batch if self.is_redoing else apply_batch)(self, batch, stamp))
             else:
-                answer = self._apply_transaction(batch, stamp)
+                answer = _apply_transaction(self, batch, stamp)
                 answers.append(None if answer is None else [answer])
             stamp += len(batch)
         self.end_entry()
@@ -179,7 +173,8 @@ class PartitionState(PartitionRows):
             table.put_all(batch.keys[start:end], batch.values[start:end], range(stamp, stamp + end - start))
         window.written(first, end - start, stamp)
         self.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this method
-        self._sort_keys(RUN_WRITES)
+        if len(table.keys) - self._sorted_keys.count >= RUN_WRITES:
+            self.end_entry()
         return table.size_bytes - size_bytes
 
     def puts_are_new_after(self, index: int, client: int) -> int | None:
@@ -195,12 +190,7 @@ class PartitionState(PartitionRows):
         self._dirty.put_all(keys, values, stamps)
         self.client_table.add_written(clients, sequences, stamps)
         self.last_change = Index(last_index + self.offset)
-        self._sort_keys(RUN_WRITES)
-
-    def _sort_keys(self, keys_min: int) -> None:
-        """Sort the new keys of the memory table for its flush, if there are that many."""
-        if len(self._dirty.keys) - self._sorted_keys.count >= keys_min:
-            self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
+        self.end_entry()
 
     def begin_entry(self, index: Index, stamp: int) -> None:
         """Prepare for what the entry at `index` has for this partition, from this stamp on."""
@@ -208,11 +198,9 @@ class PartitionState(PartitionRows):
         self.is_redoing = self.last_change <= self._meta.redo_until
 
     def end_entry(self) -> None:
-        """Handle that this was applied."""
-        self._sort_keys(RUN_WRITES)
-
-    def _set_stamp(self, stamp: int) -> None:
-        self.stamp, self.log_time = stamp, Millis(stamp >> COUNTER_BITS)
+        """Handle that this was applied: sort the new keys of the memory table for its flush, if there are enough."""
+        if len(self._dirty.keys) - self._sorted_keys.count >= RUN_WRITES:
+            self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
 
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
@@ -224,6 +212,11 @@ class PartitionState(PartitionRows):
         position = LogPosition(applied.term, Index(applied.index + self.offset))
         if position.index > self._meta.applied.index:
             self._meta = self._meta._replace(applied=position, stamp=stamp, closed_timestamp=closed_timestamp)
+
+    @property
+    def is_consistent(self) -> bool:
+        """Whether all rows are of the same time. Until an interrupted flush is redone, some are newer than others."""
+        return self.applied.index >= self._meta.redo_until
 
     def has_applied(self, index: int) -> bool:
         return self.applied.index >= index + self.offset
@@ -257,25 +250,6 @@ class PartitionState(PartitionRows):
 
     # ── commands ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _apply_transaction(self, batch: TransactionBatch, stamp: int) -> Answer | None:
-        match batch:
-            case PrepareRequest():
-                return (redo_prepare if self.is_redoing else apply_prepare)(self, batch, stamp)
-            case Decision():
-                return apply_decision(self, batch, stamp)
-            case DecisionQuery():
-                return apply_decision_query(self, batch, stamp)
-            case DecisionForgotten():
-                return apply_decision_forgotten(self, batch, stamp)
-
-    def row_stamp(self, key: bytes) -> int:
-        """Return the stamp of the key's row, also of a tombstone; 0 if there is none."""
-        version = self._dirty.get(key)
-        if version is not None:
-            return version[0]
-        record = self._engine.get(self._prefix + key)
-        return 0 if record is None else read_current(record)[0]
-
     def value_after(self, key: bytes, update: bytes, stamp: int) -> bytes | Refusal | None:
         """Return a CRDT after an update. If no other replica can repair it, a damaged value counts as a plain one."""
         try:
@@ -289,80 +263,13 @@ class PartitionState(PartitionRows):
             return Refusal(value.status, current[0])
         return value
 
-    def put(self, command: Command, stamp: int, committed: int) -> None:
-        """Write a put or a delete at a stamp. `committed` is when its whole batch or transaction took effect (0:
-        `stamp`).
-        """
-        if command.kind != _PUT:
-            self._dirty.put(command.key, stamp, None, 0, committed)
-            return
-        expires = 0
-        if command.ttl_ms:
-            expires = self.log_time + command.ttl_ms
-            self._expiries.add(expires)
-            self.is_expiring = True
-        self._dirty.put(command.key, stamp, command.value, expires, committed)
-
-    def put_all(self, batch: PutBatch, stamp: int) -> None:
-        self._dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
-
-    def known_answer(self, client: int, sequence: int, stamp: int) -> Answer | None:
-        """Return the answer that an operation got before `stamp`, if it still counts."""
-        if sequence > self.client_table.window(client).sequence_max:
-            return None
-        return self.client_table.find_or_ignore(client, sequence, stamp)
-
-    def recorded_answer(self, client: int, sequence: int) -> Answer | None:
-        """Return the last answer to an operation, for entries that are redone and for change feeds."""
-        return self.client_table.recorded(client, sequence)
-
-    def record_answer(self, client: int, sequence: int, answer: Answer) -> None:
-        """Record the answer to an operation."""
-        self.client_table.window(client).record_answer(sequence, answer)
-
-    def stamp_of(self, key: bytes) -> int:
-        """Return the stamp of the value that a reader would get; 0 if there is none."""
-        try:
-            current = self.read(key)
-        except Corruption:
-            if not self._is_single_replica:
-                raise
-            return DAMAGED_ROW_STAMP
-        return current[0] if current is not None else 0
-
-    def lasting_stamp(self, key: bytes) -> int | None:
-        """Return the same for any later time of the log; None if the value expires, or its row is damaged."""
-        try:
-            row = self.read(key)
-        except Corruption:
-            return None
-        return 0 if row is None else row[0] if len(row) == 2 else None
-
-    # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────
-
-    @property
-    def is_consistent(self) -> bool:
-        """Whether all rows are of the same time. Until an interrupted flush is redone, some are newer than others."""
-        return self.applied.index >= self._meta.redo_until
-
-    def is_new(self, batch: WriteBatch | PrepareRequest) -> bool:
-        """Whether the batch certainly has no operation that was applied before."""
-        return batch.first > self.client_table.new_after(batch.client)
-
-    def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
-        """Whether the batch is new, and no prepared transaction can delay it."""
-        return batch.first > self.client_table.new_after(batch.client) and not self.open.locks.prepared
-
     def outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation; None if it is unknown or forgotten. Raises Corruption."""
         return self.client_table.find(client, sequence, self.stamp)
 
-    def known_outcome(self, client: int, sequence: int) -> Answer | None:
-        """Return the same for a client; None if it was not executed. Raises OperationExpired if that is unknown."""
-        answer = self.outcome(client, sequence)
-        if answer is None:
-            self.client_table.check_age(client, sequence, self.stamp - WINDOW_STAMPS)
-        return answer
+    def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
+        """Whether the batch has no operation that was applied before, and no prepared transaction can delay it."""
+        return batch.first > self.client_table.new_after(batch.client) and not self.open.locks.prepared
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -411,7 +318,7 @@ class PartitionState(PartitionRows):
         after = PartitionMeta(
             self.applied, self.stamp, closed_timestamp=self.closed_timestamp, past_from=self._meta.past_from
         )
-        self._sort_keys(1)
+        self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
         self._flush = Flush(
             self._engine,
             self.data,
@@ -483,3 +390,15 @@ class PartitionState(PartitionRows):
         self.client_table.end_flush(self.deferred_free)
         self._expiries.end_flush()
         return True
+
+
+def _apply_transaction(state: PartitionState, batch: TransactionBatch, stamp: int) -> Answer | None:
+    match batch:
+        case PrepareRequest():
+            return (redo_prepare if state.is_redoing else apply_prepare)(state, batch, stamp)
+        case Decision():
+            return apply_decision(state, batch, stamp)
+        case DecisionQuery():
+            return apply_decision_query(state, batch, stamp)
+        case DecisionForgotten():
+            return apply_decision_forgotten(state, batch, stamp)

@@ -71,13 +71,13 @@ def apply_prepare(state: "PartitionState", share: PrepareRequest, stamp: int) ->
     prepared = holds.prepared.get(TransactionId(share.client, share.sequence))
     if prepared is not None:  # even if an interrupted flush has recorded a later answer
         return (_WRITTEN, prepared.stamp)
-    known = state.known_answer(share.client, share.sequence, stamp)
+    known = state.client_table.known_answer(share.client, share.sequence, stamp)
     if known is not None:
         return known
     if share.is_single_partition and holds and holds.conflicts_with(share):
         return None
     answer = _validate(state, share, stamp)
-    state.record_answer(share.client, share.sequence, answer)
+    state.client_table.window(share.client).record_answer(share.sequence, answer)
     return answer
 
 
@@ -110,7 +110,7 @@ def _write(state: "PartitionState", writes: list[Command], stamp: int, committed
 
 def redo_prepare(state: "PartitionState", share: PrepareRequest, stamp: int) -> Answer | None:
     """Repeat what `apply_prepare` did when it was first applied, as far as the rows do not have it."""
-    answer = state.recorded_answer(share.client, share.sequence)
+    answer = state.client_table.recorded(share.client, share.sequence)
     if answer == (_WRITTEN, stamp) or _has_later_decision(state, share, answer, stamp):
         _accept(state, share, _missing_writes(state, share, stamp), stamp)
     return answer
@@ -139,10 +139,11 @@ def apply_decision(state: "PartitionState", decision: Decision, stamp: int) -> A
     prepared = state.open.locks.remove(transaction)
     if not decision.committed:
         answer = (_ABORTED, 0, stamp)
-        if not state.is_redoing and (prepared is not None or state.known_answer(*transaction, stamp) is None):
-            state.record_answer(
-                *transaction, answer
-            )  # refuses a share that was sent before this and is logged after it
+        if not state.is_redoing and (
+            prepared is not None or state.client_table.known_answer(*transaction, stamp) is None
+        ):
+            # This refuses a share that was sent before the decision and is logged after it.
+            state.client_table.window(transaction.client).record_answer(transaction.sequence, answer)
         return answer
     if prepared is not None:
         writes = decision.commands
@@ -160,10 +161,10 @@ def apply_decision_query(state: "PartitionState", query: DecisionQuery, stamp: i
         return (_WRITTEN, decided.committed, stamp)
     if state.is_redoing:
         return (_ABORTED, 0, stamp)  # no participant waits for it
-    answer = state.known_answer(*transaction, stamp)
+    answer = state.client_table.known_answer(*transaction, stamp)
     if answer is None:
         answer = (_ABORTED, 0, stamp)
-        state.record_answer(*transaction, answer)
+        state.client_table.window(transaction.client).record_answer(transaction.sequence, answer)
     return answer
 
 
@@ -243,7 +244,7 @@ def _without_validation(shares: list[JointShare]) -> list[Answer | None] | None:
     locks = [(each.state.open.locks, each.share) for each in shares]
     if any(transaction in held.prepared for held, _ in locks):
         return [None] * len(shares)
-    known = [each.state.known_answer(*transaction, each.stamp) for each in shares]
+    known = [each.state.client_table.known_answer(*transaction, each.stamp) for each in shares]
     earlier = next((answer for answer in known if answer is not None), None)
     if earlier is not None:
         return [earlier if answer is None else answer for answer in known]
@@ -269,13 +270,13 @@ def _finish_share(each: JointShare, writes: list[Command] | ValidationFailure, c
         answer = (_WRITTEN, committed, each.stamp)
     else:
         answer = (_ABORTED, 0, each.stamp)
-    each.state.record_answer(each.share.client, each.share.sequence, answer)
+    each.state.client_table.window(each.share.client).record_answer(each.share.sequence, answer)
     return answer
 
 
 def _redo_together(shares: list[JointShare], decided: JointShare) -> list[Answer | None]:
     """Repeat what the entry did when it was first applied, as recorded by a partition whose rows have it."""
-    answer = decided.state.recorded_answer(decided.share.client, decided.share.sequence)
+    answer = decided.state.client_table.recorded(decided.share.client, decided.share.sequence)
     if answer is None or answer[-1] != decided.stamp:
         return [None] * len(shares)  # it had to wait, or was decided before
     committed = shares[0].stamp if answer[0] == _WRITTEN else 0

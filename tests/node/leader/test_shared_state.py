@@ -36,7 +36,7 @@ from kvstore.core.log_entries import (
     parts_of,
 )
 from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
-from kvstore.node.leader import memtable, shared_entry
+from kvstore.node.leader import memtable, shared_state
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
@@ -76,9 +76,9 @@ class Replica:
     def apply(self, entry: Entry) -> list[object]:
         answers = self.state.apply(entry)
         batch = DiskBatch()
-        for partition, row in self.state.changed_rows.items():
+        for partition, row in self.state.partitions.changed_rows.items():
             put_partition(batch, partition, row)
-        self.state.changed_rows.clear()
+        self.state.partitions.changed_rows.clear()
         self.engine.commit(batch)
         return [None if batch is None else [whole(one) for one in batch] for batch in answers]
 
@@ -97,7 +97,7 @@ class Replica:
 
     def _remove_dropped(self) -> None:
         batch = DiskBatch()
-        for partition, row in self.state.pop_removable().items():
+        for partition, row in self.state.partitions.pop_removable().items():
             delete_partition(batch, partition, row)
             self.snapshots.schedule_deletion(batch, row.data)
         self.engine.commit(batch)
@@ -256,7 +256,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
         if rng.random() < 0.2 and not replica.state.is_flushing:
             replica.reclaim()
         state = replica.state
-        assert {partition for partition, row in state.rows.items() if not row.dropped_at} == set(log.models)
+        assert {partition for partition, row in state.partitions.rows.items() if not row.dropped_at} == set(log.models)
         for number in [each for each in log.models if rng.random() < 0.3]:  # a use ends the buffering of its puts
             model = log.models[number]
             partition = state.partition(GroupId(number))
@@ -337,7 +337,7 @@ def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
     shared, in_table = replica.state, []
     for first in range(1, 10, 2):
         _apply(replica, _share_of_puts(first))
-        in_table.append(shared.opened_state(GroupId(1)).dirty_rows)
+        in_table.append(shared.partitions.states[GroupId(1)].dirty_rows)
     assert in_table == [0, 0, 0, 3, 3] and shared.unflushed_rows(GroupId(1)) == 5
     _apply(replica)
     state = shared.partition(GroupId(1))
@@ -438,8 +438,8 @@ def test_the_short_paths_for_conditions_and_checks_have_the_results_of_the_gener
         shares, stamp = _random_writes(rng, short.state, 3 * index - rng.choice((0, 0, 0, 0, 4)), first)
         entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, stamp, 0, shares)))
         with monkeypatch.context() as patch:
-            patch.setattr(shared_entry, "as_puts", lambda *_: None)
-            patch.setattr(shared_entry, "has_valid_puts", lambda *_: False)
+            patch.setattr(shared_state, "as_puts", lambda *_: None)
+            patch.setattr(shared_state, "has_valid_puts", lambda *_: False)
             expected = general.apply(entry)
         assert short.apply(entry) == expected
         for partition, key in product(map(GroupId, (1, 2)), KEYS):
