@@ -45,7 +45,7 @@ DIFFERING_MS_WANTED = 2_000.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figure:
+class ExchangeRow:
     """One line of the table. Fields that do not apply are None; `ratio` is the measured value divided by the target,
     the worst one.
     """
@@ -141,7 +141,7 @@ class BenchReplica:
         self._engine.close()
 
 
-class Pair:
+class ReplicaPair:
     """Both replicas, and the messages between them."""
 
     def __init__(self, sides: dict[NodeId, BenchReplica], settings: ExchangeSettings) -> None:
@@ -219,7 +219,7 @@ def records_of(keys: int) -> list[Record]:
     return [(key_of(i), encode(Versions({7: i + 1}, (Sibling(7, i + 1, 0, value),)))) for i in range(keys)]
 
 
-def change_figure(keys: int) -> Figure:
+def change_figure(keys: int) -> ExchangeRow:
     """Measure the cost for a write: three hashes and the update of the tree, with both records in memory."""
     tree, before, after = Tree(), b"b" * (VALUE_BYTES + 30), b"a" * (VALUE_BYTES + 30)
     names = [key_of(i % keys) for i in range(CHANGES)]
@@ -232,7 +232,7 @@ def change_figure(keys: int) -> Figure:
     ms, cpu_ms = timed(changes)
     each_us = ms * 1_000 / CHANGES
     note = f"{CHANGES:,} changes of records: {each_us:.2f} µs each, wanted {CHANGE_US_WANTED:g}"
-    return Figure(item="change", note=note, ms=ms, cpu_ms=cpu_ms, ratio=round(each_us / CHANGE_US_WANTED, 3))
+    return ExchangeRow(item="change", note=note, ms=ms, cpu_ms=cpu_ms, ratio=round(each_us / CHANGE_US_WANTED, 3))
 
 
 def make_different(sides: dict[NodeId, BenchReplica], keys: int, differing: int) -> None:
@@ -246,7 +246,7 @@ def make_different(sides: dict[NodeId, BenchReplica], keys: int, differing: int)
         sides[ONE].write(key_of(keys + counter), 10, counter + 1, b"n" * VALUE_BYTES)
 
 
-def measure_all(folder: Path, keys: int, differing: int, settings: ExchangeSettings) -> Iterator[Figure]:
+def measure_all(folder: Path, keys: int, differing: int, settings: ExchangeSettings) -> Iterator[ExchangeRow]:
     """Yield one figure after the other."""
     yield change_figure(keys)
     sides = {name: BenchReplica(folder / name) for name in (ONE, OTHER)}
@@ -257,9 +257,9 @@ def measure_all(folder: Path, keys: int, differing: int, settings: ExchangeSetti
         for side in sides.values():
             side.open()
         ms, cpu_ms = timed(sides[ONE].count)
-        yield Figure(item="count", note=f"{keys:,} records, read in pages as after a start", ms=ms, cpu_ms=cpu_ms)
+        yield ExchangeRow(item="count", note=f"{keys:,} records, read in pages as after a start", ms=ms, cpu_ms=cpu_ms)
         sides[OTHER].count()
-        pair = Pair(sides, settings)
+        pair = ReplicaPair(sides, settings)
         yield _exchange_figure(pair, "equal", keys, 0, EQUAL_MS_WANTED, EQUAL_BYTES_WANTED)
         make_different(sides, keys, differing)
         yield _exchange_figure(pair, "differing", keys, differing, DIFFERING_MS_WANTED, None)
@@ -270,8 +270,8 @@ def measure_all(folder: Path, keys: int, differing: int, settings: ExchangeSetti
 
 
 def _exchange_figure(
-    pair: Pair, item: str, keys: int, differing: int, ms_wanted: float, bytes_wanted: int | None
-) -> Figure:
+    pair: ReplicaPair, item: str, keys: int, differing: int, ms_wanted: float, bytes_wanted: int | None
+) -> ExchangeRow:
     ms, cpu_ms = timed(pair.exchange)
     outcome = pair.outcome
     if (outcome.differing, outcome.pulled + outcome.pushed, outcome.false_repairs) != (differing, differing, 0):
@@ -281,13 +281,13 @@ def _exchange_figure(
         wanted += f" and {bytes_wanted:,} bytes"
         ratios.append(pair.bytes / bytes_wanted)
     note = f"{differing:,} of {keys:,} keys differ, wanted {wanted}"
-    return Figure(
+    return ExchangeRow(
         item=item, note=note, ms=ms, cpu_ms=cpu_ms, bytes=pair.bytes, messages=pair.messages,
         ratio=round(max(ratios), 3),
     )  # fmt: skip
 
 
-def cells_of(figure: Figure) -> list[str]:
+def cells_of(figure: ExchangeRow) -> list[str]:
     counted = ["–" if number is None else f"{number:,}" for number in (figure.bytes, figure.messages)]
     ratio = "–" if figure.ratio is None else f"{figure.ratio:.2f}"
     return [figure.item, f"{figure.ms:,.1f}", f"{figure.cpu_ms:,.1f}", *counted, ratio, figure.note]

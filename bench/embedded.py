@@ -8,7 +8,7 @@ import click
 
 from bench.baseline import HEAD, Cost, Meter, cells_of, fdatasync_append, fdatasync_overwrite
 from bench.load import exit_on_failure, folder_option, output_option, print_figures
-from bench.workload import VALUE_BYTES, Workload, as_loaded
+from bench.workload import VALUE_BYTES, OperationSource, as_loaded
 from kvstore.local.embedded import Database
 
 
@@ -16,7 +16,7 @@ def measure_all(folder: Path, key_count: int, seconds: float) -> Iterator[Cost]:
     """Measure each call for `seconds`. Raises KvError or LoadFailed."""
     yield fdatasync_append(folder, seconds)
     yield fdatasync_overwrite(folder, seconds)
-    workload = Workload("put", key_count, seed=1)
+    workload = OperationSource("put", key_count, seed=1)
     with Database(folder / "database") as db:
         for puts in workload.every_key():
             db.put_many(puts)

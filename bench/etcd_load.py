@@ -20,7 +20,16 @@ from bench.etcd_messages import MessageError
 from bench.hpack import HeaderBlockError
 from bench.http2 import ProtocolError, UnaryConnection, request_block
 from bench.processes import ProcessGone
-from bench.workload import VALUE_BYTES, LoadFailed, LoadPlan, LoadResult, Operation, Tally, Window, Workload
+from bench.workload import (
+    VALUE_BYTES,
+    FailureCounter,
+    LoadFailed,
+    LoadPlan,
+    LoadResult,
+    MeasuredWindow,
+    Operation,
+    OperationSource,
+)
 
 Successor = Callable[[bytes], "Request | None"]
 """Returns the next request of the same call, given a response; None if the call is done."""
@@ -93,7 +102,7 @@ class EtcdLoad:
     def batch(self, puts: dict[bytes, bytes]) -> Request:
         return self._txn, etcd_messages.txn_of_puts(puts), 2 * len(puts), None
 
-    def rewrite(self, operation: Operation, tally: Tally) -> Request:
+    def rewrite(self, operation: Operation, tally: FailureCounter) -> Request:
         """Create the requests that read a key and write a value if the key is unchanged; after a conflict they are
         repeated.
         """
@@ -114,13 +123,13 @@ class EtcdLoad:
 
     def call_once(self, request: Request) -> bytes:
         """Make a single call and return its response. Raises LoadFailed."""
-        tally = Tally()
+        tally = FailureCounter()
         self.drive(iter([request]), 1, tally)
         if tally.errors:
             raise LoadFailed(f"etcd refused a single request: {tally.first_error}")
         return self.last_reply
 
-    def drive(self, requests: Iterator[Request], outstanding: int, tally: Tally) -> None:
+    def drive(self, requests: Iterator[Request], outstanding: int, tally: FailureCounter) -> None:
         """Keep `outstanding` calls in progress until `requests` ends and every call is answered."""
         for number, channel in enumerate(self._channels):
             channel.share = outstanding // len(self._channels) + (number < outstanding % len(self._channels))
@@ -141,7 +150,7 @@ class EtcdLoad:
         for channel in self._channels:
             channel.socket.close()
 
-    def _serve(self, channel: Channel, requests: Iterator[Request], tally: Tally) -> None:
+    def _serve(self, channel: Channel, requests: Iterator[Request], tally: FailureCounter) -> None:
         """Read once, handle the replies, send the next requests."""
         try:
             data = channel.socket.recv(READ_BYTES)
@@ -156,7 +165,7 @@ class EtcdLoad:
             self._reconnect(channel, tally)
         self._fill(channel, requests)
 
-    def _handle_replies(self, channel: Channel, data: bytes, tally: Tally) -> None:
+    def _handle_replies(self, channel: Channel, data: bytes, tally: FailureCounter) -> None:
         replies = channel.http2.receive(data)
         now = time.perf_counter_ns()
         for stream, message, status in replies:
@@ -203,7 +212,7 @@ class EtcdLoad:
         self._epoll.register(channel.socket, select.EPOLLIN)
         self._by_fd[channel.socket.fileno()] = channel
 
-    def _reconnect(self, channel: Channel, tally: Tally) -> None:
+    def _reconnect(self, channel: Channel, tally: FailureCounter) -> None:
         """Replace a connection that the server closed; its calls have failed."""
         for _ in channel.in_progress:
             tally.failed(channel.http2.last_error or "etcd closed the connection")
@@ -218,15 +227,15 @@ class EtcdLoad:
         self._watch(channel)
 
 
-def preload(load: EtcdLoad, workload: Workload) -> None:
+def preload(load: EtcdLoad, workload: OperationSource) -> None:
     """Write every key once. Raises LoadFailed unless all of them were acknowledged."""
-    tally = Tally()
+    tally = FailureCounter()
     load.drive((load.batch(puts) for puts in workload.every_key()), PRELOAD_OUTSTANDING, tally)
     if tally.errors:
         raise LoadFailed(f"loading the keys failed: {tally.first_error}")
 
 
-def check_read_after_write(load: EtcdLoad, workload: Workload) -> None:
+def check_read_after_write(load: EtcdLoad, workload: OperationSource) -> None:
     """Write a value and read it back, to check that the server understands the messages."""
     for _ in range(3):
         key, value = workload.key(), workload.value()
@@ -238,9 +247,9 @@ def check_read_after_write(load: EtcdLoad, workload: Workload) -> None:
             )
 
 
-def measure(load: EtcdLoad, workload: Workload, plan: LoadPlan) -> LoadResult:
+def measure(load: EtcdLoad, workload: OperationSource, plan: LoadPlan) -> LoadResult:
     """Warm up, measure, drain; then compare the number of acknowledged writes with etcd's revision."""
-    window = Window(plan)
+    window = MeasuredWindow(plan)
     if plan.op == "batch":
         requests = (load.batch(puts) for puts in workload.batches())
     elif plan.op == "rmw":
@@ -256,7 +265,7 @@ def measure(load: EtcdLoad, workload: Workload, plan: LoadPlan) -> LoadResult:
     return window.result()
 
 
-def _until_over(requests: Iterator[Request], window: Window) -> Iterator[Request]:
+def _until_over(requests: Iterator[Request], window: MeasuredWindow) -> Iterator[Request]:
     for request in requests:
         if window.over:
             return
@@ -287,7 +296,7 @@ def main() -> int:
 
 
 def run(plan: LoadPlan) -> None:
-    workload = Workload(plan.op, plan.key_count, plan.seed, plan.skew)
+    workload = OperationSource(plan.op, plan.key_count, plan.seed, plan.skew)
     load = EtcdLoad(plan.endpoints[0], plan.connections)
     try:
         if plan.preload:

@@ -17,11 +17,11 @@ import uvloop
 
 from bench.histogram import Latencies
 from bench.kvstore_cluster import KvstoreCluster
-from bench.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, Database, drive, put_all
+from bench.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, LoadTarget, drive, put_all
 from bench.load import exit_on_failure, folder_option, nodes_option, output_option, partitions_option, print_figures
 from bench.processes import cpu_seconds, memory_of
 from bench.report import print_progress_line
-from bench.workload import BATCH_PUTS, VALUE_BYTES, LoadFailed, Tally, key_of
+from bench.workload import BATCH_PUTS, VALUE_BYTES, FailureCounter, LoadFailed, key_of
 from kvstore.client.aio.client import AsyncClient
 
 HEAD = ("keys", "puts/s", "node µs/put", "p99 ms", "longest ms", "disk MB", "per user byte", "heap MB", "mapped MB")
@@ -61,7 +61,7 @@ class Step:
     files_mb: float
 
 
-class Calls(Tally):
+class Calls(FailureCounter):
     """Records the latency of every call, in microseconds."""
 
     def __init__(self) -> None:
@@ -72,7 +72,7 @@ class Calls(Tally):
         self.latencies.add(latency_ns // 1_000)
 
 
-def batches(db: Database, numbers: range, plan: Fill) -> Iterator[Call]:
+def batches(db: LoadTarget, numbers: range, plan: Fill) -> Iterator[Call]:
     """Yield the calls that write the keys with these numbers. No value repeats, so none can be compressed."""
     factor, size = 1 if plan.in_order else SCATTER, plan.value_bytes
     for start in range(0, len(numbers), BATCH_PUTS):

@@ -21,7 +21,7 @@ from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.requests import Answer, Found, ReadRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 SCENARIOS = {
@@ -37,7 +37,7 @@ PAUSE: Micros = 100 * MILLI
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figure:
+class HedgingResult:
     """The result of one scenario with one budget."""
 
     scene: str
@@ -69,7 +69,7 @@ class Delays:
 class Readers:
     """Clients that send reads and measure their latencies."""
 
-    def __init__(self, cluster: SimCluster, group: GroupId) -> None:
+    def __init__(self, cluster: Simulator, group: GroupId) -> None:
         self._cluster, self._group = cluster, group
         self.latencies = Latencies()
         self.failed: list[Answer | None] = []
@@ -87,7 +87,7 @@ class Readers:
         self._cluster.machines[name].request(self._cluster.new_handle(), request, REQUEST_TIMEOUT_MS, done)
 
 
-def measure(scenario: str, budget: int, *, reads: int, seed: int) -> Figure:
+def measure(scenario: str, budget: int, *, reads: int, seed: int) -> HedgingResult:
     """Measure one scenario with one budget. Raises SimulationFailed."""
     settings = SimSettings(
         seed=f"hedging {scenario} {seed}", leaderless=LeaderlessConfig(hedged_reads_percent=budget), step_us=(10, 50)
@@ -111,7 +111,7 @@ def measure(scenario: str, budget: int, *, reads: int, seed: int) -> Figure:
         raise SimulationFailed(f"of {reads} reads {len(readers.latencies)} were answered; {readers.failed[:1]}")
     counts = [machine.node.groups.hedging.counts for machine in cluster.up() if machine.node is not None]
     p50, p99, p999 = (round(readers.latencies.percentile(share) / MILLI, 3) for share in (0.5, 0.99, 0.999))
-    return Figure(
+    return HedgingResult(
         scene=scenario,
         budget=budget,
         reads=reads,
@@ -124,7 +124,7 @@ def measure(scenario: str, budget: int, *, reads: int, seed: int) -> Figure:
     )
 
 
-def cells_of(figure: Figure) -> list[str]:
+def cells_of(figure: HedgingResult) -> list[str]:
     times = [f"{ms:,.1f}" for ms in (figure.p50_ms, figure.p99_ms, figure.p999_ms)]
     shares = [f"{count / figure.reads:.1%}" for count in (figure.asked, figure.won, figure.refused)]
     return [figure.scene, f"{figure.budget} %" if figure.budget else "–", *times, *shares, SCENARIOS[figure.scene]]

@@ -44,7 +44,7 @@ class ProtocolError(Exception):
     """
 
 
-class RequestTooLarge(ValueError):
+class FrameTooLarge(ValueError):
     """A request does not fit one frame or one new stream window. Nothing was sent."""
 
 
@@ -108,7 +108,7 @@ class UnaryConnection:
         stream = self._next_stream
         size = len(message) + _MESSAGE_HEAD_BYTES
         if size > self._limits[_FRAME_MAX] or size > self._limits[_WINDOW_INITIAL]:
-            raise RequestTooLarge(f"a request of {len(message)} bytes does not fit one frame")
+            raise FrameTooLarge(f"a request of {len(message)} bytes does not fit one frame")
         if stream > STREAM_MAX:
             raise ProtocolError("no stream numbers are left on this connection")
         self._next_stream = stream + 2

@@ -12,7 +12,7 @@ from bench.replication_lag import between_leaders
 from bench.report import commit
 from bench.store import Sampler, StoreFailed
 from kvstore.core.errors import KvError
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
 
@@ -50,13 +50,13 @@ class KvstoreCluster:
         self._topology = Topology.plain(nodes, "bench", node_settings)
         self._nodes = self._wanted = nodes
         self._parent = folder
-        self._cluster: LocalCluster | None = None
+        self._cluster: ProcessCluster | None = None
 
     def __enter__(self) -> Self:
         """Start the cluster. Raises StoreFailed, with the end of the log of the node that did not start."""
         home = tempfile.mkdtemp(prefix="bench-kvstore-", dir=self._parent)
         try:
-            self._cluster = LocalCluster.create(self._topology, folder=home)
+            self._cluster = ProcessCluster.create(self._topology, folder=home)
         except (KvError, OSError) as error:
             shutil.rmtree(home, ignore_errors=True)
             raise StoreFailed(f"the kvstore cluster did not start: {error}") from error
@@ -108,7 +108,7 @@ class KvstoreCluster:
             self._wanted -= 1
             self.running().kill(self.running().nodes[0])
 
-    def running(self) -> LocalCluster:
+    def running(self) -> ProcessCluster:
         """Return the running cluster. Raises StoreFailed."""
         if self._cluster is None:
             raise StoreFailed("the kvstore cluster is not running")

@@ -16,7 +16,16 @@ from typing import Any, Protocol
 
 from bench.kvstore_transactions import transactions_of
 from bench.processes import ProcessGone
-from bench.workload import TRANSACTIONS, LoadFailed, LoadPlan, LoadResult, Tally, Window, Workload, as_loaded
+from bench.workload import (
+    TRANSACTIONS,
+    FailureCounter,
+    LoadFailed,
+    LoadPlan,
+    LoadResult,
+    MeasuredWindow,
+    OperationSource,
+    as_loaded,
+)
 from kvstore.core.errors import KvError
 
 KEYSPACE = "bench"
@@ -29,7 +38,7 @@ FAILED_CALL_PAUSE_S = 0.005
 DRAIN_S_MAX = 30.0
 
 
-class Database(Protocol):
+class LoadTarget(Protocol):
     """The client methods that the load uses."""
 
     async def put(self, key: bytes, value: bytes, /) -> object: ...
@@ -39,7 +48,7 @@ class Database(Protocol):
     async def put_many(self, items: Mapping[bytes, bytes], /) -> object: ...
 
 
-class Leaderless(Database, Protocol):
+class Leaderless(LoadTarget, Protocol):
     """The client methods for a leaderless keyspace: puts and reads that return versions, and puts that replace one."""
 
     async def put(self, key: bytes, value: bytes, /, *, context: Any = None) -> object: ...
@@ -69,7 +78,7 @@ class Replacing:
         self._versions.update(versions)
         return versions
 
-    async def load_versions(self, workload: Workload) -> None:
+    async def load_versions(self, workload: OperationSource) -> None:
         """Read the version of every key, because another client has loaded them."""
         for puts in workload.every_key():
             self._versions.update(await self._db.read_many(puts))
@@ -78,7 +87,7 @@ class Replacing:
 Call = Coroutine[Any, Any, None]
 
 
-async def put_or_get(db: Database, key: bytes, value: bytes | None) -> None:
+async def put_or_get(db: LoadTarget, key: bytes, value: bytes | None) -> None:
     """Run one operation. Raises LoadFailed if a get does not find the loaded value."""
     if value is not None:
         await db.put(key, value)
@@ -86,12 +95,12 @@ async def put_or_get(db: Database, key: bytes, value: bytes | None) -> None:
         as_loaded(key, await db.get(key))
 
 
-async def put_all(db: Database, puts: Mapping[bytes, bytes]) -> None:
+async def put_all(db: LoadTarget, puts: Mapping[bytes, bytes]) -> None:
     """Write one batch; `put_many` raises if a key of it could not be written."""
     await db.put_many(puts)
 
 
-async def keep_calling(calls: Iterator[Call], tally: Tally) -> None:
+async def keep_calling(calls: Iterator[Call], tally: FailureCounter) -> None:
     """Run calls one after the other, as one of the `outstanding` coroutines."""
     for call in calls:
         started = time.perf_counter_ns()
@@ -104,22 +113,22 @@ async def keep_calling(calls: Iterator[Call], tally: Tally) -> None:
             tally.ended(time.perf_counter_ns() - started)
 
 
-async def drive(calls: Iterator[Call], outstanding: int, tally: Tally) -> None:
+async def drive(calls: Iterator[Call], outstanding: int, tally: FailureCounter) -> None:
     """Distribute `calls` over `outstanding` coroutines, until there are no more and each is answered."""
     async with asyncio.TaskGroup() as group:
         for _ in range(outstanding):
             group.create_task(keep_calling(calls, tally))
 
 
-async def preload(db: Database, workload: Workload) -> None:
+async def preload(db: LoadTarget, workload: OperationSource) -> None:
     """Write every key once. Raises LoadFailed unless all of them were acknowledged."""
-    tally = Tally()
+    tally = FailureCounter()
     await drive((put_all(db, puts) for puts in workload.every_key()), PRELOAD_OUTSTANDING, tally)
     if tally.errors:
         raise LoadFailed(f"loading the keys failed: {tally.first_error}")
 
 
-async def check_read_after_write(db: Database, workload: Workload) -> None:
+async def check_read_after_write(db: LoadTarget, workload: OperationSource) -> None:
     """Write a value and read it back. Raises LoadFailed."""
     for _ in range(3):
         key, value = workload.key(), workload.value()
@@ -129,14 +138,14 @@ async def check_read_after_write(db: Database, workload: Workload) -> None:
             raise LoadFailed(f"wrote {value!r} to {key!r}, read back {found!r}")
 
 
-async def measure(db: Database, workload: Workload, plan: LoadPlan) -> LoadResult:
+async def measure(db: LoadTarget, workload: OperationSource, plan: LoadPlan) -> LoadResult:
     """Warm up, measure, drain."""
     return await measure_calls(plan, lambda window: calls_of(db, workload, plan.op, window))
 
 
-async def measure_calls(plan: LoadPlan, calls: Callable[[Window], Iterator[Call]]) -> LoadResult:
+async def measure_calls(plan: LoadPlan, calls: Callable[[MeasuredWindow], Iterator[Call]]) -> LoadResult:
     """Warm up, measure and drain with any calls that end with the window."""
-    window = Window(plan)
+    window = MeasuredWindow(plan)
     window.begin(time.perf_counter_ns())
     ticking = asyncio.create_task(keep_time(window))
     try:
@@ -150,7 +159,7 @@ async def measure_calls(plan: LoadPlan, calls: Callable[[Window], Iterator[Call]
     return window.result()
 
 
-async def keep_time(window: Window) -> None:
+async def keep_time(window: MeasuredWindow) -> None:
     """Open and close the window on time, even if no call returns. A dead node ends the load."""
     try:
         while not window.over:
@@ -161,7 +170,7 @@ async def keep_time(window: Window) -> None:
         raise
 
 
-def calls_of(db: Database, workload: Workload, op: str, window: Window) -> Iterator[Call]:
+def calls_of(db: LoadTarget, workload: OperationSource, op: str, window: MeasuredWindow) -> Iterator[Call]:
     """Yield calls until the window is over. Each is created when it is needed, so that none is left unawaited."""
     if op == "batch":
         batches = workload.batches()
@@ -177,11 +186,11 @@ async def run(plan: LoadPlan) -> LoadResult | None:
     """Run the whole load with the public client. Return None if there is nothing to measure."""
     from kvstore.client import AsyncClient
 
-    workload = Workload(plan.op, plan.key_count, plan.seed, plan.skew)
+    workload = OperationSource(plan.op, plan.key_count, plan.seed, plan.skew)
     async with AsyncClient("kv://" + ",".join(plan.endpoints)) as client:
         settings: dict[str, Any] = plan.settings
         made = await client.create_keyspace(KEYSPACE, partitions=plan.partitions, if_absent=True, **settings)
-        db: Database = client.keyspace(KEYSPACE)
+        db: LoadTarget = client.keyspace(KEYSPACE)
         if made.is_leaderless and made.conflicts == SIBLINGS:
             db = Replacing(client.keyspace(KEYSPACE).with_options(resolver=LAST_WRITER_WINS))
         if plan.preload:

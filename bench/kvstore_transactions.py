@@ -7,7 +7,7 @@ latency of all its attempts.
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from typing import Any, Protocol
 
-from bench.workload import LoadPlan, Tally, Window, Workload, as_loaded
+from bench.workload import FailureCounter, LoadPlan, MeasuredWindow, OperationSource, as_loaded
 from kvstore.placement.hashing import partition_of
 
 RETRIES = 10_000
@@ -53,7 +53,7 @@ async def read_two(tx: Transaction, one: bytes, other: bytes) -> None:
 
 
 async def commit(
-    db: TransactionRunner, strategy: str, tally: Tally, work: Callable[..., Awaitable[None]], *arguments: bytes
+    db: TransactionRunner, strategy: str, tally: FailureCounter, work: Callable[..., Awaitable[None]], *arguments: bytes
 ) -> None:
     """Repeat a transaction until it is committed, and count the conflicts."""
     tries = 0
@@ -68,7 +68,7 @@ async def commit(
     await db.run_transaction(attempt, retries=RETRIES, strategy=strategy or None)
 
 
-def two_keys(workload: Workload, partitions: int, *, apart: bool) -> tuple[bytes, bytes]:
+def two_keys(workload: OperationSource, partitions: int, *, apart: bool) -> tuple[bytes, bytes]:
     """Return two different keys: of one partition, or of two."""
     one = workload.key()
     home = partition_of(one, partitions)
@@ -79,7 +79,7 @@ def two_keys(workload: Workload, partitions: int, *, apart: bool) -> tuple[bytes
 
 
 def transactions_of(
-    db: TransactionRunner, workload: Workload, plan: LoadPlan, window: Window
+    db: TransactionRunner, workload: OperationSource, plan: LoadPlan, window: MeasuredWindow
 ) -> Iterator[Coroutine[Any, Any, None]]:
     """Yield transactions until the window is over. Each is created when it is needed, so that none is left
     unawaited.

@@ -13,9 +13,9 @@ from bench.kvstore_load import KEYSPACE
 from bench.load import Measurement, measure
 from bench.report import Row
 from bench.store import StoreFailed
-from bench.workload import Workload
+from bench.workload import OperationSource
 from kvstore.client.sync.client import Client
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of
 from kvstore.placement.keyspaces import TOPOLOGIES
 
@@ -29,14 +29,14 @@ COUNTERS = ("kvstore_peer_bytes_sent_total", 'kvstore_operations_total{operation
 
 
 @dataclass(frozen=True, slots=True)
-class Traffic:
+class NodeTraffic:
     """Bytes that one node has sent to others, and client writes that it has accepted; or the increase of both."""
 
     bytes: float
     writes: float
 
-    def __sub__(self, before: "Traffic") -> "Traffic":
-        return Traffic(self.bytes - before.bytes, self.writes - before.writes)
+    def __sub__(self, before: "NodeTraffic") -> "NodeTraffic":
+        return NodeTraffic(self.bytes - before.bytes, self.writes - before.writes)
 
 
 class Metered(KvstoreCluster):
@@ -94,16 +94,16 @@ def measure_topologies(
     return spreads
 
 
-def traffic(cluster: LocalCluster) -> list[Traffic]:
+def traffic(cluster: ProcessCluster) -> list[NodeTraffic]:
     """Return the traffic of each node since its start."""
     return [_traffic_of(node.http) for node in cluster.record.nodes]
 
 
-def _traffic_of(address: str) -> Traffic:
+def _traffic_of(address: str) -> NodeTraffic:
     with DIRECTLY.open(f"http://{address}/metrics", timeout=TIMEOUT_S) as reply:
         lines = [line.rpartition(" ") for line in reply.read().decode().splitlines()]
     found = {name: float(value) for name, _, value in lines if name in COUNTERS}
-    return Traffic(*(found.get(name, 0.0) for name in COUNTERS))
+    return NodeTraffic(*(found.get(name, 0.0) for name in COUNTERS))
 
 
 def measure_catch_up(ops: int, partitions: int, nodes: int, folder: Path | None) -> CaughtUp:
@@ -114,7 +114,7 @@ def measure_catch_up(ops: int, partitions: int, nodes: int, folder: Path | None)
         with Client(f"{cluster.url}/{KEYSPACE}?zone={second.zone}", timeout=TIMEOUT_S) as db:
             db.create_keyspace(KEYSPACE, mode="multileader", replicas=nodes, partitions=partitions)
             cluster.partition([1])
-            for puts in Workload("put", ops, seed=1).every_key():
+            for puts in OperationSource("put", ops, seed=1).every_key():
                 db.put_many(puts)
         full, began = _lag(cluster), time.perf_counter()
         cluster.heal()
@@ -125,7 +125,7 @@ def measure_catch_up(ops: int, partitions: int, nodes: int, folder: Path | None)
     return CaughtUp(ops=full, seconds=round(time.perf_counter() - began, 3))
 
 
-def _lag(cluster: LocalCluster) -> int:
+def _lag(cluster: ProcessCluster) -> int:
     """Return how many writes the first node lacks, according to the second one."""
     first, second = cluster.record.nodes[:2]
     status = status_of(second.http, TIMEOUT_S)

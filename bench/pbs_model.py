@@ -71,7 +71,7 @@ class Samples:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Model:
+class DelayModel:
     """One-way delays of the four messages. `apart_ms` is added, each way, for all replicas except the local one."""
 
     name: str
@@ -88,16 +88,16 @@ _YAMMER = Mixture(0.982, Pareto(1.5, 3.8), Exponential(0.0217))
 MODELS = {
     model.name: model
     for model in (
-        Model(name="LNKD-SSD", w=_SSD, a=_SSD, r=_SSD, s=_SSD),
-        Model(name="LNKD-DISK", w=_DISK, a=_SSD, r=_SSD, s=_SSD),
-        Model(
+        DelayModel(name="LNKD-SSD", w=_SSD, a=_SSD, r=_SSD, s=_SSD),
+        DelayModel(name="LNKD-DISK", w=_DISK, a=_SSD, r=_SSD, s=_SSD),
+        DelayModel(
             name="YMMR",
             w=Mixture(0.939, Pareto(3.0, 3.35), Exponential(0.0028)),
             a=_YAMMER,
             r=_YAMMER,
             s=_YAMMER,
         ),
-        Model(name="WAN", w=_DISK, a=_SSD, r=_SSD, s=_SSD, apart_ms=75.0),
+        DelayModel(name="WAN", w=_DISK, a=_SSD, r=_SSD, s=_SSD, apart_ms=75.0),
     )
 }
 """The fits of the paper, table 3: LinkedIn's Voldemort on SSDs and on disks, Yammer's Riak; and three distant sites."""
@@ -115,7 +115,7 @@ class Trial:
     """The replicas local to the writer and to the reader; None if all are equally distant."""
 
     @classmethod
-    def drawn(cls, model: Model, rng: Random, replicas: int = REPLICAS) -> "Trial":
+    def drawn(cls, model: DelayModel, rng: Random, replicas: int = REPLICAS) -> "Trial":
         w, a, r, s = ([delay.sample(rng) for _ in range(replicas)] for delay in (model.w, model.a, model.r, model.s))
         if not model.apart_ms:
             return cls(w, a, r, s)
@@ -129,7 +129,7 @@ class Trial:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class TrialResult:
     """The result of one trial, in milliseconds; a read is consistent from `visible_ms` after the commit on, 0: at
     once.
     """
@@ -139,15 +139,15 @@ class Outcome:
     visible_ms: float
 
 
-def of_paper(trial: Trial, read: int, write: int, rng: Random) -> Outcome:
+def of_paper(trial: Trial, read: int, write: int, rng: Random) -> TrialResult:
     """Evaluate a trial with the published model."""
     committed = sorted(w + a for w, a in zip(trial.w, trial.a, strict=True))[write - 1]
     answers = sorted((r + s, r, w) for r, s, w in zip(trial.r, trial.s, trial.w, strict=True))[:read]
     visible = min(w - committed - r for _, r, w in answers)
-    return Outcome(committed, answers[-1][0], max(0.0, visible))
+    return TrialResult(committed, answers[-1][0], max(0.0, visible))
 
 
-def of_ours(trial: Trial, read: int, write: int, rng: Random) -> Outcome:
+def of_ours(trial: Trial, read: int, write: int, rng: Random) -> TrialResult:
     """Evaluate a trial for kvstore: both coordinators are replicas, drawn independently, or the local ones."""
     replicas = range(len(trial.w))
     writer, reader = trial.local or (rng.choice(replicas), rng.choice(replicas))
@@ -156,10 +156,10 @@ def of_ours(trial: Trial, read: int, write: int, rng: Random) -> Outcome:
     others = rng.sample([i for i in replicas if i != reader], read - 1)
     answered = max((trial.r[i] + trial.s[i] for i in others), default=0.0)
     since = [arrived[reader] - answered, *(arrived[i] - trial.r[i] for i in others)]
-    return Outcome(committed, answered, max(0.0, min(since) - committed))
+    return TrialResult(committed, answered, max(0.0, min(since) - committed))
 
 
-Way = Callable[[Trial, int, int, Random], Outcome]
+Way = Callable[[Trial, int, int, Random], TrialResult]
 
 
 class Prediction:
@@ -173,7 +173,7 @@ class Prediction:
 
     def __init__(
         self,
-        model: Model,
+        model: DelayModel,
         read: int,
         write: int,
         *,

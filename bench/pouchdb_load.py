@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 
 from bench.kvstore_load import check_read_after_write, main, measure, preload
-from bench.workload import LoadFailed, LoadPlan, LoadResult, Workload
+from bench.workload import LoadFailed, LoadPlan, LoadResult, OperationSource
 
 CONFLICT = 409
 
@@ -75,7 +75,7 @@ class Documents:
 
 async def run(plan: LoadPlan) -> LoadResult | None:
     """Run the whole load. Return None if there is nothing to measure."""
-    workload = Workload(plan.op, plan.key_count, plan.seed)
+    workload = OperationSource(plan.op, plan.key_count, plan.seed)
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=plan.outstanding)) as http:
         db = Documents(http, f"http://{plan.endpoints[0]}/bench")
         if plan.preload:

@@ -5,7 +5,7 @@ import click
 from kvstore.core.ids import GroupId
 from kvstore.node.requests import AdminResult, Answer, CreateKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.scheduler import SECOND, Micros
 
 SETTLING_TIME: Micros = 3 * SECOND
@@ -16,9 +16,9 @@ class SimulationFailed(click.ClickException):
     """The simulated cluster did not start or did not create the keyspace, so that nothing was measured."""
 
 
-def start_cluster(settings: SimSettings, keyspace: Settings) -> tuple[SimCluster, GroupId]:
+def start_cluster(settings: SimSettings, keyspace: Settings) -> tuple[Simulator, GroupId]:
     """Create a cluster; return it and the group of the keyspace's first partition. Raises SimulationFailed."""
-    cluster = SimCluster(settings)
+    cluster = Simulator(settings)
     cluster.start()
     if not cluster.run_for(
         60 * SECOND, lambda: all(machine.node is not None and machine.node.is_ready for machine in cluster.up())

@@ -22,7 +22,7 @@ import click
 import msgspec
 
 from bench.load import store_folder
-from bench.pbs_model import MODELS, REPLICAS, Model, Prediction, of_ours
+from bench.pbs_model import MODELS, REPLICAS, DelayModel, Prediction, of_ours
 from bench.report import OUTPUTS, facts_line, machine_facts, print_table
 from bench.sim_cluster import REQUEST_TIMEOUT_MS, SimulationFailed, start_cluster
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
@@ -69,7 +69,7 @@ class Point:
 class Delays:
     """Draws the delay of each frame."""
 
-    def __init__(self, model: Model, rng: Random) -> None:
+    def __init__(self, model: DelayModel, rng: Random) -> None:
         self._rng = rng
         self._delays = {Store: model.w, Stored: model.a, Fetch: model.r, Fetched: model.s}
         self._apart_ms = model.apart_ms
@@ -85,7 +85,7 @@ class Delays:
 class SimulatedStore:
     """A simulated cluster with a keyspace, in which keys are written and read."""
 
-    def __init__(self, model: Model, read: int, write: int, seed: int) -> None:
+    def __init__(self, model: DelayModel, read: int, write: int, seed: int) -> None:
         steady = NetworkFaults(delay_us_min=OTHER_DELAY, delay_us_max=OTHER_DELAY, in_order=False)
         settings = SimSettings(
             seed=f"staleness {model.name} {read} {write} {seed}",
@@ -157,7 +157,7 @@ class SimulatedStore:
         )
 
 
-def measure(model: Model, read: int, write: int, *, reads: int, trials: int, seed: int) -> Iterator[Point]:
+def measure(model: DelayModel, read: int, write: int, *, reads: int, trials: int, seed: int) -> Iterator[Point]:
     """Measure one model with one R and W. Raises SimulationFailed."""
     ours = Prediction(model, read, write, trials=trials, seed=seed, way=of_ours)
     paper = Prediction(model, read, write, trials=trials, seed=seed)

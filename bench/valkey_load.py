@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping
 from itertools import chain
 
 from bench.kvstore_load import PRELOAD_OUTSTANDING, Call, check_read_after_write, main, measure, measure_calls, preload
-from bench.workload import LoadFailed, LoadPlan, LoadResult, Window, Workload, as_loaded
+from bench.workload import LoadFailed, LoadPlan, LoadResult, MeasuredWindow, OperationSource, as_loaded
 
 Reply = bytes | None
 WAITAOF = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n"
@@ -56,10 +56,10 @@ def parse(data: bytes, replies: list[Reply]) -> bytes:
     return data[start:]
 
 
-class Connection(asyncio.Protocol):
+class ValkeyConnection(asyncio.Protocol):
     """Sends some commands together, and answers their calls when all replies have arrived."""
 
-    def __init__(self, idle: "deque[Connection]") -> None:
+    def __init__(self, idle: "deque[ValkeyConnection]") -> None:
         self._idle = idle
         self._calls: list[asyncio.Future[Reply]] = []
         self._replies: list[Reply] = []
@@ -104,7 +104,7 @@ class Valkey:
         self._pipeline = pipeline
         self._waits = [WAIT, WAITAOF] if outstanding <= FEW_CONNECTIONS * pipeline else [WAITAOF]
         self._loop = asyncio.get_running_loop()
-        self._idle: deque[Connection] = deque()
+        self._idle: deque[ValkeyConnection] = deque()
         self._commands: list[bytes] = []
         self._calls: list[asyncio.Future[Reply]] = []
         self._has_writes = False
@@ -113,7 +113,7 @@ class Valkey:
         """Open a connection for each call that may be in progress."""
         host, _, port = endpoint.rpartition(":")
         for _ in range(count):
-            await self._loop.create_connection(lambda: Connection(self._idle), host, int(port))
+            await self._loop.create_connection(lambda: ValkeyConnection(self._idle), host, int(port))
 
     def close(self) -> None:
         for connection in self._idle:
@@ -128,7 +128,7 @@ class Valkey:
     async def put_many(self, items: Mapping[bytes, bytes], /) -> object:
         return await self._call(encode(b"MSET", *chain.from_iterable(items.items())), is_write=True)
 
-    async def rewrite(self, key: bytes, value: bytes, window: Window) -> None:
+    async def rewrite(self, key: bytes, value: bytes, window: MeasuredWindow) -> None:
         """Read a key and write it if it is unchanged; repeat after a conflict."""
         while True:
             found = as_loaded(key, await self.get(key))
@@ -154,14 +154,14 @@ class Valkey:
             self._commands, self._calls, self._has_writes = [], [], False
 
 
-def _rewrites(db: Valkey, workload: Workload, window: Window) -> Iterator[Call]:
+def _rewrites(db: Valkey, workload: OperationSource, window: MeasuredWindow) -> Iterator[Call]:
     while not window.over:
         yield db.rewrite(workload.key(), workload.value(), window)
 
 
 async def run(plan: LoadPlan) -> LoadResult | None:
     """Run the whole load. Return None if there is nothing to measure. Raises OSError or LoadFailed."""
-    workload, db = Workload(plan.op, plan.key_count, plan.seed), Valkey(plan.outstanding, plan.pipeline)
+    workload, db = OperationSource(plan.op, plan.key_count, plan.seed), Valkey(plan.outstanding, plan.pipeline)
     try:
         await db.connect(plan.endpoints[0], max(plan.outstanding, PRELOAD_OUTSTANDING))
         if plan.preload:

@@ -31,7 +31,7 @@ MICROS = 1_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Figure:
+class WatchResult:
     """The result of one combination of write rate and number of idle watchers."""
 
     writes_per_s: int
@@ -80,7 +80,7 @@ async def _idle_watchers(url: str, count: int) -> AsyncIterator[None]:
             await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def measure(url: str, pids: Sequence[int], per_s: int, idle: int, seconds: float) -> Figure:
+async def measure(url: str, pids: Sequence[int], per_s: int, idle: int, seconds: float) -> WatchResult:
     """Measure one line of the table."""
     delays, begun = Latencies(), asyncio.Event()
     async with AsyncClient(url) as client, _idle_watchers(url, idle):
@@ -94,19 +94,21 @@ async def measure(url: str, pids: Sequence[int], per_s: int, idle: int, seconds:
         listening.cancel()
         await asyncio.gather(listening, return_exceptions=True)
     p50, p99 = (delays.percentile(share) / 1_000 for share in (0.5, 0.99))
-    return Figure(
+    return WatchResult(
         writes_per_s=per_s, idle_watchers=idle, events=len(delays), p50_ms=p50, p99_ms=p99, node_cpu=round(cores, 3)
     )
 
 
-async def _measure_all(cluster: KvstoreCluster, partitions: int, per_s: int, idle: int, seconds: float) -> list[Figure]:
+async def _measure_all(
+    cluster: KvstoreCluster, partitions: int, per_s: int, idle: int, seconds: float
+) -> list[WatchResult]:
     url = cluster.running().url
     async with AsyncClient(url) as client:
         await client.create_keyspace(KEYSPACE, partitions=partitions)
     return [await measure(url, cluster.pids, rate, count, seconds) for rate in (0, per_s) for count in (0, idle)]
 
 
-def cells_of(figure: Figure) -> list[str]:
+def cells_of(figure: WatchResult) -> list[str]:
     times = [f"{ms:.1f}" if figure.events else "–" for ms in (figure.p50_ms, figure.p99_ms)]
     cores = f"{figure.node_cpu:.3f}"
     return [f"{figure.writes_per_s:,}", f"{figure.idle_watchers:,}", f"{figure.events:,}", *times, cores]

@@ -127,7 +127,7 @@ class LoadResult:
         return cls(**json.loads(text))
 
 
-class Workload:
+class OperationSource:
     """Keys, values and operations, drawn from a seed: uniform over the keys, with incompressible values.
 
     With a `skew` the first key is the most frequent one, and the n-th is drawn n**skew times less often.
@@ -173,7 +173,7 @@ class Workload:
             yield {key: self.value() for key in self._keys[start : start + BATCH_PUTS]}
 
 
-class Tally:
+class FailureCounter:
     """Counts failed calls. It has no window, which is enough for loading keys."""
 
     def __init__(self) -> None:
@@ -195,7 +195,7 @@ class Tally:
         self.first_error = self.first_error or why
 
 
-class Window(Tally):
+class MeasuredWindow(FailureCounter):
     """The measured window of a load: begins after the warm-up, lasts `seconds`, samples CPU at both ends.
 
     The generator calls `begin` with the first request, `advance` whenever it reads its clock, and `ended` or `failed`

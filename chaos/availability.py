@@ -27,7 +27,7 @@ _PARTS_THAT_READ = frozenset({"r", ":r", "read", ":read"})
 
 
 @dataclass(frozen=True, slots=True)
-class Recovery:
+class FaultImpact:
     """Effect of one fault on clients."""
 
     interval: FaultInterval
@@ -51,9 +51,9 @@ class FaultFreePeriod:
     """Availability while no fault was active. Failures in these periods are not explained by a fault."""
 
     served_share: float | None
-    """As in `Recovery`."""
+    """As in `FaultImpact`."""
     longest_outage: float
-    """As in `Recovery`, counting only waits that began without a fault."""
+    """As in `FaultImpact`, counting only waits that began without a fault."""
     outage_began: float
     """When that wait began, in seconds since the run began."""
     previous_fault: FaultInterval | None = None
@@ -78,7 +78,7 @@ def is_acknowledged_write(operation: Operation) -> bool:
     return operation.known_outcome is Outcome.OK and is_write(operation)
 
 
-def recoveries(recording: Recording) -> tuple[Recovery, ...]:
+def recoveries(recording: Recording) -> tuple[FaultImpact, ...]:
     """Return the effect of each fault, in the order of the faults."""
     writes = _Writes(recording.history)
     waits = _Waits(writes.outages())
@@ -97,7 +97,7 @@ def recoveries(recording: Recording) -> tuple[Recovery, ...]:
             else writes.recovered_after(interval.ended, _next(recording.faults, interval.ended))
         )
         found.append(
-            Recovery(
+            FaultImpact(
                 interval,
                 served_share=(answered[last] - answered[first]) / (last - first) if last > first else None,
                 longest_outage=waits.longest(interval.began, ended),
@@ -108,7 +108,7 @@ def recoveries(recording: Recording) -> tuple[Recovery, ...]:
     return tuple(found)
 
 
-def recovery_times(found: Iterable[Recovery]) -> list[float]:
+def recovery_times(found: Iterable[FaultImpact]) -> list[float]:
     """Return the recovery times, shortest first, without faults that overlap: clients may have waited for another."""
     return sorted(each.recovered_after for each in found if each.has_no_overlap and each.recovered_after is not None)
 

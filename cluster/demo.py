@@ -27,7 +27,7 @@ from chaos.nemesis.nemesis import Nemesis
 from chaos.recording import CheckResult, Recording
 from chaos.reporting.formatting import SIGNS, counted, first_finding, verdict_line
 from chaos.reporting.html import write_report
-from chaos.reporting.progress import Progress
+from chaos.reporting.progress import ProgressDisplay
 from chaos.reporting.statistics import statistics_of
 from chaos.runner.cluster_state import leaders
 from chaos.runner.live_cluster import LiveTestbed
@@ -44,11 +44,11 @@ from cluster.names import WELL_KNOWN, Names
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.clusters import unused_name
 from kvstore.local.embedded import open_database_async
 from kvstore.local.topology import read_topology
-from kvstore.sim.faults import Crash, Fault, Partition, Pause, Restart, between
+from kvstore.sim.faults import Crash, Fault, NetworkPartition, Pause, Restart, between
 
 TOPOLOGY: Final = Path(__file__).with_name("five.toml")
 REPLICAS: Final = 3
@@ -77,7 +77,7 @@ class Shoppers(Carts):
 class Demo:
     """One run on a cluster that is up."""
 
-    def __init__(self, cluster: LocalCluster, progress: Progress, seed: int) -> None:
+    def __init__(self, cluster: ProcessCluster, progress: ProgressDisplay, seed: int) -> None:
         self.cluster, self.progress, self.seed = cluster, progress, seed
         self.testbed = LiveTestbed(cluster)
         self.carts = Shoppers(self._terms(MULTILEADER))
@@ -175,7 +175,7 @@ class Demo:
         async with self.laptop.offline(), asyncio.TaskGroup() as tasks:
             self.progress.print_line("a laptop with an offline leader of the carts disconnects and keeps writing")
             tasks.create_task(self.fill_carts(is_back))
-            await self.inject_for_a_while(Partition("halves", between(alone, others)))
+            await self.inject_for_a_while(NetworkPartition("halves", between(alone, others)))
             is_back.set()
         self.progress.print_line("the laptop is back online")
         await self.wait_ready()
@@ -231,7 +231,7 @@ class Demo:
         return [replace(each, keyspace=run.workload.keyspace) for each in found]
 
 
-def offer_shell(cluster: LocalCluster) -> None:
+def offer_shell(cluster: ProcessCluster) -> None:
     """Offer to open a shell on the cluster before it ends; only in an interactive terminal."""
     try:
         answer = input("\nOpen the shell on this cluster? [y/N] ")
@@ -247,10 +247,10 @@ def run_demo(seed: int, drawn: int, report: Path, console: Console) -> bool:
     held.
     """
     with ExitStack() as stack:
-        with Progress(SCRIPT_DURATION_S + drawn * DRAWN_FAULT_S, console) as progress:
+        with ProgressDisplay(SCRIPT_DURATION_S + drawn * DRAWN_FAULT_S, console) as progress:
             progress.print_line("starting five nodes in three zones, each with its own data and ports")
             topology = read_topology(TOPOLOGY)
-            cluster = stack.enter_context(LocalCluster.create(unused_name(topology), ports="base", register=True))
+            cluster = stack.enter_context(ProcessCluster.create(unused_name(topology), ports="base", register=True))
             progress.print_line(f"ready; from another terminal: kvstore -c {cluster.name}")
             recording = asyncio.run(Demo(cluster, progress, seed).play(drawn))
         write_report(recording, report)

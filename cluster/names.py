@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.unique_keys import UniqueKeys
 from chaos.workloads.workload import LEADER, WorkloadConfig
 from kvstore.client.config import KEYSPACE_DEFAULT
@@ -73,9 +73,9 @@ class Names(UniqueKeys):
         """Write one name; if that fails, it is repeated in the next turn."""
         name, value = row[0], encode_character(row[1])
 
-        async def write() -> Answer:
+        async def write() -> CallResult:
             receipt = (await me.db.write(name, value.encode())).receipt
-            return Answer(receipt.repeated, receipt)
+            return CallResult(receipt.repeated, receipt)
 
         if await me.call("put", name, value, write()) is None:
             self._failed.append(row)

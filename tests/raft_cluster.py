@@ -35,10 +35,10 @@ CHUNK_ROWS = 2
 _encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(tuple[Entry, ...]).decode
 
 
-class Observer:
+class StepObserver:
     """Is called after every step and may raise. This base class never does."""
 
-    def stepped(self, cluster: "RaftCluster", node: "Node", event: Event, effects: Effects) -> None: ...
+    def stepped(self, cluster: "RaftCluster", node: "RaftNode", event: Event, effects: Effects) -> None: ...
 
     def left(self, cluster: "RaftCluster", sender: NodeId, to: NodeId, message: Message) -> None: ...
 
@@ -53,7 +53,7 @@ class Envelope:
 
 
 @dataclass(slots=True)
-class Disk:
+class RaftDisk:
     """What survives a crash, and what has been written but not synced."""
 
     hard_state: HardState = INITIAL_HARD_STATE
@@ -108,12 +108,12 @@ class Disk:
         return self.entries[offset].term if 0 <= offset < len(self.entries) else None
 
 
-class Node:
+class RaftNode:
     """One node of the cluster: a disk that persists, and a replica while its process runs."""
 
     def __init__(self, name: NodeId) -> None:
         self.name = name
-        self.disk = Disk()
+        self.disk = RaftDisk()
         self.replica: RaftReplica | None = None
         self.applied: list[Entry] = []  # the state machine: simply all entries
         self.snapshots: dict[NodeId, tuple[LogPosition, Rows]] = {}  # opened for followers
@@ -140,17 +140,17 @@ class RaftCluster:
         settings: RaftSettings | None = None,
         seed: int = 0,
         preferred: str | None = None,
-        watch: Observer | None = None,
+        watch: StepObserver | None = None,
     ) -> None:
         self.names = tuple(NodeId(name) for name in names)
         self.settings = settings or RaftSettings()
         self.preferred = NodeId(preferred) if preferred else None
         self.rng = Random(f"lab {seed}")
-        self.observer = watch or Observer()
+        self.observer = watch or StepObserver()
         self.now = 1_000
         self.in_flight: list[Envelope] = []
         self.cuts: set[tuple[NodeId, NodeId]] = set()  # (from, to): what is delivered there is lost
-        self.nodes = {name: Node(name) for name in self.names}
+        self.nodes = {name: RaftNode(name) for name in self.names}
         for name in self.names:
             self.start(name)
 
@@ -192,11 +192,11 @@ class RaftCluster:
     def wipe(self, name: str) -> None:
         """The disk is lost too; the node comes back as one that must recover."""
         self.crash(name)
-        self.nodes[NodeId(name)].disk = Disk(voter_status=VoterStatus.RECOVERING)
+        self.nodes[NodeId(name)].disk = RaftDisk(voter_status=VoterStatus.RECOVERING)
 
     # --- time ---
 
-    def clock(self, node: Node) -> Millis:
+    def clock(self, node: RaftNode) -> Millis:
         """Return the monotonic clock of a node, which has its own origin and perhaps its own rate."""
         return Millis(int(self.now * node.clock_rate) + node.clock_offset)
 
@@ -212,11 +212,11 @@ class RaftCluster:
             self.now = max(self.now, when)
             self.step(name, TimePassed())
 
-    def pass_time_of(self, node: Node) -> None:
+    def pass_time_of(self, node: RaftNode) -> None:
         """Let time pass until the timer of this node fires."""
         self.step(node.name, TimePassed())
 
-    def wake_time(self, node: Node) -> int | None:
+    def wake_time(self, node: RaftNode) -> int | None:
         """Return the time of the cluster at which the timer of this replica fires."""
         if node.replica is None or node.replica.wake_at is None:
             return None
@@ -233,7 +233,7 @@ class RaftCluster:
         self._execute_effects(node, effects)
         return effects
 
-    def _execute_effects(self, node: Node, effects: Effects) -> None:
+    def _execute_effects(self, node: RaftNode, effects: Effects) -> None:
         for to, message in effects.send:
             self.enqueue(node.name, to, message)
         writes = effects.hard_state, effects.voter_status, effects.truncate_from, effects.store_chunk, effects.install
@@ -253,7 +253,7 @@ class RaftCluster:
         if not node.holds_disk:
             self.sync(node.name)
 
-    def _answer_reads(self, node: Node) -> None:
+    def _answer_reads(self, node: RaftNode) -> None:
         waiting, node.reads = node.reads, []
         for context, index in waiting:
             if len(node.applied) >= index:
@@ -282,7 +282,7 @@ class RaftCluster:
         if end is not None and node.replica is not None:
             self.step(name, Persisted(end))
 
-    def read_chunk(self, node: Node, wanted: SnapshotChunkRequest) -> None:
+    def read_chunk(self, node: RaftNode, wanted: SnapshotChunkRequest) -> None:
         """The node reads its own durable state for a follower."""
         if wanted.mark is None or wanted.peer not in node.snapshots:
             if not node.disk.queue and not node.disk.synced:

@@ -16,8 +16,8 @@ from pathlib import Path
 from random import Random
 
 from chaos.campaigns.corpus import CORPUS, KnownSeed, add_seed, read_corpus
-from chaos.campaigns.jobs import Job, Live, Outcome, Seed, ShrinkJob
-from chaos.campaigns.totals import Bug, Figures, add_to_file, claim_number
+from chaos.campaigns.jobs import Job, JobResult, Live, Seed, ShrinkJob
+from chaos.campaigns.totals import Bug, CampaignTotals, add_to_file, claim_number
 from chaos.campaigns.workers import Workers
 from chaos.simulation.command import SECONDS_DEFAULT
 from chaos.simulation.run import DRAW_FUNCTIONS
@@ -35,7 +35,7 @@ SHRINK_RUNS = 150
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class CampaignPlan:
     """The parameters of a campaign."""
 
     seconds: float
@@ -61,9 +61,9 @@ class Plan:
 class Campaign:
     """One campaign. `figures` are its own totals; `report` receives every line worth printing."""
 
-    def __init__(self, plan: Plan, report: Callable[[str], None]) -> None:
+    def __init__(self, plan: CampaignPlan, report: Callable[[str], None]) -> None:
         self.plan, self._report = plan, report
-        self.figures = Figures(campaigns=1)
+        self.figures = CampaignTotals(campaigns=1)
         self.runs_without_verdict = 0
         corpus = read_corpus(plan.corpus) if plan.include_seeds else []
         self._urgent: deque[Job] = deque(Seed(known.mode, known.seed, known.seconds, is_new=False) for known in corpus)
@@ -72,7 +72,7 @@ class Campaign:
 
     def run(self) -> None:
         """Run jobs until the time is over. After an interrupt the figures are valid, and no process is left."""
-        add_to_file(self.plan.file, Figures(campaigns=1))
+        add_to_file(self.plan.file, CampaignTotals(campaigns=1))
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])  # until there are workers to end
         with Workers(self.plan.processes) as workers:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
@@ -107,7 +107,7 @@ class Campaign:
         workload = workloads[round_number % len(workloads)]
         return Live(mode, workload, nemesis, FIRST_SEED + number, self.plan.live_seconds, self.plan.folder)
 
-    def on_done(self, job: Job, outcome: Outcome) -> None:
+    def on_done(self, job: Job, outcome: JobResult) -> None:
         """Count the outcome of a job, and report what is wrong."""
         figures = outcome.figures
         if outcome.unknown_reason:
@@ -123,7 +123,7 @@ class Campaign:
         self.figures.add(figures)
         add_to_file(self.plan.file, figures)
 
-    def _follow_up(self, job: Seed, outcome: Outcome) -> None:
+    def _follow_up(self, job: Seed, outcome: JobResult) -> None:
         """Schedule the shrinking of a failing seed, and add the seed to the corpus."""
         file = self.plan.folder / f"{job.mode}-{job.seed}.toml"
         self._urgent.appendleft(ShrinkJob(job.mode, job.seed, job.seconds, SHRINK_RUNS, file))

@@ -11,18 +11,18 @@ from time import monotonic
 
 import click
 
-from chaos.campaigns.campaign import LIVE_SECONDS, Campaign, Plan
-from chaos.campaigns.totals import HOUR, Figures, default_file, read_totals
-from chaos.reporting.progress import Progress
+from chaos.campaigns.campaign import LIVE_SECONDS, Campaign, CampaignPlan
+from chaos.campaigns.totals import HOUR, CampaignTotals, default_file, read_totals
+from chaos.reporting.progress import ProgressDisplay
 from kvstore.core.errors import ConfigError
 
 
-class CampaignProgress(Progress):
+class CampaignProgress(ProgressDisplay):
     """The status line of a campaign."""
 
     def __init__(self, seconds: float) -> None:
         super().__init__(seconds)
-        self.figures = Figures()
+        self.figures = CampaignTotals()
         self._since, self._duration_s = monotonic(), seconds
 
     def line(self) -> str:
@@ -57,7 +57,7 @@ def campaign(
         read_totals(file)
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
-    plan = Plan(seconds=60 * minutes, processes=processes, file=file, include_seeds=seeds, include_live=live,
+    plan = CampaignPlan(seconds=60 * minutes, processes=processes, file=file, include_seeds=seeds, include_live=live,
                 live_seconds=live_seconds, extend_corpus=keep)  # fmt: skip
     with CampaignProgress(plan.seconds) as progress:
         active = Campaign(plan, progress.print_line)
@@ -70,7 +70,7 @@ def campaign(
     sys.exit(1 if active.figures.bugs else 3 if active.runs_without_verdict else 0)
 
 
-def print_summary(active: Campaign, totals: Figures, file: Path) -> None:
+def print_summary(active: Campaign, totals: CampaignTotals, file: Path) -> None:
     """Print the summary and the verdict."""
     for line in active.figures.lines():
         click.echo(line)

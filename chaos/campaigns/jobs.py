@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 
-from chaos.campaigns.totals import Figures
+from chaos.campaigns.totals import CampaignTotals
 from chaos.recording import Recording
 from chaos.recording_files import is_recording, load
 from chaos.shrinking.case import Case, to_toml
@@ -36,12 +36,12 @@ GRACE_S = 20.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Outcome:
+class JobResult:
     """The outcome of a job."""
 
     what: str
     """A short description of what was run."""
-    figures: Figures
+    figures: CampaignTotals
     violation: str = ""
     """The violation, if a guarantee was violated."""
     command: str = ""
@@ -62,14 +62,14 @@ class Seed:
     def __str__(self) -> str:
         return f"{self.mode} seed {self.seed}"
 
-    def apply(self) -> Outcome:
+    def apply(self) -> JobResult:
         report = run_guarded(self.seed, self.seconds, self.mode)
         faults = {name: count for name, count in report.faults.items() if name not in UNDOING_FAULTS}
-        figures = Figures()
+        figures = CampaignTotals()
         if self.is_new:
-            figures = Figures(seeds={self.mode: 1}, virtual_seconds=report.seconds, faults=faults)
+            figures = CampaignTotals(seeds={self.mode: 1}, virtual_seconds=report.seconds, faults=faults)
         command = f"python -m chaos sim --mode {self.mode} --seed {self.seed} --seconds {self.seconds} --trace"
-        return Outcome(what=str(self), figures=figures, violation=report.message, command=command)
+        return JobResult(what=str(self), figures=figures, violation=report.message, command=command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,14 +85,14 @@ class ShrinkJob:
     def __str__(self) -> str:
         return f"{self.mode} seed {self.seed}, shrunk"
 
-    def apply(self) -> Outcome:
+    def apply(self) -> JobResult:
         shrinker = Shrinker(Case(mode=self.mode, seed=self.seed, seconds=self.seconds), self.runs)
         case = shrinker.shrink()
         command = f"python -m chaos sim --play {self.file} --trace"
         self.file.parent.mkdir(parents=True, exist_ok=True)
         self.file.write_text(to_toml(case, (command,)), "utf-8")
         summary = "\n".join(f"    {line}" for line in summarize(case))
-        return Outcome(what=f"{self}\n{summary}", figures=Figures(), command=command)
+        return JobResult(what=f"{self}\n{summary}", figures=CampaignTotals(), command=command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ class Live:
     def __str__(self) -> str:
         return f"live {self.mode} {self.workload} seed {self.seed}"
 
-    def apply(self) -> Outcome:
+    def apply(self) -> JobResult:
         options = {"mode": self.mode, "workload": self.workload, "nemesis": self.nemesis, "seconds": self.seconds}
         arguments = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         command = " ".join(("python -m chaos live", *arguments, f"--seed {self.seed}"))
@@ -125,12 +125,12 @@ class Live:
                 saved = self.folder / f"live-{self.mode}-{self.workload}-{self.seed}.jsonl"
                 saved.write_bytes(file.read_bytes())
                 last = f"{last}; its recording: {saved}"
-        figures = Figures(live_runs={self.mode: 1}, live_seconds=time.monotonic() - began)
+        figures = CampaignTotals(live_runs={self.mode: 1}, live_seconds=time.monotonic() - began)
         if recording is not None:
             figures.live_client_seconds = {self.mode: recording.seconds}
             figures.operations = len(recording.history)
             figures.faults = dict(Counter(band.what for band in recording.faults))
-        return Outcome(
+        return JobResult(
             what=str(self),
             figures=figures,
             violation=last if status == EXIT_INVALID else "",
@@ -197,6 +197,6 @@ def _on_terminate(number: int, frame: FrameType | None) -> None:
     sys.exit(0)
 
 
-def run_job(job: Job) -> Outcome:
+def run_job(job: Job) -> JobResult:
     """Execute a job in this process."""
     return job.apply()

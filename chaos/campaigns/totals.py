@@ -25,7 +25,7 @@ class Bug(msgspec.Struct, frozen=True):
     """The command that reproduces it."""
 
 
-class Figures(msgspec.Struct):
+class CampaignTotals(msgspec.Struct):
     """Totals of one campaign, or of all."""
 
     campaigns: int = 0
@@ -45,7 +45,7 @@ class Figures(msgspec.Struct):
     claimed: dict[str, int] = {}
     """Numbers that `claim_number` has given out, by series."""
 
-    def add(self, more: "Figures") -> None:
+    def add(self, more: "CampaignTotals") -> None:
         """Add other totals to these."""
         for name in self.__struct_fields__:
             setattr(self, name, _sum(getattr(self, name), getattr(more, name)))
@@ -80,17 +80,17 @@ def default_file() -> Path:
     return Path(state).expanduser() / "kvstore" / "campaigns.json"
 
 
-def read_totals(path: Path) -> Figures:
+def read_totals(path: Path) -> CampaignTotals:
     """Return the totals so far; empty ones if there is no file. Raise ConfigError."""
     try:
-        return msgspec.json.decode(path.read_bytes() or b"{}", type=Figures)
+        return msgspec.json.decode(path.read_bytes() or b"{}", type=CampaignTotals)
     except FileNotFoundError:
-        return Figures()
+        return CampaignTotals()
     except msgspec.DecodeError as error:
         raise ConfigError(f"{path}: not a file of campaign totals: {error}") from error
 
 
-def add_to_file(path: Path, more: Figures) -> Figures:
+def add_to_file(path: Path, more: CampaignTotals) -> CampaignTotals:
     """Add totals to the file, and return the sum."""
     with _update(path) as figures:
         figures.add(more)
@@ -106,7 +106,7 @@ def claim_number(path: Path, series: str) -> int:
 
 
 @contextmanager
-def _update(path: Path) -> Iterator[Figures]:
+def _update(path: Path) -> Iterator[CampaignTotals]:
     """Yield the totals of the file and write them back, under a lock: several campaigns may run at the same time."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.with_suffix(".lock").open("w") as lock:

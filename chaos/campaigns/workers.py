@@ -8,7 +8,7 @@ from multiprocessing import get_context
 from multiprocessing.connection import Connection, wait
 from typing import Self
 
-from chaos.campaigns.jobs import Job, Outcome, run_job, set_up_worker
+from chaos.campaigns.jobs import Job, JobResult, run_job, set_up_worker
 
 
 class Workers:
@@ -43,14 +43,14 @@ class Workers:
         self._jobs[worker] = job
         worker.send(job)
 
-    def wait_results(self, timeout: float) -> list[tuple[Job, Outcome]]:
+    def wait_results(self, timeout: float) -> list[tuple[Job, JobResult]]:
         """Return the jobs finished so far, after waiting at most `timeout` seconds for the first one.
 
         Raises what a job has raised, and RuntimeError if a worker process has ended.
         """
         return [self._receive(worker) for worker in wait(list(self._jobs), timeout) if isinstance(worker, Connection)]
 
-    def _receive(self, worker: Connection) -> tuple[Job, Outcome]:
+    def _receive(self, worker: Connection) -> tuple[Job, JobResult]:
         job = self._jobs.pop(worker)
         try:
             outcome = worker.recv()
@@ -72,7 +72,7 @@ def _run_worker(pipe: Connection) -> None:
         except EOFError:  # the campaign was killed
             return
         try:
-            outcome: Outcome | Exception = run_job(job)
+            outcome: JobResult | Exception = run_job(job)
         except Exception as error:  # the parent raises it
             outcome = error
         pipe.send(outcome)

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Self
 
 from chaos.mixed_versions.revisions import checkout, node_command
-from kvstore.local.cluster import NODE_COMMAND, LocalCluster, Node, NodeLocation
+from kvstore.local.cluster import NODE_COMMAND, Node, NodeLocation, ProcessCluster
 from kvstore.local.topology import Topology
 
 
@@ -19,7 +19,7 @@ def mixed_cluster(
         yield cluster
 
 
-class MixedCluster(LocalCluster):
+class MixedCluster(ProcessCluster):
     """A cluster created by another version. A node that is restarted changes its version."""
 
     @classmethod

@@ -39,7 +39,7 @@ Version = tuple[str, int, bool]
 
 
 @dataclass(frozen=True, slots=True)
-class Write:
+class RecordedWrite:
     """A write or delete of one key."""
 
     name: str
@@ -67,7 +67,7 @@ class Write:
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class RecordedRead:
     """A successful read of one key."""
 
     versions: tuple[Version, ...]
@@ -114,8 +114,8 @@ class KeyHistory:
     def __init__(self, key: Hashable, operations: Iterable[Operation], forgets_after: Instant | None = None) -> None:
         """`forgets_after`: how long after a delete its tombstone may be collected; None: never."""
         self.key = key
-        self.writes: list[Write] = []
-        self.reads: list[Read] = []
+        self.writes: list[RecordedWrite] = []
+        self.reads: list[RecordedRead] = []
         self.indexes: dict[str, int] = {}
         for operation in operations:
             if operation.kind in ("read", "scan"):
@@ -160,7 +160,7 @@ class KeyHistory:
         for read in self.reads:
             self.learn_stamps(read.versions)
 
-    def _place(self, index: int, write: Write) -> None:
+    def _place(self, index: int, write: RecordedWrite) -> None:
         """Compute what a write replaces. Versions from the future are ignored: the checkers report such reads."""
         if write.operation.kind == "sweep":
             self.may[index] = self._begun_before(write.operation.returned_at) & ~(1 << index)
@@ -308,7 +308,7 @@ def key_histories(operations: Sequence[Operation], forgets_after: Instant | None
     return [KeyHistory(key, each, forgets_after) for key, each in by_key.items()]
 
 
-def _write(operation: Operation) -> Write:
+def _write(operation: Operation) -> RecordedWrite:
     match operation.kind, operation.input, operation.output:
         case ("write" | "delete" | "sweep") as kind, (
             str(name),
@@ -319,12 +319,14 @@ def _write(operation: Operation) -> Write:
             int(ttl_ms),
         ), output:
             stamp, was_repeated = output if isinstance(output, tuple) else (0, True)
-            return Write(name, read, after, quorum, not sloppy, kind != "write", ttl_ms, stamp, was_repeated, operation)
+            return RecordedWrite(
+                name, read, after, quorum, not sloppy, kind != "write", ttl_ms, stamp, was_repeated, operation
+            )
     raise ValueError(f"not a write of a causal register: {operation}")
 
 
-def _read(operation: Operation) -> Read:
+def _read(operation: Operation) -> RecordedRead:
     match operation.input, operation.output:
         case int(quorum), tuple(versions):
-            return Read(versions, quorum, operation)
+            return RecordedRead(versions, quorum, operation)
     raise ValueError(f"not a read of a causal register: {operation}")

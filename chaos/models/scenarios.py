@@ -18,7 +18,7 @@ Number = int | None
 """The value of a key; None: it does not exist."""
 
 
-class Step(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class ScenarioStep(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """One step of one transaction."""
 
     txn: str
@@ -70,7 +70,7 @@ class ScenarioResults:
     """The values at the end."""
 
 
-class Anomaly(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class AnomalyCondition(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Conditions that reveal the anomaly; all that are given must hold."""
 
     committed: list[str] = []
@@ -127,8 +127,8 @@ class Scenario(msgspec.Struct, frozen=True):
     id: str
     name: str
     initial: dict[str, int]
-    schedule: list[Step]
-    anomaly_when: Anomaly
+    schedule: list[ScenarioStep]
+    anomaly_when: AnomalyCondition
     expected: dict[str, str]
 
     @property

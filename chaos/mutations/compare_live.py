@@ -18,7 +18,7 @@ from rich.console import Console
 
 from chaos.checkers.verdict import Answer
 from chaos.runner.live_run import run_live
-from chaos.runner.run_config import Plan
+from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_run import run_simulated
 from kvstore.core.errors import KvError
 
@@ -35,9 +35,9 @@ class AgreementRun(NamedTuple):
     seconds: int = 2
     seed: int = 1
 
-    def plan(self, environment: str, *, broken: bool = True) -> Plan:
+    def plan(self, environment: str, *, broken: bool = True) -> RunPlan:
         what = (self.mode, self.workload, self.faults, self.seconds, self.seed, NODES)
-        return Plan(environment, *what, broken=self.rule if broken else "")
+        return RunPlan(environment, *what, broken=self.rule if broken else "")
 
     def __str__(self) -> str:
         return f"{self.mode} {self.workload}, {self.faults}"
@@ -65,7 +65,7 @@ EXPECTED: Final = {("sim", True): Answer.INVALID, ("live", True): Answer.INVALID
 
 
 @cache
-def run_verdict(plan: Plan) -> Answer:
+def run_verdict(plan: RunPlan) -> Answer:
     """Execute a run and return its verdict. Intact runs are cached, since several rules share one."""
     try:
         result = run_simulated(plan) if plan.command == "sim" else run_live(plan, Path(os.devnull), Console(quiet=True))

@@ -9,7 +9,7 @@ from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import Instant
 from kvstore.sim.disk import Disk
-from kvstore.sim.scheduler import MILLI, Clock, Micros
+from kvstore.sim.scheduler import MILLI, Micros, SimClock
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.v1 import peer_pb2 as pb
@@ -56,7 +56,7 @@ def _skip_checksum(body: bytes, checksum: int) -> pb.Frame:
 
 
 def _read_clock_early(instant: Callable[..., Instant]) -> Callable[..., Instant]:
-    def broken(self: Clock, now: Micros) -> Instant:
+    def broken(self: SimClock, now: Micros) -> Instant:
         return instant(self, max(0, now - 150 * MILLI) if now // MILLI % 7 == 0 else now)
 
     return broken
@@ -80,11 +80,11 @@ RULES = (
     Rule(
         "leases-count-suspension",
         "Leases are measured on a clock that continues while the machine is suspended.",
-        replace_with(Clock, "counts_suspension", False),
+        replace_with(SimClock, "counts_suspension", False),
     ),
     Rule(
         "clock-after-inbox",
         "The time of a step is not earlier than the events it handles.",
-        wrap_with(Clock, "instant", _read_clock_early),
+        wrap_with(SimClock, "instant", _read_clock_early),
     ),
 )

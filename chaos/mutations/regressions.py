@@ -19,7 +19,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft import commitment
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage.group_metadata import load_all_metadata
 
@@ -66,7 +66,7 @@ def _open_with_old_rows(open_store: Function) -> Function:
 
 
 def _read_damaged_places(have_all: Function) -> Function:
-    def broken(cluster: SimCluster, node: NodeId) -> bool:
+    def broken(cluster: Simulator, node: NodeId) -> bool:
         list(load_all_metadata(cluster.machines[node].disk.engine))
         return bool(have_all(cluster, node))
 

@@ -20,7 +20,7 @@ from kvstore.sim.faults import (
     LeaderTransfer,
     Link,
     NetworkFaults,
-    Partition,
+    NetworkPartition,
     Pause,
     SlowDisk,
     StallAt,
@@ -103,7 +103,7 @@ def _transfer(state: ClusterState) -> Fault:
     return LeaderTransfer(state.rng.choice(groups), state.rng.choice(("", *state.nodes)))
 
 
-def _partition(shape: Callable[[list[NodeId], Random, bool], Partition]) -> Draw:
+def _partition(shape: Callable[[list[NodeId], Random, bool], NetworkPartition]) -> Draw:
     return lambda state: shape(list(state.nodes), state.rng, state.holds())
 
 

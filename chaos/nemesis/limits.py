@@ -11,7 +11,7 @@ from chaos.simulation.multileader_disk_state import others_have_applied_all
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage import group_metadata
 from kvstore.storage.disk_history import DiskHistory
@@ -20,7 +20,7 @@ from kvstore.storage.disk_history import DiskHistory
 class FaultLimits:
     """Decides whether a disk may be damaged now, and remembers the damage that it allowed."""
 
-    def __init__(self, cluster: SimCluster) -> None:
+    def __init__(self, cluster: Simulator) -> None:
         self._cluster = cluster
         self._wiped: NodeId | None = None
         self.node_with_bit_rot: NodeId | None = None
@@ -66,7 +66,7 @@ class FaultLimits:
         return wiped not in (None, node) and not has_all_replicas(self._cluster, self._cluster.machines[wiped])
 
 
-def has_all_replicas(cluster: SimCluster, machine: Machine) -> bool:
+def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
     """Return whether the machine's disk holds a voter of every group that the newest ring assigns to it."""
     ring = cluster.ring
     if machine.node is None or not machine.node.identity.founded or ring is None:

@@ -14,7 +14,7 @@ from chaos.simulation.traffic import Traffic
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.requests import Acks, ReadLevel, ReadRequest, Request, WriteRequest
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import BitRot, Fault, LeaderTransfer, RestoreDisk, Stop, WipeDisk
 from kvstore.sim.scheduler import Micros
 
@@ -62,7 +62,7 @@ class FaultSource(Protocol):
 class FaultRecorder:
     """Applies faults and requests to a cluster and its keyspace, and records them."""
 
-    def __init__(self, cluster: SimCluster, traffic: Traffic, events: EventBus) -> None:
+    def __init__(self, cluster: Simulator, traffic: Traffic, events: EventBus) -> None:
         self._cluster, self._traffic, self._events = cluster, traffic, events
         self.began: Micros = 0
         self.actions: list[RecordedFault] = []
@@ -115,9 +115,7 @@ class FaultReplayer:
     last copy of a record.
     """
 
-    def __init__(
-        self, cluster: SimCluster, traffic: Traffic, events: EventBus, faults: Iterable[RecordedFault]
-    ) -> None:
+    def __init__(self, cluster: Simulator, traffic: Traffic, events: EventBus, faults: Iterable[RecordedFault]) -> None:
         self.recorder = FaultRecorder(cluster, traffic, events)
         self._cluster, self._actions = cluster, tuple(faults)
         self._limits = FaultLimits(cluster)

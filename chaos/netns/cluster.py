@@ -2,9 +2,9 @@
 
 import asyncio
 
-from chaos.netns.network import Network
+from chaos.netns.network import NamespaceNetwork
 from chaos.runner.live_cluster import LiveTestbed
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.sim.faults import Fault
 
 CUTS = "the network was cut below TCP: packets vanished, connections hung"
@@ -15,7 +15,7 @@ WITHOUT_NETEM = "delay and loss were simulated by the nodes, message by message:
 class NetnsCluster(LiveTestbed):
     """A running cluster and its network."""
 
-    def __init__(self, cluster: LocalCluster, network: Network) -> None:
+    def __init__(self, cluster: ProcessCluster, network: NamespaceNetwork) -> None:
         super().__init__(cluster)
         self._network = network
         self.notes = (f"{CUTS}; {WITH_NETEM if network.has_netem else WITHOUT_NETEM}",)

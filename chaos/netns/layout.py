@@ -22,7 +22,7 @@ _ROUTER, _CLIENTS = 253, 254
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class NetworkLayout:
     """The addresses, and the lines of `ip -batch` that create the network."""
 
     net: str

@@ -7,7 +7,7 @@ from random import Random
 from types import TracebackType
 from typing import Final, Self
 
-from chaos.netns.layout import ADDRESS_RANGE, CLIENTS, SUBNETS, Layout
+from chaos.netns.layout import ADDRESS_RANGE, CLIENTS, SUBNETS, NetworkLayout
 from chaos.netns.namespaces import Namespace, run
 from chaos.netns.traffic_control import cut_links, queue_commands, remaining_faults, rule_commands
 from kvstore.core.errors import ConfigError
@@ -15,7 +15,7 @@ from kvstore.core.ids import NodeId
 from kvstore.local.cluster import NodeLocation
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.local.topology import Topology
-from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, Partition, Weather
+from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, NetworkPartition, Weather
 
 _FORWARD: Final = ("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
 _UNAVAILABLE: Final = """this machine does not allow network namespaces: {}
@@ -23,7 +23,7 @@ _UNAVAILABLE: Final = """this machine does not allow network namespaces: {}
 Without --below-tcp the run works anywhere: the nodes simulate the faults."""
 
 
-class Network:
+class NamespaceNetwork:
     """Namespaces for the nodes of a cluster. If they cannot be created, raises ConfigError and leaves nothing
     behind.
     """
@@ -41,7 +41,7 @@ class Network:
     def _create(self, nodes: Sequence[NodeId], made: ExitStack) -> None:
         self._router = made.enter_context(Namespace())
         spaces = {node: made.enter_context(Namespace()) for node in nodes}
-        self._layout = layout = Layout(_unused_subnet(), tuple(nodes))
+        self._layout = layout = NetworkLayout(_unused_subnet(), tuple(nodes))
         self.interface = f"kv-{self._router.pid}"
         """The only interface that is visible outside the namespaces."""
         self._run("ip", layout.client_commands(self.interface, self._router.pid), at=())
@@ -59,7 +59,7 @@ class Network:
     def inject(self, fault: Fault) -> Fault | None:
         """Apply the part of a fault that concerns packets. Return the rest, which the nodes have to apply."""
         match fault:
-            case Partition() | Mend():
+            case NetworkPartition() | Mend():
                 self._apply(fault)
                 return None
             case Weather(network=network, links=links) if self.has_netem:
@@ -72,7 +72,7 @@ class Network:
                 self._apply(None)
         return fault
 
-    def _apply(self, fault: Partition | Mend | Weather | ClientWeather | None) -> None:
+    def _apply(self, fault: NetworkPartition | Mend | Weather | ClientWeather | None) -> None:
         """Apply a fault; None heals everything."""
         before, after = self._conditions, deepcopy(self._conditions)
         after.heal_network() if fault is None else after.change(fault)

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from chaos.netns.layout import CLIENTS, Layout
+from chaos.netns.layout import CLIENTS, NetworkLayout
 from kvstore.core.ids import NodeId
 from kvstore.local.injected_faults import REAL_DELAY_US, InjectedFaults
 from kvstore.sim.faults import Link, NetworkFaults
@@ -22,13 +22,13 @@ def cut_links(conditions: InjectedFaults) -> frozenset[Link]:
     return frozenset(link for partition in conditions.partitions for link in partition.links)
 
 
-def rule_commands(layout: Layout, before: frozenset[Link], after: frozenset[Link]) -> Sequence[str]:
+def rule_commands(layout: NetworkLayout, before: frozenset[Link], after: frozenset[Link]) -> Sequence[str]:
     """Return the lines of `ip -batch` that change the cuts from `before` to `after`."""
     changes = [("add", link) for link in sorted(after - before)] + [("del", link) for link in sorted(before - after)]
     return [f"rule {do} blackhole iif {sender} to {layout.address(receiver)}" for do, (sender, receiver) in changes]
 
 
-def queue_commands(layout: Layout, conditions: InjectedFaults) -> Mapping[NodeId, Sequence[str]]:
+def queue_commands(layout: NetworkLayout, conditions: InjectedFaults) -> Mapping[NodeId, Sequence[str]]:
     """Return the lines of `tc -batch` for each interface that receives over an impaired link."""
     ends = (*layout.nodes, CLIENTS)
     found: dict[NodeId, Sequence[str]] = {}

@@ -52,7 +52,7 @@ class _Nest:
     discards: int = 0
 
 
-class Document:
+class EdnDocument:
     """All forms of a text, with the line at which each begins."""
 
     def __init__(self, text: str) -> None:
@@ -161,7 +161,7 @@ class _Members(tuple[object, ...]):
 
 def parse(text: str) -> object:
     """Return the single value in a text. Raise EdnError."""
-    forms = Document(text).forms()
+    forms = EdnDocument(text).forms()
     if len(forms) != 1:
         raise EdnError(1, f"one value expected, {len(forms)} found")
     return forms[0]

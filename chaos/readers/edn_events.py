@@ -17,7 +17,7 @@ import re
 from collections.abc import Hashable
 
 from chaos.history import Outcome
-from chaos.readers.edn import Document, EdnError, hashable
+from chaos.readers.edn import EdnDocument, EdnError, hashable
 from chaos.readers.reading import MalformedHistory, Pairing, Reading
 
 _PARTS = ("r", "read", "w", "write", "append")
@@ -29,7 +29,7 @@ def read(text: str) -> Reading:
     """Read all events. Raise MalformedHistory."""
     pairing = Pairing(interpret)
     try:
-        for line, event in Document(text).events():
+        for line, event in EdnDocument(text).events():
             if not isinstance(event, dict):
                 raise MalformedHistory(line, f"an event is a map, not {event!r:.60}")
             add_event(pairing, event, line)

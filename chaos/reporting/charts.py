@@ -7,11 +7,11 @@ from chaos.reporting.axis import LogAxis, TimeAxis
 from chaos.reporting.fault_timeline import draw_lanes, lanes_of
 from chaos.reporting.formatting import counted, duration, seconds_text
 from chaos.reporting.markup import Markup, element, join
-from chaos.reporting.statistics import Figures, Latency, Tally, step_for
+from chaos.reporting.statistics import Figures, Latency, OutcomeCounts, step_for
 
 _LEFT, _RIGHT = 58.0, 34.0
 _TITLE, _PANEL, _AXIS = 32.0, 120.0, 26.0
-OUTCOMES: tuple[tuple[str, Callable[[Tally], int]], ...] = (
+OUTCOMES: tuple[tuple[str, Callable[[OutcomeCounts], int]], ...] = (
     ("ok", lambda tally: tally.ok),
     ("failed", lambda tally: tally.failed),
     ("unknown", lambda tally: tally.unknown),
@@ -150,7 +150,7 @@ def _tooltips(figures: Figures, axis: TimeAxis, top: float, bottom: float) -> It
         yield element("rect", title, x=left, y=top, width=right - left, height=bottom - top, class_="slot")
 
 
-def interval_text(place: int, step: float, tally: Tally) -> str:
+def interval_text(place: int, step: float, tally: OutcomeCounts) -> str:
     """Format an interval: `12–12.5 s: 480 ok, 2 failed, 0 unknown; p50 2.1 ms, p99 18 ms, max 40 ms`."""
     counts = ", ".join(f"{count(tally):,} {name}" for name, count in OUTCOMES)
     head = f"{seconds_text(place * step)}–{seconds_text((place + 1) * step)} s: {counts}"

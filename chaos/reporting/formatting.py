@@ -3,7 +3,7 @@
 import re
 from collections.abc import Hashable, Iterable
 
-from chaos.availability import FaultFreePeriod, Recovery, is_read, recovery_times
+from chaos.availability import FaultFreePeriod, FaultImpact, is_read, recovery_times
 from chaos.checkers.verdict import Answer
 from chaos.history import REFUSED, Operation, Outcome
 from chaos.recording import CheckResult, FaultInterval, Recording
@@ -119,13 +119,13 @@ def format_interval(band: FaultInterval) -> str:
     return f"at {band.began:.1f} s" if band.ended == band.began else f"{band.began:.1f}–{band.ended:.1f} s"
 
 
-def format_recovery(recovery: Recovery) -> str:
+def format_recovery(recovery: FaultImpact) -> str:
     """Format the recovery time after a fault, in brackets if other faults overlapped with it."""
     text = duration(recovery.recovered_after)
     return text if recovery.has_no_overlap or recovery.recovered_after is None else f"({text})"
 
 
-def recovery_sentence(recoveries: Iterable[Recovery]) -> str:
+def recovery_sentence(recoveries: Iterable[FaultImpact]) -> str:
     """Return a sentence on the recovery times after faults without overlap; empty if there were none."""
     times = recovery_times(recoveries)
     if not times:

@@ -12,7 +12,7 @@ from chaos.history import Operation, Outcome
 from chaos.reporting.axis import pack_rows
 from chaos.reporting.formatting import format_request, format_result, format_value, shorten
 from chaos.reporting.markup import Markup, element, join
-from chaos.reporting.violations import Violation
+from chaos.reporting.violations import ViolationContext
 
 _STEP, _BREAK = 14.0, 30.0
 _CHARACTER = 7.3
@@ -32,7 +32,7 @@ class _Placed:
     right: float
 
 
-def draw_operations(violation: Violation) -> Markup:
+def draw_operations(violation: ViolationContext) -> Markup:
     """Draw two charts side by side, so that the clients' names stay visible while the operations scroll."""
     placed, breaks = _place_operations(violation)
     rows: list[Markup] = []
@@ -65,7 +65,7 @@ def _picture(parts: Sequence[Markup], width: float, height: float, **attributes:
     return element("svg", *parts, viewBox=box, width=round(width), height=round(height), **attributes)
 
 
-def _clients(placed: Sequence[_Placed], violation: Violation) -> list[Hashable]:
+def _clients(placed: Sequence[_Placed], violation: ViolationContext) -> list[Hashable]:
     """Order clients: those of blamed operations first, those that never got a response last, the others as they
     began.
     """
@@ -79,7 +79,7 @@ def _clients(placed: Sequence[_Placed], violation: Violation) -> list[Hashable]:
     return sorted(dict.fromkeys(one.operation.process for one in placed), key=rank)
 
 
-def _place_operations(violation: Violation) -> tuple[list[_Placed], list[float]]:
+def _place_operations(violation: ViolationContext) -> tuple[list[_Placed], list[float]]:
     """Return the positions of operations and of breaks. Each operation is wide enough for its label."""
     operations = violation.operations
     labels = [_label(operation, violation) for operation in operations]
@@ -104,14 +104,14 @@ def _place_operations(violation: Violation) -> tuple[list[_Placed], list[float]]
     return placed, breaks
 
 
-def _label(operation: Operation, violation: Violation) -> str:
+def _label(operation: Operation, violation: ViolationContext) -> str:
     sign = f"✗ {violation.names.get(operation, '')} ".replace("  ", " ") if operation in violation.blamed else ""
     if operation.outcome is Outcome.OK and operation.output is None and operation.input is not None:
         return sign + shorten(format_request(operation), _LABEL_LENGTH)
     return sign + shorten(f"{format_request(operation)}: {format_result(operation)}", _LABEL_LENGTH)
 
 
-def _bar(one: _Placed, violation: Violation, y: float) -> Markup:
+def _bar(one: _Placed, violation: ViolationContext, y: float) -> Markup:
     operation = one.operation
     role = "blamed" if operation in violation.blamed else "beside" if operation in violation.concurrent else "call"
     is_open = operation.outcome is Outcome.UNKNOWN
@@ -130,7 +130,7 @@ def _bar(one: _Placed, violation: Violation, y: float) -> Markup:
     )
 
 
-def _time_labels(placed: Sequence[_Placed], top: float, violation: Violation) -> Iterator[Markup]:
+def _time_labels(placed: Sequence[_Placed], top: float, violation: ViolationContext) -> Iterator[Markup]:
     """Yield labels for the beginnings of operations where there is space, blamed ones first."""
     taken: list[float] = []
     for one in sorted(placed, key=lambda one: (one.operation not in violation.blamed, one.left)):
@@ -147,7 +147,7 @@ def format_instants(operation: Operation) -> str:
     return f"{operation.invoked_at:.3f}–{end}"
 
 
-def key_of(violation: Violation) -> str:
+def key_of(violation: ViolationContext) -> str:
     """Return the key of the violation, if it concerns a single one."""
     keys = {operation.key for operation in violation.operations}
     return format_value(keys.pop()) if len(keys) == 1 and None not in keys else ""

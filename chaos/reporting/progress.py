@@ -22,7 +22,7 @@ _RATE_OVER_S = 2.0
 _BAR_WIDTH = 20
 
 
-class Progress:
+class ProgressDisplay:
     """Shows the progress of a run while it is used as a context manager."""
 
     def __init__(

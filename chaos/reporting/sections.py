@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from chaos.availability import Recovery, recovery_times
+from chaos.availability import FaultImpact, recovery_times
 from chaos.checkers.verdict import Answer
 from chaos.history import Outcome
 from chaos.recording import CheckResult, Recording
@@ -23,8 +23,8 @@ from chaos.reporting.formatting import (
 )
 from chaos.reporting.markup import Markup, element
 from chaos.reporting.operation_chart import draw_operations, format_instants, key_of
-from chaos.reporting.statistics import Figures, Tally, quantile
-from chaos.reporting.violations import Violation
+from chaos.reporting.statistics import Figures, OutcomeCounts, quantile
+from chaos.reporting.violations import ViolationContext
 
 _FINDINGS_MAX = 10
 _FINDING_LENGTH = 600
@@ -70,7 +70,7 @@ def _check_item(result: CheckResult) -> Markup:
 # --- a violation ------------------------------------------------------------------------------------------------------
 
 
-def violation(found: Violation) -> Markup:
+def violation(found: ViolationContext) -> Markup:
     """Explain a violation in sentences, as a chart, and as a table."""
     key = key_of(found)
     rows = []
@@ -152,10 +152,10 @@ def faults(figures: Figures) -> Markup:
     )
 
 
-def _faults_by_kind(recoveries: Sequence[Recovery]) -> Markup:
+def _faults_by_kind(recoveries: Sequence[FaultImpact]) -> Markup:
     """Return a table that sums up many faults by kind: typical and worst values."""
     head = ("fault", "times", "longest wait for a write", "served again after: p50", "p99", "max")
-    kinds: dict[str, list[Recovery]] = {}
+    kinds: dict[str, list[FaultImpact]] = {}
     for recovery in recoveries:
         kinds.setdefault(recovery.interval.what, []).append(recovery)
     rows = []
@@ -167,7 +167,7 @@ def _faults_by_kind(recoveries: Sequence[Recovery]) -> Markup:
     return _table(head, rows, names=1, kind="cards")
 
 
-def _fault(number: int, recovery: Recovery) -> tuple[str, ...]:
+def _fault(number: int, recovery: FaultImpact) -> tuple[str, ...]:
     band = recovery.interval
     lasted = (
         "to the end" if band.ended is None else "" if band.ended == band.began else duration(band.ended - band.began)
@@ -202,7 +202,7 @@ def intervals(figures: Figures) -> Markup:
 _TALLY_HEAD = (*(name for name, _ in OUTCOMES), *(name for name, _ in reversed(LATENCY_PARTS)))
 
 
-def _tally(tally: Tally) -> tuple[str, ...]:
+def _tally(tally: OutcomeCounts) -> tuple[str, ...]:
     latency = tally.latency
     waits = ("–" if latency is None else duration(part(latency)) for _, part in reversed(LATENCY_PARTS))
     return (*(f"{count(tally):,}" for _, count in OUTCOMES), *waits)

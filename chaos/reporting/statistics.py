@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from chaos.availability import FaultFreePeriod, Recovery, fault_free_period, is_acknowledged_write, recoveries
+from chaos.availability import FaultFreePeriod, FaultImpact, fault_free_period, is_acknowledged_write, recoveries
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.recording import Recording
@@ -23,7 +23,7 @@ class Latency:
 
 
 @dataclass(frozen=True, slots=True)
-class Tally:
+class OutcomeCounts:
     """Counts of some operations by the outcome that their clients saw, with the latency of acknowledged ones, if
     any.
     """
@@ -43,18 +43,18 @@ class Tally:
 class Figures:
     """The statistics of a recording."""
 
-    total: Tally
+    total: OutcomeCounts
     acknowledged_writes: int
     """Writes that were acknowledged to a client."""
     lost_writes: int | None
     """Number of lost writes found; None if no checker looked for them."""
     step: float
     """Seconds of one interval."""
-    intervals: tuple[Tally, ...]
+    intervals: tuple[OutcomeCounts, ...]
     """Operations by the time they began."""
-    kinds: tuple[tuple[str, Tally], ...]
+    kinds: tuple[tuple[str, OutcomeCounts], ...]
     """The most frequent first."""
-    recoveries: tuple[Recovery, ...]
+    recoveries: tuple[FaultImpact, ...]
     fault_free: FaultFreePeriod
 
 
@@ -92,7 +92,7 @@ def step_for(span: float, count_max: int) -> float:
         power += 1
 
 
-def tally(operations: Iterable[Operation]) -> Tally:
+def tally(operations: Iterable[Operation]) -> OutcomeCounts:
     """Count operations by outcome, and compute their latencies."""
     counts = dict.fromkeys(Outcome, 0)
     waits = []
@@ -102,7 +102,7 @@ def tally(operations: Iterable[Operation]) -> Tally:
             waits.append(operation.returned_at - operation.invoked_at)
     waits.sort()
     latency = Latency(quantile(waits, 0.5), quantile(waits, 0.99), waits[-1]) if waits else None
-    return Tally(counts[Outcome.OK], counts[Outcome.FAILED], counts[Outcome.UNKNOWN], latency)
+    return OutcomeCounts(counts[Outcome.OK], counts[Outcome.FAILED], counts[Outcome.UNKNOWN], latency)
 
 
 def quantile(ranked: Sequence[float], part: float) -> float:

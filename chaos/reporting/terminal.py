@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import TYPE_CHECKING
 
-from chaos.availability import Recovery
+from chaos.availability import FaultImpact
 from chaos.checkers.verdict import Answer
 from chaos.recording import CheckResult, FaultInterval, Recording
 from chaos.reporting.formatting import (
@@ -117,7 +117,7 @@ def _format_check(result: CheckResult) -> str:
     return f"{SIGNS[answer]} {result.check}: {answer.value}{because}"
 
 
-def _print_faults(console: "Console", recoveries: Sequence[Recovery]) -> None:
+def _print_faults(console: "Console", recoveries: Sequence[FaultImpact]) -> None:
     head = ("fault", "nodes", "at", "lasted", "answered", "longest wait", "healed, served after")
     worst = heapq.nlargest(_FAULTS_MAX, recoveries, key=lambda recovery: recovery.longest_outage)
     for line in _aligned([head, *(_fault_row(recovery) for recovery in recoveries if recovery in worst)]):
@@ -126,7 +126,7 @@ def _print_faults(console: "Console", recoveries: Sequence[Recovery]) -> None:
         _print(console, f"… and {len(recoveries) - _FAULTS_MAX} more with shorter waits")
 
 
-def _fault_row(recovery: Recovery) -> tuple[str, ...]:
+def _fault_row(recovery: FaultImpact) -> tuple[str, ...]:
     band = recovery.interval
     lasted = "to the end" if band.ended is None else duration(band.ended - band.began)
     return (

@@ -26,7 +26,7 @@ _KEY = re.compile(r"key (.+?)(?::| holds| )")
 
 
 @dataclass(frozen=True, slots=True)
-class Violation:
+class ViolationContext:
     """The operations on one key around a violation."""
 
     check: str
@@ -46,7 +46,7 @@ class Violation:
     """The names of operations in `steps`."""
 
 
-def violations_of(recording: Recording) -> tuple[Violation, ...]:
+def violations_of(recording: Recording) -> tuple[ViolationContext, ...]:
     """Return one violation for each failed check, if its operations can be found."""
     violations = []
     for result in recording.check_results:
@@ -66,7 +66,7 @@ def violations_of(recording: Recording) -> tuple[Violation, ...]:
 # --- from a counterexample --------------------------------------------------------------------------------------------
 
 
-def _from_counterexample(result: CheckResult, counterexample: Counterexample, recording: Recording) -> Violation:
+def _from_counterexample(result: CheckResult, counterexample: Counterexample, recording: Recording) -> ViolationContext:
     of_key = [operation for operation in recording.history if operation.key == counterexample.key]
     origin = _origin(counterexample.stuck, of_key)
     writers = [
@@ -147,7 +147,7 @@ def _writer(value: Hashable, of_key: Sequence[Operation]) -> Operation | None:
 # -----------------------------------------------------------------------------------------------------
 
 
-def _from_findings(result: CheckResult, history: Sequence[Operation]) -> Violation | None:
+def _from_findings(result: CheckResult, history: Sequence[Operation]) -> ViolationContext | None:
     findings = result.verdict.findings
     steps = _steps(result)
     names = {head: name or "" for name, head in _NAMED.findall("\n".join(steps or findings))}
@@ -195,7 +195,7 @@ def _build(
     *,
     blamed: frozenset[Operation],
     beside: frozenset[Operation] = frozenset(),
-) -> Violation:
+) -> ViolationContext:
     """Sort the selected operations, and mark where other operations of the key are left out."""
     operations = sorted(dict.fromkeys(known), key=lambda operation: operation.invoked_at)
     places = {operation: place for place, operation in enumerate(of_key)}
@@ -204,4 +204,4 @@ def _build(
         for place, operation in enumerate(operations)
         if place and operation in places and places[operation] - places.get(operations[place - 1], -1) > 1
     )
-    return Violation(check, sentences, tuple(operations), blamed, beside, left_out)
+    return ViolationContext(check, sentences, tuple(operations), blamed, beside, left_out)

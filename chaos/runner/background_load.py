@@ -8,7 +8,7 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final
 
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, WorkloadConfig
 
 KEYS: Final = 1_000
@@ -21,7 +21,7 @@ MIXES: Final = {"a": 0.5, "b": 0.05, "c": 0.0, "f": 0.5}
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
+class BackgroundLoad:
     """A load of `rate` requests a second."""
 
     rate: float
@@ -57,14 +57,14 @@ class Load:
             await me.call("put", key, None, _put(me, key), due)
 
 
-async def _get(me: RecordingClient, key: str) -> Answer:
-    return Answer(None, (await me.db.read(key)).receipt)
+async def _get(me: RecordingClient, key: str) -> CallResult:
+    return CallResult(None, (await me.db.read(key)).receipt)
 
 
-async def _put(me: RecordingClient, key: str) -> Answer:
-    return Answer(None, (await me.db.write(key, VALUE)).receipt)
+async def _put(me: RecordingClient, key: str) -> CallResult:
+    return CallResult(None, (await me.db.write(key, VALUE)).receipt)
 
 
-async def _rewrite(me: RecordingClient, key: str) -> Answer:
+async def _rewrite(me: RecordingClient, key: str) -> CallResult:
     await me.db.update(key, lambda value: VALUE)
-    return Answer()
+    return CallResult()

@@ -4,8 +4,8 @@ import click
 
 from chaos import schedules
 from chaos.nemesis.catalog import FAULT_SETS, FAULTS
-from chaos.runner.background_load import Load
-from chaos.runner.run_config import MODIFIERS, Plan
+from chaos.runner.background_load import BackgroundLoad
+from chaos.runner.run_config import MODIFIERS, RunPlan
 from chaos.workloads.registry import WORKLOADS
 from kvstore.core.errors import ConfigError
 
@@ -40,16 +40,16 @@ def parse_plan(
     seed: int,
     nodes: int,
     file: str | None,
-    load: Load | None = None,
+    load: BackgroundLoad | None = None,
     previous: str = "",
     broken: str = "",
     below_tcp: bool = False,
-) -> Plan:
+) -> RunPlan:
     """Return the Plan for the given options. Raise click.UsageError."""
     try:
         schedule = schedules.read(file) if file else None
         options = (load, schedule, file or "", previous, broken, below_tcp)
-        plan = Plan(command, mode, workload, faults, seconds, seed, nodes, *options)
+        plan = RunPlan(command, mode, workload, faults, seconds, seed, nodes, *options)
         plan.check()
     except (ValueError, ConfigError) as error:
         raise click.UsageError(str(error)) from error

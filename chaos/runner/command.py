@@ -11,7 +11,7 @@ from typing import Final
 import click
 
 from chaos.checkers.verdict import Answer
-from chaos.runner.background_load import MIXES, Load
+from chaos.runner.background_load import MIXES, BackgroundLoad
 from chaos.runner.cli_options import parse_plan, show_menu, show_workloads
 from chaos.runner.live_run import run_live
 from chaos.runner.output_files import Files
@@ -86,7 +86,7 @@ def live(
     from chaos.reporting.terminal import print_report
 
     seed = Random().randrange(1 << 16) if seed is None else seed
-    load = Load(rate, mix) if rate else None
+    load = BackgroundLoad(rate, mix) if rate else None
     plan = parse_plan(
         "live", mode, workload, faults, seconds, seed, nodes, schedule_file, load, previous, broken, below_tcp
     )

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.sim.faults import Fault
 
 TIMEOUT_S = 3.0
@@ -20,7 +20,7 @@ class LiveTestbed:
     notes: Sequence[str] = ()
     """Notes for the reader of the recording."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster, self._began = cluster, time.monotonic_ns()
         self.nodes: Sequence[NodeId] = [NodeId(node) for node in cluster.nodes]
 

@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING
 from chaos.mixed_versions.processes import mixed_cluster
 from chaos.mutations.node import command_without
 from chaos.netns.cluster import NetnsCluster
-from chaos.netns.network import Network
+from chaos.netns.network import NamespaceNetwork
 from chaos.recording import Recording
-from chaos.reporting.progress import Progress
+from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.live_cluster import LiveTestbed
 from chaos.runner.progress_log import ProgressLog
 from chaos.runner.run import Run, RunResult
-from chaos.runner.run_config import SETTINGS, Plan
+from chaos.runner.run_config import SETTINGS, RunPlan
 from kvstore.core.errors import KvError
-from kvstore.local.cluster import NODE_COMMAND, LocalCluster, NodeLocation
+from kvstore.local.cluster import NODE_COMMAND, NodeLocation, ProcessCluster
 from kvstore.local.clusters import attach
 from kvstore.local.topology import Topology
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 
-def run_live(plan: Plan, history: Path, console: "Console", name: str = "") -> tuple[Recording, RunResult]:
+def run_live(plan: RunPlan, history: Path, console: "Console", name: str = "") -> tuple[Recording, RunResult]:
     """Execute a run on a new cluster, or on the running cluster `name`. Raise KvError if the run fails.
 
     `history` receives the clients' operations as they happen.
@@ -47,10 +47,10 @@ def run_live(plan: Plan, history: Path, console: "Console", name: str = "") -> t
     ), result  # after the nodes have ended, since the search needs a whole core
 
 
-def _run(plan: Plan, history: Path, console: "Console", name: str) -> tuple[Run, RunResult]:
+def _run(plan: RunPlan, history: Path, console: "Console", name: str) -> tuple[Run, RunResult]:
     def on(testbed: LiveTestbed) -> tuple[Run, RunResult]:
         seconds = plan.seconds if plan.schedule is None else plan.schedule.seconds
-        with history.open("w", encoding="utf-8") as lines, Progress(seconds, console) as progress:
+        with history.open("w", encoding="utf-8") as lines, ProgressDisplay(seconds, console) as progress:
             run = Run(testbed, plan.workload_on(testbed), plan.seed, lambda line: print(line, file=lines), plan.load)
             run.calls.on_end = progress.count
             run.injector.on_fault = progress_log = ProgressLog(progress, [run])
@@ -64,10 +64,10 @@ def _run(plan: Plan, history: Path, console: "Console", name: str) -> tuple[Run,
 
 
 @contextmanager
-def _new_cluster(plan: Plan) -> Iterator[LiveTestbed]:
+def _new_cluster(plan: RunPlan) -> Iterator[LiveTestbed]:
     topology = Topology.plain(plan.nodes, "chaos", SETTINGS)
     if plan.below_tcp:
-        with Network(topology) as network, _create_nodes(plan, topology, network.node_homes) as cluster:
+        with NamespaceNetwork(topology) as network, _create_nodes(plan, topology, network.node_homes) as cluster:
             yield NetnsCluster(cluster, network)
     else:
         with _create_nodes(plan, topology) as cluster:
@@ -75,9 +75,9 @@ def _new_cluster(plan: Plan) -> Iterator[LiveTestbed]:
 
 
 def _create_nodes(
-    plan: Plan, topology: Topology, homes: Mapping[str, NodeLocation] | None = None
-) -> AbstractContextManager[LocalCluster]:
+    plan: RunPlan, topology: Topology, homes: Mapping[str, NodeLocation] | None = None
+) -> AbstractContextManager[ProcessCluster]:
     if plan.previous:
         return mixed_cluster(plan.previous, topology, homes)
     command = command_without(plan.broken) if plan.broken else NODE_COMMAND
-    return LocalCluster.create(topology, command=command, homes=homes)
+    return ProcessCluster.create(topology, command=command, homes=homes)

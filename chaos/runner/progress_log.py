@@ -8,7 +8,7 @@ from chaos.availability import is_acknowledged_write, outages_by_partition
 from chaos.history import Operation
 from chaos.nemesis.descriptions import describe
 from chaos.reporting.formatting import duration
-from chaos.reporting.progress import Progress
+from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.run import Run
 from chaos.schedules import Planned, counterpart
 from chaos.workloads.workload import LEADER
@@ -25,7 +25,7 @@ long run would take too long to examine.
 class ProgressLog:
     """Receives every injected fault. The effects on clients are also kept in `notes`."""
 
-    def __init__(self, progress: Progress, runs: Sequence[Run]) -> None:
+    def __init__(self, progress: ProgressDisplay, runs: Sequence[Run]) -> None:
         self._progress, self._runs = progress, runs
         self._active: list[Planned] = []
         self.notes: list[str] = []

@@ -16,7 +16,7 @@ T = TypeVar("T")
 _REFUSALS = (NotFound, PreconditionFailed, TransactionConflict)
 
 
-class Answer(NamedTuple):
+class CallResult(NamedTuple):
     """The result of a call."""
 
     output: Hashable = None
@@ -68,8 +68,8 @@ class RecordingClient:
         return self.client.keyspace(self.keyspace)
 
     async def call(
-        self, kind: str, key: Hashable, input: Hashable, response: Awaitable[Answer], due: float | None = None
-    ) -> Answer | None:
+        self, kind: str, key: Hashable, input: Hashable, response: Awaitable[CallResult], due: float | None = None
+    ) -> CallResult | None:
         """Record one call; return None if it failed or its outcome is unknown. `due`: the scheduled time of the
         call.
         """
@@ -80,8 +80,8 @@ class RecordingClient:
             return self._record_end(handle, error)
 
     async def call_many(
-        self, requests: Sequence[Request], responses: Awaitable[Sequence[Answer | KvError]]
-    ) -> list[Answer | None]:
+        self, requests: Sequence[Request], responses: Awaitable[Sequence[CallResult | KvError]]
+    ) -> list[CallResult | None]:
         """Record one call that consists of several operations, each with its own outcome."""
         handles = [self.calls.history.invoke(self.name, *request, self.calls.now()) for request in requests]
         try:
@@ -90,7 +90,7 @@ class RecordingClient:
             ends = [error] * len(handles)
         return [self._record_end(handle, end) for handle, end in zip(handles, ends, strict=True)]
 
-    def _record_end(self, handle: int, end: Answer | KvError) -> Answer | None:
+    def _record_end(self, handle: int, end: CallResult | KvError) -> CallResult | None:
         calls = self.calls
         if not isinstance(end, KvError):
             calls.history.ok(handle, calls.now(), end.output, receipt_facts(end.receipt, self.keyspace))

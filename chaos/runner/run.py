@@ -11,7 +11,7 @@ from chaos.checkers.verdict import Answer, Verdict
 from chaos.history import HistoryRecorder, Operation
 from chaos.nemesis.nemesis import FaultInjector
 from chaos.recording import CheckResult
-from chaos.runner.background_load import Load
+from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
 from chaos.runner.recording_client import Calls, RecordingClient
@@ -58,7 +58,7 @@ class Run:
     seed: int
     on_line: Callable[[str], None] | None = None
     """Receives the history during the run, line by line."""
-    load: Load | None = None
+    load: BackgroundLoad | None = None
     calls: Calls = field(init=False)
     injector: FaultInjector = field(init=False)
     observer: AsyncClient = field(init=False)

@@ -11,7 +11,7 @@ from chaos.mutations.rules import rule_for_nodes
 from chaos.nemesis.catalog import Choice, parse_choices
 from chaos.nemesis.nemesis import Nemesis, Turns, follow_schedule
 from chaos.recording import Recording
-from chaos.runner.background_load import Load
+from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import leaders
 from chaos.runner.run import Run, RunResult
@@ -34,7 +34,7 @@ MODIFIERS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RunPlan:
     """The parameters of one run. `check` raises ValueError if they contradict each other."""
 
     command: str
@@ -46,7 +46,7 @@ class Plan:
     seconds: float
     seed: int
     nodes: int
-    load: Load | None = None
+    load: BackgroundLoad | None = None
     schedule: Schedule | None = None
     """Faults to inject instead of drawn ones."""
     schedule_file: str = ""

@@ -10,7 +10,7 @@ from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId
 from kvstore.server.grpc_api.admin import AdminApi
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import Fault
 from kvstore.sim.scheduler import SECOND, Micros
 from kvstore.testing.sim_clients import AsyncSimClient
@@ -29,7 +29,7 @@ class SimTestbed:
 
     name = "sim"
 
-    def __init__(self, cluster: SimCluster) -> None:
+    def __init__(self, cluster: Simulator) -> None:
         self.cluster, self.loop = cluster, VirtualLoop(cluster.scheduler)
         self.nodes: Sequence[NodeId] = cluster.names
         self._clients = 0

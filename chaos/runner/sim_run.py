@@ -23,10 +23,10 @@ from chaos.reporting.statistics import statistics_of
 from chaos.reporting.terminal import print_report
 from chaos.runner.output_files import Files
 from chaos.runner.run import Run, RunResult
-from chaos.runner.run_config import SETTINGS, Plan
+from chaos.runner.run_config import SETTINGS, RunPlan
 from chaos.runner.sim_cluster import SimTestbed
 from kvstore.node.config import LeaderlessConfig
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.machine import NodeFailed
 
 EXIT: Final = {Answer.VALID: 0, Answer.UNKNOWN: 3, Answer.INVALID: 1}
@@ -34,7 +34,7 @@ EXTRA_TIME_S: Final = 600.0
 """Seconds of virtual time allowed in addition to the faults; a run that takes longer hangs."""
 
 
-def run_simulated(plan: Plan, previous: Package | None = None) -> tuple[Recording, RunResult]:
+def run_simulated(plan: RunPlan, previous: Package | None = None) -> tuple[Recording, RunResult]:
     """Execute a run, with nodes of the package `previous` mixed in if it is given. Raise KvError if the run fails to
     start, Stuck if it hangs.
     """
@@ -45,7 +45,7 @@ def run_simulated(plan: Plan, previous: Package | None = None) -> tuple[Recordin
     broken = rule_for_nodes(plan.broken).broken() if plan.broken else nullcontext()
     with broken, version_counts as versions:
         leaderless = LeaderlessConfig(**SETTINGS["leaderless"])
-        cluster = SimCluster(SimSettings(seed=str(plan.seed), nodes=plan.nodes, leaderless=leaderless))
+        cluster = Simulator(SimSettings(seed=str(plan.seed), nodes=plan.nodes, leaderless=leaderless))
         cluster.start()
         testbed = SimTestbed(cluster)
         run = Run(testbed, plan.workload_on(testbed), plan.seed)
@@ -62,12 +62,12 @@ def run_simulated(plan: Plan, previous: Package | None = None) -> tuple[Recordin
     return plan.to_recording(run, result, began_at), result
 
 
-async def _execute(testbed: SimTestbed, run: Run, plan: Plan) -> RunResult:
+async def _execute(testbed: SimTestbed, run: Run, plan: RunPlan) -> RunResult:
     await testbed.wait_ready()
     return await run.execute(plan.inject_faults)
 
 
-def run_all(plans: Sequence[Plan], saved: str | None) -> int:
+def run_all(plans: Sequence[RunPlan], saved: str | None) -> int:
     """Execute runs one after the other, and return the exit status. A single run is reported in full, of several only
     those that failed.
 

@@ -9,13 +9,13 @@ from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.simulation.run_config import RunConfig
 from chaos.simulation.step_events import StepEvent
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import (
     ClientWeather,
     Crash,
     Fault,
     Mend,
-    Partition,
+    NetworkPartition,
     Pause,
     Restart,
     Resume,
@@ -43,7 +43,7 @@ class ScenarioContext:
     """State and actions of one running scenario."""
 
     def __init__(
-        self, cluster: SimCluster, config: RunConfig, limits: FaultLimits, rng: Random, recorder: FaultRecorder
+        self, cluster: Simulator, config: RunConfig, limits: FaultLimits, rng: Random, recorder: FaultRecorder
     ) -> None:
         self.cluster, self.rng, self._limits, self._recorder = cluster, rng, limits, recorder
         self.inject = recorder.inject
@@ -107,7 +107,7 @@ class ScenarioContext:
 
     # --- faults -------------------------------------------------------------------------------------------------------
 
-    def cut(self, partition: Partition) -> Callable[[], None]:
+    def cut(self, partition: NetworkPartition) -> Callable[[], None]:
         """Cut links. Return a function that restores them; it is called at the end of the scenario in any case."""
         self.inject(partition)
         return self._once(Mend(partition))
@@ -129,7 +129,7 @@ class ScenarioContext:
         return self.cut(isolated(node, self.cluster.names, holds))
 
     def one_way(self, links: list[tuple[NodeId, NodeId]], holds: bool) -> Callable[[], None]:
-        return self.cut(Partition("one-way", tuple(links), holds))
+        return self.cut(NetworkPartition("one-way", tuple(links), holds))
 
     def pause(self, node: NodeId) -> Callable[[], None]:
         self.inject(Suspend(node) if self._suspends else Pause(node))

@@ -16,7 +16,7 @@ from chaos.simulation.run_config import RunConfig
 from chaos.simulation.traffic import QUIET_KEYS, Traffic
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 ROUND_MAX: Micros = SECOND
@@ -28,7 +28,7 @@ class KeyScenarioContext(ScenarioContext):
 
     def __init__(
         self,
-        cluster: SimCluster,
+        cluster: Simulator,
         config: RunConfig,
         limits: FaultLimits,
         rng: Random,

@@ -18,7 +18,7 @@ from chaos.mutations.rules import RULES
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.schedules import Planned, Schedule
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.run import Run, config_of
+from chaos.simulation.run import SimulationRun, config_of
 from chaos.simulation.run_config import Load, RunConfig
 from kvstore.core.errors import ConfigError
 from kvstore.sim.scheduler import SECOND
@@ -64,10 +64,10 @@ class Case:
             )
         return config if self.load is None else replace(config, load=self.load)
 
-    def run(self, on_line: Callable[[str], None] | None = None, *, ending: bool = True) -> Run:
+    def run(self, on_line: Callable[[str], None] | None = None, *, ending: bool = True) -> SimulationRun:
         """Execute the case. The returned run has the report."""
         with RULES[self.rule].broken() if self.rule else nullcontext(), forbid_nondeterminism():
-            run = Run(self.config, on_line, self.actions)
+            run = SimulationRun(self.config, on_line, self.actions)
             run.execute(self.seconds, ending=ending)
         return run
 

@@ -11,7 +11,7 @@ from typing import Any
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.shrinking.case import Case
 from chaos.shrinking.delta_debugging import minimize
-from chaos.simulation.run import Run
+from chaos.simulation.run import SimulationRun
 from kvstore.sim.scheduler import SECOND
 
 RANDOM_STREAMS = 3
@@ -116,11 +116,11 @@ class Shrinker:
                 return True
         return False
 
-    def _run(self, case: Case, ending: bool) -> Run:
+    def _run(self, case: Case, ending: bool) -> SimulationRun:
         self.runs_left -= 1
         return case.run(ending=ending)
 
-    def _keep(self, case: Case, run: Run) -> None:
+    def _keep(self, case: Case, run: SimulationRun) -> None:
         """Make this the current case, without the actions after its end."""
         duration = run.report.seconds - run.nemesis.recorder.began / SECOND
         if duration < case.seconds:

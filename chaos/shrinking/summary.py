@@ -10,7 +10,7 @@ from chaos.nemesis.recorder import ScenarioRequest
 from chaos.recording import FaultInterval
 from chaos.schedules import Planned
 from chaos.shrinking.case import Case
-from chaos.simulation.run import Run
+from chaos.simulation.run import SimulationRun
 from kvstore.sim.scheduler import SECOND
 
 LINES = 25
@@ -47,7 +47,7 @@ def _about_the_group(message: str, lines: Iterable[str]) -> list[str]:
     return [line for line in lines if (of := GROUP_MESSAGE.search(line)) is None or of[1] == group[1]]
 
 
-def _format_actions(case: Case, run: Run) -> list[str]:
+def _format_actions(case: Case, run: SimulationRun) -> list[str]:
     """Return faults, with the time they were undone, and requests, in order of time."""
     began = run.nemesis.recorder.began / SECOND
     faults = [
@@ -68,7 +68,7 @@ def _format_end(band: FaultInterval, began: float) -> str:
     return f" until {began + band.ended:.6f}" if band.ended is not None and band.ended > band.began else ""
 
 
-def _relevant_operations(run: Run) -> list[Operation]:
+def _relevant_operations(run: SimulationRun) -> list[Operation]:
     """Return the last operations on the keys that the message names, or else on those of its group."""
     message, operations = run.report.message, run.traffic.operations
     keys = {operation.key for operation in operations if re.search(rf"\b{re.escape(str(operation.key))}\b", message)}

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from msgspec import structs
 
-from chaos.models.scenarios import Number, Scenario, ScenarioResults, Step
+from chaos.models.scenarios import Number, Scenario, ScenarioResults, ScenarioStep
 from chaos.nemesis.simulated import SimNemesis
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.invariants import Invariants
@@ -29,7 +29,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.core.errors import KvError
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import Crash, Heal, Restart
 from kvstore.sim.scheduler import MILLI, SECOND
 
@@ -71,7 +71,7 @@ class AnomalyTransaction:
             strategy="pessimistic" if runner.locks else "optimistic", level=runner.level
         )
         self._run = run
-        self._steps: asyncio.Queue[Step] = asyncio.Queue()
+        self._steps: asyncio.Queue[ScenarioStep] = asyncio.Queue()
         self._open_steps = 0
         self._is_over = False
         self._first_key = ""
@@ -79,7 +79,7 @@ class AnomalyTransaction:
         """Set while it has no steps to take."""
         self.idle.set()
 
-    def add_step(self, step: Step) -> None:
+    def add_step(self, step: ScenarioStep) -> None:
         """Add a step, which begins when the earlier ones are done."""
         self.is_ending = self.is_ending or step.op.startswith(("commit", "abort"))
         self._open_steps += 1
@@ -96,7 +96,7 @@ class AnomalyTransaction:
             if not self._open_steps:
                 self.idle.set()
 
-    async def _take(self, step: Step) -> None:
+    async def _take(self, step: ScenarioStep) -> None:
         try:
             await self._execute(step)
         except KvError as error:
@@ -106,7 +106,7 @@ class AnomalyTransaction:
             else:
                 await self.transaction.rollback()
 
-    async def _execute(self, step: Step) -> None:
+    async def _execute(self, step: ScenarioStep) -> None:
         transaction, results, key = self.transaction, self._run.results, self._run.prefix + step.key
         if step.key:
             self._first_key = self._first_key or key
@@ -134,7 +134,7 @@ class AnomalyTransaction:
             case _:
                 raise ValueError(f"unknown operation {step.op}")
 
-    async def _scan(self, step: Step) -> None:
+    async def _scan(self, step: ScenarioStep) -> None:
         prefix = self._run.prefix + step.prefix
         rows = {key.decode(): int(value) async for key, value in self.transaction.scan(prefix)}
         if step.op == "scan":
@@ -198,7 +198,7 @@ class AnomalyRun:
             await each.idle.wait()
         return True
 
-    def _wait_ms(self, step: Step) -> int | None:
+    def _wait_ms(self, step: ScenarioStep) -> int | None:
         """Return how long to wait for a step before the next one starts, in milliseconds; None: until it is done."""
         if step.op.startswith("commit"):
             return self._rng.choice((0, 5, 50))
@@ -292,7 +292,7 @@ def run_scenarios(seed: int, scenarios: Iterable[Scenario], *, level: str, locks
     )
     config = replace(config, fault_gap_ms=max(config.fault_gap_ms, GAP_MS_MIN))
     invariants = Invariants()
-    cluster = SimCluster(config.cluster, invariants)
+    cluster = Simulator(config.cluster, invariants)
     invariants.set_cluster(cluster)
     testbed, order = SimTestbed(cluster), list(scenarios)
     runner = AnomalyRunner(testbed, config, invariants.events, rng.sample(order, len(order)), locks=locks)

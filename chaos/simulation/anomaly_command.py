@@ -86,7 +86,7 @@ def scenarios(file: Path, level: str | None, strategy: str | None, runs: int, fi
     ways = [TransactionStyle(*way) for way in ((a, b) for a in LEVELS for b in STRATEGIES) if level in (None, way[0])]
     ways = [way for way in ways if strategy in (None, way.strategy)]
     configs = configs_of(ways, runs, first)
-    tally, broken = Tally(chosen, ways), 0
+    tally, broken = AnomalyCounts(chosen, ways), 0
     for config, results in zip(configs, run_all(configs, chosen, processes), strict=True):
         if isinstance(results, str):
             broken += 1
@@ -99,7 +99,7 @@ def scenarios(file: Path, level: str | None, strategy: str | None, runs: int, fi
     sys.exit(0 if verdict.startswith("valid") else 1)
 
 
-class Tally:
+class AnomalyCounts:
     """Counts anomalies and committed transactions, by scenario and way."""
 
     def __init__(self, scenarios: list[Scenario], modes: list[TransactionStyle]) -> None:

@@ -60,7 +60,7 @@ def reports(seeds: Iterable[int], seconds: int, processes: int, mode: str) -> It
 @click.option("--processes", type=click.IntRange(1), default=1, show_default=True, help="Number of processes.")
 @click.option("--play", type=click.Path(dir_okay=False, path_type=Path), help="Repeat a run that `shrink` saved.")
 @click.option("--workload", metavar="NAME", callback=show_workloads,
-              help="Run a workload of `live` on SimCluster instead of a drawn configuration; or `list`.")  # fmt: skip
+              help="Run a workload of `live` in the simulator, not a drawn configuration; or `list`.")  # fmt: skip
 @click.option("--nemesis", "faults", metavar="NAMES", default="all", show_default=True, callback=show_menu,
               help="With a workload: kinds of faults, as for `live`.")  # fmt: skip
 @click.option("--schedule", type=click.Path(dir_okay=False), help="With a workload: inject the faults of this file.")

@@ -68,7 +68,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, TRUE_RATE, Micros
 from kvstore.storage import entry_log, group_metadata
@@ -116,7 +116,7 @@ class Invariants:
         self._observed: dict[tuple[NodeId, GroupId], ObservedReplica] = {}
         self._leaders: dict[tuple[GroupId, int], str] = {}
 
-    def set_cluster(self, cluster: SimCluster) -> None:
+    def set_cluster(self, cluster: Simulator) -> None:
         """Set the cluster that is checked."""
         self.machines = cluster.machines
 

@@ -6,7 +6,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
 from kvstore.node.leaderless.log import read_step
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage import entry_log, group_metadata
 from kvstore.storage.keys import GROUP_METADATA, log_key, log_range, value_prefix
@@ -68,7 +68,7 @@ def _prefix_end(prefix: bytes) -> bytes:
     return (int.from_bytes(prefix, "big") + 1).to_bytes(len(prefix), "big")
 
 
-def others_have_all(cluster: SimCluster, node: NodeId) -> bool:
+def others_have_all(cluster: Simulator, node: NodeId) -> bool:
     """Return whether the disks of the other replicas, together, have everything that is on this one.
 
     False if the node keeps hints for a replica that is down: they may be the only copy.
@@ -88,18 +88,18 @@ def others_have_all(cluster: SimCluster, node: NodeId) -> bool:
     return all(_others_have(cluster, node, group) for group in groups)
 
 
-def is_leaderless(cluster: SimCluster, group: GroupId) -> bool:
+def is_leaderless(cluster: Simulator, group: GroupId) -> bool:
     """Return whether the group is a partition of a leaderless keyspace."""
     place = cluster.ring.place_of(group) if cluster.ring is not None else None
     return place is not None and place.keyspace.settings.mode == "leaderless"
 
 
-def replicas_of(cluster: SimCluster, group: GroupId) -> tuple[NodeId, ...]:
+def replicas_of(cluster: Simulator, group: GroupId) -> tuple[NodeId, ...]:
     place = cluster.ring.place_of(group) if cluster.ring is not None else None
     return place.partition.replicas if place is not None else ()
 
 
-def _others_have(cluster: SimCluster, node: NodeId, group: GroupId) -> bool:
+def _others_have(cluster: Simulator, node: NodeId, group: GroupId) -> bool:
     mine = DiskView(cluster.machines[node], group).all_versions()
     contexts: dict[bytes, dict[int, int]] = {key: {} for key in mine}
     for other in replicas_of(cluster, group):

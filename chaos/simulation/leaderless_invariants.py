@@ -19,7 +19,7 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.requests import Acks, Answer, Found, ReadRequest, Receipt, Request, Sloppy, WriteRequest, Written
 from kvstore.replication.quorum import majority
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Micros
 
@@ -31,10 +31,10 @@ class LeaderlessInvariants(Invariants):
 
     def __init__(self) -> None:
         super().__init__()
-        self.cluster: SimCluster
+        self.cluster: Simulator
         self._views: dict[tuple[NodeId, GroupId], DiskView] = {}
 
-    def set_cluster(self, cluster: SimCluster) -> None:
+    def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
         self.cluster = cluster
 

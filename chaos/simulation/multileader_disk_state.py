@@ -3,7 +3,7 @@
 from kvstore.core.causality import Context, descends, joined
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.replication.multileader.log import decode_step
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage import entry_log
 from kvstore.storage.keys import log_range
@@ -17,7 +17,7 @@ def applied_on_disk(machine: Machine, group: GroupId) -> Context:
     return {}
 
 
-def others_have_applied_all(cluster: SimCluster, node: NodeId) -> bool:
+def others_have_applied_all(cluster: Simulator, node: NodeId) -> bool:
     """Return whether the disks of the other leaders, together, have every write that is on this one."""
     ring = cluster.ring
     for group in ring.groups_on(node) if ring is not None else ():

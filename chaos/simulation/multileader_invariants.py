@@ -35,7 +35,7 @@ from kvstore.replication.multileader.conflict_policies import (
     encode_record,
 )
 from kvstore.replication.multileader.log import LoggedStep
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Micros
 
@@ -107,11 +107,11 @@ class MultileaderInvariants(Invariants):
 
     def __init__(self) -> None:
         super().__init__()
-        self.cluster: SimCluster
+        self.cluster: Simulator
         self._commits: dict[GroupId, CommitIndex] = {}
         self._open_leaders: dict[tuple[NodeId, GroupId], Leader] = {}
 
-    def set_cluster(self, cluster: SimCluster) -> None:
+    def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
         self.cluster = cluster
 

@@ -39,7 +39,7 @@ class OfflineLeaderInvariants(NullObserver):
         raise NodeFailed(machine.name, reason)
 
 
-class OfflineLeader:
+class OfflineLeaderDriver:
     """Writes to the offline leader, and connects, disconnects, crashes and restarts it."""
 
     def __init__(self, traffic: "Traffic") -> None:

@@ -31,7 +31,7 @@ from chaos.simulation.run_config import (
 from chaos.simulation.traffic import Traffic
 from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.core import format_levels
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import ClientWeather
 from kvstore.sim.machine import NodeFailed
 from kvstore.sim.scheduler import MILLI, SECOND, Trace
@@ -65,7 +65,7 @@ class Report:
         return not self.check
 
 
-class Run:
+class SimulationRun:
     """A simulated cluster with its clients, faults and checks."""
 
     def __init__(
@@ -82,7 +82,7 @@ class Run:
         elif config.transactions:
             make_final_checks = TransactionFinalChecks
         self.invariants: Invariants = make_invariants()
-        self.cluster = SimCluster(config.cluster, self.invariants, Trace(on_line))
+        self.cluster = Simulator(config.cluster, self.invariants, Trace(on_line))
         self.invariants.set_cluster(self.cluster)
         self.cluster.client_network.set_conditions(ClientWeather(config.load.behavior.network))
         self.testbed = SimTestbed(self.cluster)
@@ -188,4 +188,4 @@ def run_seed(
     seed: int, seconds: int = 20, on_line: Callable[[str], None] | None = None, mode: str = "leader"
 ) -> Report:
     """Run one seed."""
-    return Run(config_of(seed, mode), on_line).execute(seconds)
+    return SimulationRun(config_of(seed, mode), on_line).execute(seconds)

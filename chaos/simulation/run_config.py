@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from math import isqrt
 from random import Random
 
-from chaos.workloads.workload import Profile
+from chaos.workloads.workload import RequestMix
 from kvstore.core import format_levels
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import KIB, MIB, LimitsConfig, RaftConfig, StorageConfig
@@ -123,7 +123,7 @@ class ClientBehavior:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Load(Profile):
+class Load(RequestMix):
     """Load of the simulated clients: what they send, how many they are, and how fast."""
 
     clients: int

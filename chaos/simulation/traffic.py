@@ -14,7 +14,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
 from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
-from chaos.simulation.offline_leader import OfflineLeader
+from chaos.simulation.offline_leader import OfflineLeaderDriver
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import KEYSPACE, RunConfig
 from chaos.workloads.causal_register import CausalRegisters
@@ -163,7 +163,7 @@ class Traffic:
             client = self._client(f"l{number}", nodes[number % len(nodes)])
             self._start_work(self._locks, f"l{number}", client, load.pause_ms)
         if self.config.has_offline_leader and isinstance(self.workloads[0], CausalRegisters):
-            self.start(OfflineLeader(self).run())
+            self.start(OfflineLeaderDriver(self).run())
         if self.config.hand_over_pause_ms:
             self.start(self._hand_over())
         for number in range(load.watchers):

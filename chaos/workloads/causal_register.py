@@ -15,13 +15,13 @@ from chaos.checkers.verdict import verdict_of
 from chaos.history import Operation
 from chaos.models.causal_register import KeyHistory, Version, key_histories
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient, Request
+from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import (
     LEADERLESS,
     MULTILEADER,
-    Quorum,
     Workload,
     WorkloadConfig,
+    WriteQuorum,
     check_readable,
     final_reads,
     read_back,
@@ -45,7 +45,7 @@ MONOTONIC_QUORUM_MIN: Final = 2
 """Smallest read quorum for which reads must never go back: a version may be on a single replica only."""
 
 
-class ObservedReplica(NamedTuple):
+class ObservedVersions(NamedTuple):
     """What a client has seen of a key: names of versions, or of its own write, and the context returned with them."""
 
     read: tuple[str, ...] = ()
@@ -53,7 +53,7 @@ class ObservedReplica(NamedTuple):
     context: versions.Version | None = None
 
 
-NOTHING: Final = ObservedReplica()
+NOTHING: Final = ObservedVersions()
 
 
 class CausalRegisters(Workload):
@@ -67,7 +67,7 @@ class CausalRegisters(Workload):
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)
         self._turns = self._written = 0
-        self._seen: dict[tuple[str, str], ObservedReplica] = {}
+        self._seen: dict[tuple[str, str], ObservedVersions] = {}
         self._names: dict[OperationId, str] = {}
         """Names of writes by operation, since a tombstone has no value that names it."""
         self._wrong_scans: list[str] = []
@@ -100,21 +100,21 @@ class CausalRegisters(Workload):
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
-    async def read_key(self, me: RecordingClient, key: str, quorum: int = 0) -> Answer | None:
+    async def read_key(self, me: RecordingClient, key: str, quorum: int = 0) -> CallResult | None:
         quorum = quorum or self.draw_read_quorum(me)
 
-        async def read() -> Answer:
+        async def read() -> CallResult:
             record = await me.db.read(key, read=quorum or None)
-            return Answer(self._remember(me, key, record), record.receipt)
+            return CallResult(self._remember(me, key, record), record.receipt)
 
         return await me.call("read", key, quorum or self.config.read_quorum, read())
 
     async def _read_many(self, me: RecordingClient, keys: Sequence[str]) -> None:
         quorum = self.draw_read_quorum(me)
 
-        async def read() -> Sequence[Answer]:
+        async def read() -> Sequence[CallResult]:
             records = await me.db.read_many(keys, read=quorum or None)
-            return [Answer(self._remember(me, key, records[key])) for key in keys]
+            return [CallResult(self._remember(me, key, records[key])) for key in keys]
 
         await me.call_many([Request("read", key, quorum or self.config.read_quorum) for key in keys], read())
 
@@ -124,7 +124,7 @@ class CausalRegisters(Workload):
         keys = sorted(self.keys)
         keys = keys[me.rng.randrange(len(keys)) :]
 
-        async def scan() -> Sequence[Answer | KvError]:
+        async def scan() -> Sequence[CallResult | KvError]:
             rows = me.db.scan_records(start=keys[0], end=f"{PREFIX}~", limit=limit, read=quorum or None)
             found = [record async for record in rows]
             names = [record.key.decode() for record in found]
@@ -133,7 +133,7 @@ class CausalRegisters(Workload):
             records = dict(zip(names, found, strict=True))
             last = names[-1] if limit is not None and len(names) == limit else keys[-1]
             return [
-                Answer(self._remember(me, key, records.get(key))) if key <= last else NotFound("beyond the limit")
+                CallResult(self._remember(me, key, records.get(key))) if key <= last else NotFound("beyond the limit")
                 for key in keys
             ]
 
@@ -145,7 +145,7 @@ class CausalRegisters(Workload):
             self._seen.pop((me.name, key), None)
             return ()
         found = tuple((self.decoded(each.value), int(each.version.stamp), False) for each in record.siblings)
-        self._seen[me.name, key] = ObservedReplica(tuple(name for name, _, _ in found), "", record.version)
+        self._seen[me.name, key] = ObservedVersions(tuple(name for name, _, _ in found), "", record.version)
         return found
 
     # --- writes -------------------------------------------------------------------------------------------------------
@@ -170,19 +170,19 @@ class CausalRegisters(Workload):
         return f"{me.name}.{self._written}"
 
     async def _write(
-        self, me: RecordingClient, key: str, name: str, seen: ObservedReplica, quorum: Quorum, ttl_ms: int
-    ) -> Answer:
+        self, me: RecordingClient, key: str, name: str, seen: ObservedVersions, quorum: WriteQuorum, ttl_ms: int
+    ) -> CallResult:
         ttl = ttl_ms / 1000 if ttl_ms else None
         written = await self._send(
             name, me.db.write(key, self.encoded(name), context=seen.context, ttl=ttl, **quorum.options)
         )
         assert written.version is not None, "a put has a version"
         self._keep_context(me, key, name, seen, written.version)
-        return Answer((int(written.version.stamp), written.receipt.repeated), written.receipt)
+        return CallResult((int(written.version.stamp), written.receipt.repeated), written.receipt)
 
     async def _delete(
-        self, me: RecordingClient, kind: str, key: str, name: str, seen: ObservedReplica, quorum: Quorum
-    ) -> Answer:
+        self, me: RecordingClient, kind: str, key: str, name: str, seen: ObservedVersions, quorum: WriteQuorum
+    ) -> CallResult:
         sending = (
             _sweep(me, key, quorum) if kind == "sweep" else me.db.erase(key, context=seen.context, **quorum.options)
         )
@@ -192,7 +192,7 @@ class CausalRegisters(Workload):
                 raise OutcomeUnknown(operation=str(written.operation))
             raise NotFound(f"{key} does not exist")
         self._keep_context(me, key, name, seen, written.version)
-        return Answer((int(written.version.stamp), written.receipt.repeated), written.receipt)
+        return CallResult((int(written.version.stamp), written.receipt.repeated), written.receipt)
 
     async def _send(self, name: str, sending: Awaitable[Written]) -> Written:
         """Send a write, and keep the name of its operation."""
@@ -206,17 +206,17 @@ class CausalRegisters(Workload):
         return written
 
     def _keep_context(
-        self, me: RecordingClient, key: str, name: str, seen: ObservedReplica, version: versions.Version
+        self, me: RecordingClient, key: str, name: str, seen: ObservedVersions, version: versions.Version
     ) -> None:
         if isinstance(version, versions.CausalVersion) and version.seen:
-            self._seen[me.name, key] = ObservedReplica(seen.read, name, version)
+            self._seen[me.name, key] = ObservedVersions(seen.read, name, version)
 
     async def _write_many(self, me: RecordingClient, keys: Sequence[str]) -> None:
         """Write several keys in one batch."""
         quorum = self.draw_write_quorum(me)
         writes = [(key, self._new_name(me), self._seen.pop((me.name, key), NOTHING)) for key in keys]
 
-        async def send() -> Sequence[Answer | KvError]:
+        async def send() -> Sequence[CallResult | KvError]:
             batch, failure = me.db.batch(**quorum.options), None
             for key, name, seen in writes:
                 batch.put(key, self.encoded(name), context=seen.context)
@@ -224,14 +224,14 @@ class CausalRegisters(Workload):
                 await batch.send()
             except KvError as error:
                 failure = error
-            ends: list[Answer | KvError] = []
+            ends: list[CallResult | KvError] = []
             for key, name, seen in writes:
                 version = batch.versions.get(key)
                 if version is None:
                     ends.append(batch.failed.get(key) or failure or NotFound(key))
                 else:
                     self._keep_context(me, key, name, seen, version)
-                    ends.append(Answer((int(version.stamp), True)))  # a batch does not report its retries
+                    ends.append(CallResult((int(version.stamp), True)))  # a batch does not report its retries
             return ends
 
         requests = [
@@ -284,7 +284,7 @@ class CausalRegisters(Workload):
         return self._names.get(operation, f"operation {operation}")
 
 
-async def _sweep(me: RecordingClient, key: str, quorum: Quorum) -> Written:
+async def _sweep(me: RecordingClient, key: str, quorum: WriteQuorum) -> Written:
     """Delete without a context. The Python client reads first; clients in other languages may not."""
     options = me.db._options.changed(**quorum.options)
     return await me.db._write_with_receipt(int(Kind.DELETE), key, b"", WriteCondition(), me.db._deadline(None), options)

@@ -16,13 +16,13 @@ from chaos.checkers import crdt
 from chaos.history import Operation
 from chaos.models.crdt import KeyHistory, Value, key_histories
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import (
     LEADER,
     LEADERLESS,
     MULTILEADER,
-    Quorum,
     Workload,
+    WriteQuorum,
     check_readable,
     final_reads,
     read_back,
@@ -53,14 +53,14 @@ class MergedValues(Workload):
         """Return all keys that were used."""
 
     @abstractmethod
-    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> Answer:
+    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> CallResult:
         """Return the value of a key."""
 
     @abstractmethod
     def value_in(self, known: Versions) -> Value | None:
         """Return the value that a reader computes from what a replica has stored."""
 
-    async def read(self, me: RecordingClient, key: str) -> Answer | None:
+    async def read(self, me: RecordingClient, key: str) -> CallResult | None:
         quorum = self.draw_read_quorum(me)
         db = me.db.with_options(read=quorum) if quorum else me.db
         return await me.call("read", key, quorum or self.config.read_quorum, self.value(me, db, key))
@@ -73,9 +73,9 @@ class MergedValues(Workload):
         what: Hashable,
         send: Callable[[AsyncSpace[bytes]], Any],
         carries: tuple[str, ...] = (),
-    ) -> Answer | None:
+    ) -> CallResult | None:
         """Write through `send`, which receives the keyspace with the options of this write."""
-        quorum: Quorum = self.draw_write_quorum(me)
+        quorum: WriteQuorum = self.draw_write_quorum(me)
         db = me.db.with_options(**quorum.options) if quorum.options else me.db
         parameters = (what, quorum.replicas, quorum.is_sloppy, *([carries] if carries else []))
         return await me.call(kind, key, parameters, send(db))
@@ -131,14 +131,14 @@ class Counters(MergedValues):
             return
         amount = me.rng.choice((1, 2, 5, -3))
 
-        async def add(db: AsyncSpace[bytes]) -> Answer:
+        async def add(db: AsyncSpace[bytes]) -> CallResult:
             await db.counter(key).add(amount)
-            return Answer()
+            return CallResult()
 
         await self.write(me, "count", key, amount, add)
 
-    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> Answer:
-        return Answer(await db.counter(key).value())
+    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> CallResult:
+        return CallResult(await db.counter(key).value())
 
     def value_in(self, known: Versions) -> Value | None:
         return value_in(known)
@@ -171,29 +171,29 @@ class Sets(MergedValues):
             is_whole = me.rng.random() < 0.1 and self.config.mode == LEADERLESS
             removed = seen if is_whole else (me.rng.choice(seen),)
 
-            async def remove(db: AsyncSpace[bytes]) -> Answer:
+            async def remove(db: AsyncSpace[bytes]) -> CallResult:
                 """Remove elements. Raises NotFound if the replica does not have them yet: then nothing was removed."""
                 if is_whole:  # a removal affects only the elements that its own read finds
                     db = db.with_options(read=self.config.replicas)
                 if not await db.set(key).remove(*removed):
                     raise NotFound(f"{removed} are not in {key}")
-                return Answer()
+                return CallResult()
 
             await self.write(me, "exclude", key, removed, remove)
         else:
             self._added += 1
             element = f"{me.name}.{self._added}"
 
-            async def add(db: AsyncSpace[bytes]) -> Answer:
+            async def add(db: AsyncSpace[bytes]) -> CallResult:
                 receipt = (await db.set(key).add_in_full(element)).receipt
-                return Answer(receipt.repeated, receipt)
+                return CallResult(receipt.repeated, receipt)
 
             await self.write(me, "include", key, element, add)
 
-    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> Answer:
+    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> CallResult:
         elements = tuple(sorted(map(str, await db.set(key).value())))
         self._seen[me.name, key] = elements
-        return Answer(elements)
+        return CallResult(elements)
 
     def value_in(self, known: Versions) -> Value | None:
         return value_in(known)

@@ -17,7 +17,7 @@ from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.core.hybrid_clock import Stamp, wall_of
@@ -48,8 +48,8 @@ class Locks(Workload):
         ttl_ms = me.rng.choice(TTLS_MS)
         lock, latest = me.db.lock(LOCK, ttl=ttl_ms / 1000), self.checker.latest
 
-        async def acquire() -> Answer:
-            return Answer(await lock.acquire())
+        async def acquire() -> CallResult:
+            return CallResult(await lock.acquire())
 
         if await me.call("acquire", LOCK, None, acquire()) is None:
             return
@@ -82,9 +82,9 @@ class Locks(Workload):
         yield from self.checker.results()
 
 
-async def _answer(request: Any) -> Answer:
+async def _answer(request: Any) -> CallResult:
     await request
-    return Answer()
+    return CallResult()
 
 
 def _end_of(lock: AsyncLock, ttl_ms: int) -> Millis:

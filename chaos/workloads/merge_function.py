@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from chaos.models.crdt import Value
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.crdt import MergedValues
 from chaos.workloads.workload import LEADERLESS, MULTILEADER, WorkloadConfig
 from kvstore.client.aio.space import AsyncSpace
@@ -21,7 +21,7 @@ ELEMENTS_MAX: Final = 100
 """Approximate length of a list before a new one replaces it: every write contains the whole list."""
 
 
-class ObservedReplica(NamedTuple):
+class ObservedValue(NamedTuple):
     """A value that a client has read or written, with the context returned with it."""
 
     elements: tuple[str, ...]
@@ -39,8 +39,8 @@ class Lists(MergedValues):
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)
         self._added = 0
-        self._read: dict[tuple[str, str], ObservedReplica] = {}
-        self._written: dict[tuple[str, str], ObservedReplica] = {}
+        self._read: dict[tuple[str, str], ObservedValue] = {}
+        self._written: dict[tuple[str, str], ObservedValue] = {}
 
     @property
     def settings(self) -> Mapping[str, Any]:
@@ -62,25 +62,25 @@ class Lists(MergedValues):
                 if kind == "after reading" and answer is not None:
                     await self._add(me, key, self._read.pop((me.name, key), None))
 
-    async def _add(self, me: RecordingClient, key: str, seen: ObservedReplica | None) -> None:
+    async def _add(self, me: RecordingClient, key: str, seen: ObservedValue | None) -> None:
         """Write a new element together with those that were seen."""
         self._added += 1
         element = f"{me.name}.{self._added}"
         carried = () if seen is None else seen.elements
 
-        async def put(db: AsyncSpace[bytes]) -> Answer:
+        async def put(db: AsyncSpace[bytes]) -> CallResult:
             data = "\n".join((*carried, element)).encode()
             written = await db.write(key, data, context=None if seen is None else seen.context)
-            self._written[me.name, key] = ObservedReplica((*carried, element), written)
-            return Answer(written.receipt.repeated, written.receipt)
+            self._written[me.name, key] = ObservedValue((*carried, element), written)
+            return CallResult(written.receipt.repeated, written.receipt)
 
         await self.write(me, "include", key, element, put, carried)
 
-    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> Answer:
+    async def value(self, me: RecordingClient, db: AsyncSpace[bytes], key: str) -> CallResult:
         record = await db.read(key)
         elements = elements_in(record.value or b"")
-        self._read[me.name, key] = ObservedReplica(elements, record)
-        return Answer(elements, record.receipt)
+        self._read[me.name, key] = ObservedValue(elements, record)
+        return CallResult(elements, record.receipt)
 
     def value_in(self, known: Versions) -> Value | None:
         (value,) = known.values or [b""]  # a replica returns what its merge function makes of all

@@ -20,7 +20,7 @@ from chaos.checkers.verdict import verdict_of
 from chaos.history import Operation
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient, Request
+from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.records import Record
 from kvstore.core.errors import KvError, PreconditionFailed
@@ -38,24 +38,24 @@ STALENESS_S: Final = (None, 0.1, 1.0, 10.0)
 """Limits of follower reads to draw from."""
 
 
-class ObservedReplica(NamedTuple):
+class ObservedRegister(NamedTuple):
     """What a client knows of a key: from a read, or from its own acknowledged write."""
 
     value: str | None = None
     version: Version | None = None
 
 
-ABSENT: Final = ObservedReplica()
+ABSENT: Final = ObservedRegister()
 
 
-class Change(NamedTuple):
+class RegisterWrite(NamedTuple):
     """A write. A compare-and-set expects what its client saw last, so that it sometimes succeeds."""
 
     kind: str
     key: str
     value: str | None = None
     ttl_ms: int = 0
-    seen: ObservedReplica = ABSENT
+    seen: ObservedRegister = ABSENT
 
     @property
     def request(self) -> Request:
@@ -83,7 +83,7 @@ class Registers(Workload):
         super().__init__(config)
         self._turns = self._written = 0
         self._all_keys: list[str] = []
-        self._seen: dict[tuple[str, str], ObservedReplica] = {}
+        self._seen: dict[tuple[str, str], ObservedRegister] = {}
         self._torn_pairs: list[str] = []
         self._draw_new_keys()
 
@@ -129,12 +129,12 @@ class Registers(Workload):
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
-    async def _get(self, me: RecordingClient, key: str) -> Answer | None:
+    async def _get(self, me: RecordingClient, key: str) -> CallResult | None:
         return await me.call("get", key, None, self._read(me, key))
 
-    async def _read(self, me: RecordingClient, key: str) -> Answer:
+    async def _read(self, me: RecordingClient, key: str) -> CallResult:
         record = await me.db.read(key)
-        return Answer(self._remember(me, key, record).value, record.receipt)
+        return CallResult(self._remember(me, key, record).value, record.receipt)
 
     async def _get_pair(self, me: RecordingClient) -> None:
         pair = me.rng.choice(self.pairs)
@@ -143,10 +143,10 @@ class Registers(Workload):
         if len(set(values)) > 1:
             self._torn_pairs.append(f"{me.name} found {values} under {pair}")
 
-    async def _get_many(self, me: RecordingClient, keys: Sequence[str]) -> Sequence[Answer | None]:
-        async def read() -> Sequence[Answer]:
+    async def _get_many(self, me: RecordingClient, keys: Sequence[str]) -> Sequence[CallResult | None]:
+        async def read() -> Sequence[CallResult]:
             records = await me.db.read_many(keys)
-            return [Answer(self._remember(me, key, records[key]).value) for key in keys]
+            return [CallResult(self._remember(me, key, records[key]).value) for key in keys]
 
         return await me.call_many([Request("get", key, None) for key in keys], read())
 
@@ -159,9 +159,9 @@ class Registers(Workload):
         if record is not None:
             self._remember(me, key, record)
 
-    def _remember(self, me: RecordingClient, key: str, record: Record[bytes]) -> ObservedReplica:
+    def _remember(self, me: RecordingClient, key: str, record: Record[bytes]) -> ObservedRegister:
         value = record.value
-        seen = ObservedReplica(
+        seen = ObservedRegister(
             None if value is None else self.decoded(value), record.version if record.exists else None
         )
         self._seen[me.name, key] = seen
@@ -171,12 +171,12 @@ class Registers(Workload):
 
     def _change(
         self, me: RecordingClient, kind: str, key: str, value: str | None = None, ttl_ms: int | None = None
-    ) -> Change:
+    ) -> RegisterWrite:
         """Return a write. Without a `value` it writes a new one; every value is unique in the run."""
         if kind == "delete":
-            return Change(kind, key)
+            return RegisterWrite(kind, key)
         ttl_ms = self.draw_ttl_ms(me) if ttl_ms is None else ttl_ms
-        change = Change(kind, key, value or self._new_value(me), ttl_ms, self._seen.get((me.name, key), ABSENT))
+        change = RegisterWrite(kind, key, value or self._new_value(me), ttl_ms, self._seen.get((me.name, key), ABSENT))
         if ttl_ms:
             me.calls.history.invoke(
                 f"{EXPIRY_PROCESS} {change.value}", "cas", key, (change.value, None), me.calls.now()
@@ -190,7 +190,7 @@ class Registers(Workload):
     def _acks(self, me: RecordingClient) -> str | None:
         return "all" if happens(me.rng, self.config.profile.acks_all_per_mille) else None
 
-    async def _send(self, me: RecordingClient, change: Change) -> Answer:
+    async def _send(self, me: RecordingClient, change: RegisterWrite) -> CallResult:
         try:
             if change.value is None:
                 written = await me.db.erase(change.key, acks=self._acks(me))
@@ -201,14 +201,14 @@ class Registers(Workload):
             return self._refused(me, change)
         return self._written_answer(me, change, written.version)._replace(receipt=written.receipt)
 
-    def _refused(self, me: RecordingClient, change: Change) -> Answer:
+    def _refused(self, me: RecordingClient, change: RegisterWrite) -> CallResult:
         """Return the answer to a compare-and-set that found another value."""
         self._seen.pop((me.name, change.key), None)
-        return Answer(False)
+        return CallResult(False)
 
-    def _written_answer(self, me: RecordingClient, change: Change, version: Version | None) -> Answer:
-        self._seen[me.name, change.key] = ABSENT if change.value is None else ObservedReplica(change.value, version)
-        return Answer(True if change.kind == "cas" else None)
+    def _written_answer(self, me: RecordingClient, change: RegisterWrite, version: Version | None) -> CallResult:
+        self._seen[me.name, change.key] = ABSENT if change.value is None else ObservedRegister(change.value, version)
+        return CallResult(True if change.kind == "cas" else None)
 
     async def _write_pair(self, me: RecordingClient) -> None:
         """Write the same value to both keys of a pair, atomically; sometimes only if both are unchanged."""
@@ -226,8 +226,8 @@ class Registers(Workload):
         await me.call_many([change.request for change in changes], self._send_batch(me, changes, atomic=False))
 
     async def _send_batch(
-        self, me: RecordingClient, changes: Sequence[Change], *, atomic: bool
-    ) -> Sequence[Answer | KvError]:
+        self, me: RecordingClient, changes: Sequence[RegisterWrite], *, atomic: bool
+    ) -> Sequence[CallResult | KvError]:
         batch, failure = me.db.batch(atomic=atomic, acks=self._acks(me)), None
         for change in changes:
             if change.value is None:
@@ -238,7 +238,7 @@ class Registers(Workload):
             await batch.send()
         except KvError as error:
             failure = error
-        ends: list[Answer | KvError] = []
+        ends: list[CallResult | KvError] = []
         for change in changes:
             refusal = batch.failed.get(change.key, failure)
             if change.key in batch.versions:

@@ -7,12 +7,13 @@ from chaos.workloads.merge_function import Lists
 from chaos.workloads.register import Registers
 from chaos.workloads.session import Sessions
 from chaos.workloads.transactions import Appends, Bank
-from chaos.workloads.unique_keys import Deletes, Hints
+from chaos.workloads.unique_keys import Deletes, SloppyPuts
 from chaos.workloads.watch import Watches
 from chaos.workloads.workload import MODES, Workload, WorkloadConfig
 
 WORKLOADS: tuple[type[Workload], ...] = (
-    Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, Hints, Deletes,
+    Registers, CausalRegisters, Counters, Sets, Carts, Lists, Appends, Bank, Watches, Sessions, Locks, SloppyPuts,
+    Deletes,
 )  # fmt: skip
 NAMES = tuple(dict.fromkeys(kind.name for kind in WORKLOADS))
 

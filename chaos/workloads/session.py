@@ -17,7 +17,7 @@ from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadConfig
 from kvstore.client.aio.session import AsyncSession
 from kvstore.core.errors import KvError
@@ -77,9 +77,9 @@ class Sessions(Workload):
         key, number = user.key, user.number
         quorum = {"write": "quorum"} if self.config.mode == LEADERLESS else {}
 
-        async def write() -> Answer:
+        async def write() -> CallResult:
             written = await user.session.write(key, b"%d" % number, **quorum)  # type: ignore[arg-type]
-            return Answer(None, written.receipt)
+            return CallResult(None, written.receipt)
 
         answer = await me.call("write", key, number, self._watched(me, user, write()))
         if answer is None:
@@ -93,9 +93,9 @@ class Sessions(Workload):
     async def _read(self, me: RecordingClient, user: User, key: str) -> None:
         least = user.smallest_allowed.get(key, 0)
 
-        async def read() -> Answer:
+        async def read() -> CallResult:
             record = await user.session.read(key)
-            return Answer(max((int(each.value) for each in record.siblings), default=0), record.receipt)
+            return CallResult(max((int(each.value) for each in record.siblings), default=0), record.receipt)
 
         answer = await me.call("read", key, least, self._watched(me, user, read()))
         if answer is None:
@@ -105,12 +105,12 @@ class Sessions(Workload):
             number = min(number, self._acknowledged[key])
         user.smallest_allowed[key] = max(number, user.smallest_allowed.get(key, 0))
 
-    async def _watched(self, me: RecordingClient, user: User, request: Any) -> Answer:
+    async def _watched(self, me: RecordingClient, user: User, request: Any) -> CallResult:
         """Send a request of a session. If the data that the session has seen is lost, begin a new one. That is allowed
         only where one disk is enough for a write.
         """
         try:
-            answer: Answer = await request
+            answer: CallResult = await request
         except KvError as error:
             user.failures += 1
             is_lost = str(error) == UNKNOWN_WRITES

@@ -14,7 +14,7 @@ from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.isolation.transactions import APPEND, READ, Part
 from chaos.history import Operation
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
 
@@ -37,11 +37,11 @@ class Transactions(Workload):
 
     async def in_transaction(
         self, me: RecordingClient, work: Callable[[AsyncTransaction[bytes]], Awaitable[Hashable]]
-    ) -> Answer:
+    ) -> CallResult:
         """Run `work` in a transaction and commit it."""
         async with me.db.transaction(strategy=me.rng.choice(self.strategies), level=self.config.isolation) as tx:
             output = await work(tx)
-        return Answer(output)
+        return CallResult(output)
 
 
 class Appends(Transactions):
@@ -85,7 +85,7 @@ class Appends(Transactions):
         self._appended += 1
         return APPEND, key, self._appended
 
-    def _run(self, me: RecordingClient, parts: tuple[Part, ...], scanned: Iterable[str] = ()) -> Awaitable[Answer]:
+    def _run(self, me: RecordingClient, parts: tuple[Part, ...], scanned: Iterable[str] = ()) -> Awaitable[CallResult]:
         """Run the parts in a transaction, after a scan that reads the lists `scanned`."""
 
         async def work(tx: AsyncTransaction[bytes]) -> Hashable:
@@ -102,20 +102,20 @@ class Appends(Transactions):
 
         return self.in_transaction(me, work)
 
-    async def _append_alone(self, me: RecordingClient, part: Part) -> Answer:
+    async def _append_alone(self, me: RecordingClient, part: Part) -> CallResult:
         """Append without a transaction. Raises PreconditionFailed if the list has changed meanwhile."""
         _, key, element = part
         record = await me.db.read(str(key))
         value = _encoded((*_elements(record.value), element))
         condition = record if record.exists else None
         written = await me.db.write(str(key), value, if_version=condition, if_absent=condition is None)
-        return Answer((part,), written.receipt)
+        return CallResult((part,), written.receipt)
 
     async def finish(self, me: RecordingClient) -> None:
         count = self.config.profile.keys or LISTS
         lists = (f"{PREFIX}{number}" for number in range((self._appended // (count * APPENDS_MAX) + 1) * count))
 
-        async def read(reader: RecordingClient, key: str) -> Answer | None:
+        async def read(reader: RecordingClient, key: str) -> CallResult | None:
             parameters = ((READ, key, None),)
             return await reader.call("txn", key, parameters, self._run(reader, parameters))
 
@@ -175,7 +175,7 @@ class Bank(Transactions):
 
         await me.call("transfer", None, (source, target, amount), self.in_transaction(me, transfer))
 
-    async def _read(self, me: RecordingClient) -> Answer | None:
+    async def _read(self, me: RecordingClient) -> CallResult | None:
         async def read(tx: AsyncTransaction[bytes]) -> Hashable:
             if me.rng.random() < 0.5:
                 return tuple([(key.decode(), int(value)) async for key, value in tx.scan("acct:")])

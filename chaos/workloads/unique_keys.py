@@ -14,7 +14,7 @@ from chaos.checkers import durability
 from chaos.checkers.verdict import verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import (
     LEADER,
     LEADERLESS,
@@ -43,18 +43,18 @@ class UniqueKeys(Workload):
         self._keys.append(key)
         found: list[Written] = []
 
-        async def write() -> Answer:
+        async def write() -> CallResult:
             found.append(await me.db.write(key, key.encode()))
-            return Answer(found[0].receipt.repeated, found[0].receipt)
+            return CallResult(found[0].receipt.repeated, found[0].receipt)
 
         return None if await me.call("put", key, key, write()) is None else (key, found[0])
 
-    async def get(self, me: RecordingClient, key: str) -> Answer | None:
+    async def get(self, me: RecordingClient, key: str) -> CallResult | None:
         """Read a key. If it has siblings, any of them will do: all have the same value."""
 
-        async def read() -> Answer:
+        async def read() -> CallResult:
             record = await me.db.read(key)
-            return Answer(record.siblings[0].value.decode() if record.siblings else None, record.receipt)
+            return CallResult(record.siblings[0].value.decode() if record.siblings else None, record.receipt)
 
         return await me.call("get", key, None, read())
 
@@ -71,7 +71,7 @@ class UniqueKeys(Workload):
         yield CheckResult(check="nothing acknowledged is lost", verdict=durability.check(read, final))
 
 
-class Hints(UniqueKeys):
+class SloppyPuts(UniqueKeys):
     """Puts with sloppy quorums."""
 
     name = "hints"
@@ -105,12 +105,12 @@ class Deletes(UniqueKeys):
             return
         key, written = done
 
-        async def delete() -> Answer:
+        async def delete() -> CallResult:
             """Delete the key. Without a single leader, the version that was put is deleted, whether or not the
             replica has it.
             """
             context = None if self.config.mode == LEADER else written.version
-            return Answer(None, (await me.db.erase(key, context=context)).receipt)
+            return CallResult(None, (await me.db.erase(key, context=context)).receipt)
 
         if await me.call("delete", key, None, delete()) is not None:
             self._deleted.append(key)

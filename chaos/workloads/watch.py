@@ -21,7 +21,7 @@ from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
 from kvstore.client.results import EventKind
 from kvstore.core.errors import FeedCompacted
@@ -57,8 +57,8 @@ class Watches(Workload):
         if await me.call("put", key, value, self._put(me, key, value)) is not None:
             self._acknowledged.add(value)
 
-    async def _put(self, me: RecordingClient, key: str, value: str) -> Answer:
-        return Answer(None, (await me.db.write(key, value.encode())).receipt)
+    async def _put(self, me: RecordingClient, key: str, value: str) -> CallResult:
+        return CallResult(None, (await me.db.write(key, value.encode())).receipt)
 
     async def run_in_background(self, me: RecordingClient, ready: Callable[[], None]) -> None:
         """Watch the keyspace, and start again if events were lost."""

@@ -11,7 +11,7 @@ from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import Answer, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient
 from kvstore.client.options import TransactionLevel
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.scheduler import happens
@@ -29,7 +29,7 @@ RETRY_INTERVAL_S: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Profile:
+class RequestMix:
     """What clients send, as far as it varies between runs."""
 
     keys: int = 0
@@ -49,7 +49,7 @@ class Profile:
     """The times to live to draw from."""
 
 
-USUAL: Final = Profile()
+USUAL: Final = RequestMix()
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class WorkloadConfig:
     replicas: int
     """Replicas of each partition."""
     rng: Random
-    profile: Profile = USUAL
+    profile: RequestMix = USUAL
     keyspace: Settings | None = None
     """The keyspace to use; None: the workload creates one of its own."""
     isolation: TransactionLevel = "serializable"
@@ -91,7 +91,7 @@ class WorkloadConfig:
         return self.replicas if self.mode == MULTILEADER else 1
 
 
-class Quorum(NamedTuple):
+class WriteQuorum(NamedTuple):
     """The quorum of one write, as it is recorded, and the options that set it."""
 
     replicas: int
@@ -187,16 +187,16 @@ class Workload(ABC):
         is_own = self.config.mode == LEADERLESS and happens(me.rng, self.config.profile.own_quorums_per_mille)
         return me.rng.randint(1, self.config.replicas) if is_own else 0
 
-    def draw_write_quorum(self, me: RecordingClient, quorum: int = 0) -> Quorum:
+    def draw_write_quorum(self, me: RecordingClient, quorum: int = 0) -> WriteQuorum:
         """Return the quorum of a write. `quorum` 0: that of the keyspace, or a drawn one."""
         config = self.config
         is_sloppy = config.keyspace is not None and config.keyspace.sloppy
         if not quorum and happens(me.rng, config.profile.own_quorums_per_mille):
             quorum = me.rng.randint(1, config.replicas)
         if not quorum:
-            return Quorum(config.write_quorum, is_sloppy, {})
+            return WriteQuorum(config.write_quorum, is_sloppy, {})
         sloppy = me.rng.choice((None, True, False)) if config.mode == LEADERLESS else None
-        return Quorum(quorum, is_sloppy if sloppy is None else sloppy, {"write": quorum, "sloppy": sloppy})
+        return WriteQuorum(quorum, is_sloppy if sloppy is None else sloppy, {"write": quorum, "sloppy": sloppy})
 
     def encoded(self, text: str) -> bytes:
         return text.encode() + b"." * self.config.profile.value_bytes
@@ -209,7 +209,7 @@ class Workload(ABC):
 
 
 async def read_back(
-    me: RecordingClient, keys: Iterable[str], read: Callable[[RecordingClient, str], Awaitable[Answer | None]]
+    me: RecordingClient, keys: Iterable[str], read: Callable[[RecordingClient, str], Awaitable[CallResult | None]]
 ) -> None:
     """Read every key once more, many at a time. Failed reads are repeated, `TRIES` times at most."""
     left = iter(list(keys))

@@ -5,7 +5,7 @@ from collections.abc import Hashable, Iterator, Sequence
 from chaos.checkers.isolation.transactions import APPEND, WRITE, parts_of
 from chaos.history import Operation, Outcome
 from chaos.writers.edn_text import to_edn
-from chaos.writers.events import Event, to_events
+from chaos.writers.events import CallEvent, to_events
 from chaos.writers.registers import NotExpressible
 
 
@@ -20,7 +20,7 @@ def _has_appends(request: Hashable) -> bool:
     return isinstance(request, tuple) and any(isinstance(part, tuple) and "append" in str(part[0]) for part in request)
 
 
-def _line(index: int, event: Event, writing: str) -> str:
+def _line(index: int, event: CallEvent, writing: str) -> str:
     operation = event.operation
     try:
         parts = parts_of(operation, writing)

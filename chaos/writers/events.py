@@ -14,7 +14,7 @@ from chaos.history import Instant, Operation
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class CallEvent:
     """The invocation or the return of a call."""
 
     process: int
@@ -30,7 +30,7 @@ class _Moment:
     returned: list[int] = field(default_factory=list)
 
 
-def to_events(operations: Iterable[Operation]) -> Iterator[Event]:
+def to_events(operations: Iterable[Operation]) -> Iterator[CallEvent]:
     """Yield every invocation, and the return of every operation of known outcome. Processes are numbered from 0."""
     history = tuple(operations)
     moments: defaultdict[Instant, _Moment] = defaultdict(_Moment)
@@ -43,7 +43,7 @@ def to_events(operations: Iterable[Operation]) -> Iterator[Event]:
         yield from _events_at(processes, moments[instant])
 
 
-def _events_at(processes: "_Processes", moment: _Moment) -> Iterator[Event]:
+def _events_at(processes: "_Processes", moment: _Moment) -> Iterator[CallEvent]:
     returning = set(moment.returned)
     going_on: tuple[int, int] | None = None
     for index in moment.invoked:
@@ -74,16 +74,16 @@ class _Processes:
         number = self._numbers.get(self._history[index].process)
         return None if number is None else self._open.get(number)
 
-    def invoke(self, index: int) -> Event:
+    def invoke(self, index: int) -> CallEvent:
         process = self._history[index].process
         if process not in self._numbers or self.open_call(index) is not None:
             self._numbers[process] = self._next_number
             self._next_number += 1
         number = self._called_by[index] = self._numbers[process]
         self._open[number] = index
-        return Event(number, self._history[index], is_return=False)
+        return CallEvent(number, self._history[index], is_return=False)
 
-    def complete(self, index: int) -> Event:
+    def complete(self, index: int) -> CallEvent:
         number = self._called_by.pop(index)
         del self._open[number]
-        return Event(number, self._history[index], is_return=True)
+        return CallEvent(number, self._history[index], is_return=True)

@@ -7,7 +7,7 @@ from collections.abc import Hashable, Iterator, Sequence
 
 from chaos.history import Operation, Outcome
 from chaos.writers.edn_text import to_edn
-from chaos.writers.events import Event, to_events
+from chaos.writers.events import CallEvent, to_events
 from chaos.writers.registers import plain_registers
 
 _LOCK_KINDS = ("acquire", "release")
@@ -22,7 +22,7 @@ def lines(operations: Sequence[Operation], start: Hashable = None) -> Iterator[s
     yield from map(_line, to_events(history))
 
 
-def _line(event: Event) -> str:
+def _line(event: CallEvent) -> str:
     operation, type_ = event.operation, ":ok" if event.is_return else ":invoke"
     if event.is_return and (operation.outcome is Outcome.FAILED or operation.output is False):
         type_ = ":fail"

@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 
 from chaos.history import Operation, Outcome
 from chaos.writers.edn_text import to_edn
-from chaos.writers.events import Event, to_events
+from chaos.writers.events import CallEvent, to_events
 from chaos.writers.registers import START, NotExpressible, plain_registers
 
 _STRING_KINDS = ("get", "put", "append")
@@ -44,7 +44,7 @@ def register_lines(operations: Sequence[Operation], start: Hashable = None) -> I
         yield _register_line(event)
 
 
-def _register_line(event: Event) -> str:
+def _register_line(event: CallEvent) -> str:
     operation, type_ = event.operation, "ok" if event.is_return else "invoke"
     if operation.kind == "cas" and event.is_return and operation.output is False:
         type_ = "fail"  # it ran, and found another value

@@ -36,7 +36,7 @@ def _none() -> Iterable[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Names:
+class NameSources:
     """Sources of names. Each call must be quick and returns nothing if the names are not available."""
 
     keyspaces: Callable[[], Iterable[str]] = _none
@@ -92,7 +92,7 @@ class CompletionCandidate:
     about: str = ""
 
 
-def candidates(registry: Registry, text: str, names: Names) -> list[CompletionCandidate]:
+def candidates(registry: Registry, text: str, names: NameSources) -> list[CompletionCandidate]:
     """Return the completions of a partly typed line of the shell."""
     now = parse_partial(text)
     if now.piped:
@@ -110,7 +110,7 @@ def _matches(offer: str, begun: str, now: Typed) -> bool:
     return offer.lower().startswith(begun.lower())
 
 
-def _suggestions(registry: Registry, words: list[Word], now: Typed, names: Names) -> Iterator[tuple[str, str]]:
+def _suggestions(registry: Registry, words: list[Word], now: Typed, names: NameSources) -> Iterator[tuple[str, str]]:
     if not words:
         yield from _verbs(registry)
         return
@@ -193,11 +193,11 @@ def command_names(registry: Registry, where: Availability) -> list[str]:
     return list(dict.fromkeys([*heads, *TOPICS]))
 
 
-Source = Callable[[Mapping[str, Any]], Names]
+Source = Callable[[Mapping[str, Any]], NameSources]
 """Returns the names for completion in bash, zsh and fish, given the global options typed so far."""
 
 
-def words_for(part: Argument | Option, names: Names, begun: str) -> list[str]:
+def words_for(part: Argument | Option, names: NameSources, begun: str) -> list[str]:
     """Return the completions of an argument or option. Keys are not quoted, which is up to the shell."""
     if part.kind is ArgumentType.KEY:
         keys = (key.decode(ENCODING, ERRORS) for key in names.keys(begun.encode(ENCODING, ERRORS)))

@@ -13,7 +13,7 @@ from kvstore.cli.completion import (
     COMPLETE_VARIABLE,
     COMPLETED_KEYS_MAX,
     PROGRAM,
-    Names,
+    NameSources,
     command_names,
     print_completions,
 )
@@ -82,7 +82,7 @@ def make_registry() -> Registry:
     return Registry(COMMANDS, GLOBAL_OPTIONS, names_for_tab, ALIASES)
 
 
-def names_for_tab(given: Mapping[str, Any]) -> Names:
+def names_for_tab(given: Mapping[str, Any]) -> NameSources:
     """Return the names that bash, zsh and fish complete, given the options typed so far. Must be quick."""
 
     def query(read: Callable[[Connection, GlobalOptions], Iterable[T]]) -> Iterable[T]:
@@ -105,7 +105,7 @@ def names_for_tab(given: Mapping[str, Any]) -> Names:
             return []
         return connection.view(settings).scan(begun, limit=COMPLETED_KEYS_MAX, keys_only=True)
 
-    return Names(
+    return NameSources(
         keyspaces=lambda: query(lambda connection, _: (info.name for info in connection.client.list_keyspaces())),
         nodes=lambda: _nodes(given),
         clusters=_clusters,

@@ -2,7 +2,7 @@
 
 Start reading at `cluster.py`.
 
-    cluster.py          LocalCluster: one cluster and its nodes
+    cluster.py          ProcessCluster: one cluster and its nodes
     clusters.py         named clusters: up, attach, list_clusters, status
     topology.py         parses and checks cluster files
     cluster_files.py    stored state, configuration files of nodes, free ports, registration for clients

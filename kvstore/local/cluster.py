@@ -1,11 +1,11 @@
 """A cluster of real nodes on this machine, which are started, killed, paused, resumed and restarted one by one.
 
-    with LocalCluster.create(Topology.plain(3)) as cluster:  # ends with the block, or with this process
+    with ProcessCluster.create(Topology.plain(3)) as cluster:  # ends with the block, or with this process
         cluster.kill(2)
         cluster.start(2)
 
 The state of a cluster is stored in its folder (see cluster_files.py), so any process can control it with
-`LocalCluster(folder)`.
+`ProcessCluster(folder)`.
 """
 
 import os
@@ -78,7 +78,7 @@ class NodeLocation(NamedTuple):
     """Command prefix that runs a command there."""
 
 
-class LocalCluster:
+class ProcessCluster:
     """A cluster in a folder. Every method reads the stored state again, under its lock.
 
     Raises NotConnected if the cluster does not exist (any more), InvalidRequest for a node that does not exist or an
@@ -162,7 +162,7 @@ class LocalCluster:
         self.down()
 
     def __repr__(self) -> str:
-        return f"LocalCluster({str(self.folder)!r})"
+        return f"ProcessCluster({str(self.folder)!r})"
 
     # ── state ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from kvstore.core.errors import InvalidRequest, KvError, NotConnected
 from kvstore.local import cluster_files
-from kvstore.local.cluster import NODE_COMMAND, LocalCluster, check_ports, state_of
+from kvstore.local.cluster import NODE_COMMAND, ProcessCluster, check_ports, state_of
 from kvstore.local.cluster_files import HOST, NodeRecord, is_free, write_node_files
 from kvstore.local.process import PROBE_S_MAX, is_ready, status_of
 from kvstore.local.topology import BasePorts, Topology, read_topology
@@ -44,7 +44,7 @@ def up(
     port: int | None = None,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
     command: Sequence[str] = NODE_COMMAND,
-) -> LocalCluster:
+) -> ProcessCluster:
     """Start a cluster that outlives this process, and return it when every node is ready.
 
     `file` is a cluster file and replaces `n`; `name` replaces the name in the file. With `dir`, or with `keep`, the
@@ -67,7 +67,7 @@ def up(
         topology = replace(topology, ports=BasePorts.from_first(port, len(topology.nodes)))
         _check_free(topology)
     folder = Path(dir) if dir is not None else cluster_files.state_folder() / topology.name if keep else None
-    return LocalCluster.create(
+    return ProcessCluster.create(
         topology,
         folder=folder,
         keep=folder is not None,
@@ -84,7 +84,7 @@ def kept_nodes(name: str | None = None, dir: str | Path | None = None) -> list[s
     """
     topology = Topology.plain(1) if name is None else Topology.plain(1, name)
     folder = _kept_folder(topology.name, dir)
-    return LocalCluster(folder).nodes if folder is not None else []
+    return ProcessCluster(folder).nodes if folder is not None else []
 
 
 def _has_port_conflict(topology: Topology) -> bool:
@@ -105,7 +105,7 @@ def _check_free(topology: Topology) -> None:
         raise InvalidRequest(f"{what}: choose another --port, or omit it to use any free ports")
 
 
-def attach(name: str | None = None) -> LocalCluster:
+def attach(name: str | None = None) -> ProcessCluster:
     """Return the cluster of that name. Without a name, return the only one that is running, or else the only one whose
     nodes have ended without `down`.
 
@@ -116,7 +116,7 @@ def attach(name: str | None = None) -> LocalCluster:
         clusters = [cluster for cluster in clusters if cluster.name == name]
         if not clusters:
             raise NotConnected(f"no local cluster is called {name}: `kvstore local ls` shows them")
-        return LocalCluster(clusters[0].folder)
+        return ProcessCluster(clusters[0].folder)
     ended = {entry.name for entry in cluster_files.registrations(cluster_files.runtime_folder())}
     candidates = [cluster for cluster in clusters if cluster.running] or [
         cluster for cluster in clusters if cluster.name in ended
@@ -127,7 +127,7 @@ def attach(name: str | None = None) -> LocalCluster:
     if len(candidates) > 1:
         names, state = ", ".join(cluster.name for cluster in candidates), "running" if candidates[0].running else "down"
         raise InvalidRequest(f"several local clusters are {state} ({names}): choose one, as in -c {candidates[0].name}")
-    return LocalCluster(candidates[0].folder)
+    return ProcessCluster(candidates[0].folder)
 
 
 def unused_name(topology: Topology) -> Topology:
@@ -181,9 +181,9 @@ def _check_name(name: str, kept: Path | None) -> None:
         raise InvalidRequest(f"a local cluster {name} is {state}: {again}. Else {advice}")
 
 
-def _restart(folder: Path, topology: Topology | None) -> LocalCluster:
+def _restart(folder: Path, topology: Topology | None) -> ProcessCluster:
     """Start a cluster that is down, on its existing data. A cluster file may change its settings, but not its nodes."""
-    cluster = LocalCluster(folder)
+    cluster = ProcessCluster(folder)
     record = cluster.record
     if record.alive:
         raise InvalidRequest(f"the local cluster {record.name} in {folder} is running already")
@@ -285,7 +285,7 @@ def _leaderships(node: LocalNodeStatus) -> str:
     return f"{document['leads']} of {document['replicas']}" if "leads" in document and "replicas" in document else "-"
 
 
-def status(cluster: LocalCluster, timeout_s: float = PROBE_S_MAX) -> LocalClusterStatus:
+def status(cluster: ProcessCluster, timeout_s: float = PROBE_S_MAX) -> LocalClusterStatus:
     """Query every node at once. Nodes that do not answer within the timeout are included."""
     record = cluster.record
     with ThreadPoolExecutor(max_workers=len(record.nodes)) as pool:

@@ -2,7 +2,7 @@
 
 Crash             SIGKILL. Unsynced writes survive in the kernel, so `torn` has no effect; nor has `in_step`, as the
                   process may be at any point
-Stop, Restart     SIGTERM and a start, without waiting for the end; `LocalCluster.wait_ready` waits
+Stop, Restart     SIGTERM and a start, without waiting for the end; `ProcessCluster.wait_ready` waits
 Pause, Resume     SIGSTOP, SIGCONT
 Suspend           SIGSTOP, too: a process cannot suspend the machine, so its timers continue
 WipeDisk          SIGKILL, then the data is removed
@@ -30,10 +30,10 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 if TYPE_CHECKING:
-    from kvstore.local.cluster import LocalCluster
+    from kvstore.local.cluster import ProcessCluster
 
 
-def inject(cluster: "LocalCluster", fault: words.Fault) -> None:
+def inject(cluster: "ProcessCluster", fault: words.Fault) -> None:
     """Apply a fault. Raises InvalidRequest if that is not possible or a node does not exist."""
     match fault:
         case words.Crash(nodes=nodes):
@@ -77,17 +77,17 @@ def inject(cluster: "LocalCluster", fault: words.Fault) -> None:
             cluster.change_faults(lambda conditions: conditions.change(fault))
 
 
-def _runs(cluster: "LocalCluster", node: str) -> bool:
+def _runs(cluster: "ProcessCluster", node: str) -> bool:
     return cluster.state(node) in ("up", "paused")
 
 
-def _resume(cluster: "LocalCluster", node: str) -> None:
+def _resume(cluster: "ProcessCluster", node: str) -> None:
     if cluster.state(node) == "paused":
         with suppress(InvalidRequest):
             cluster.resume(node)
 
 
-def _copy(cluster: "LocalCluster", node: str) -> None:
+def _copy(cluster: "ProcessCluster", node: str) -> None:
     """Copy a node's data. While the process is stopped, its files are as a power cut would leave them at this
     moment.
     """
@@ -101,14 +101,14 @@ def _copy(cluster: "LocalCluster", node: str) -> None:
             cluster.resume(node)
 
 
-def _kill(cluster: "LocalCluster", nodes: Iterable[str]) -> None:
+def _kill(cluster: "ProcessCluster", nodes: Iterable[str]) -> None:
     """Kill all nodes at once, as a power cut does."""
     while running := [node for node in nodes if _runs(cluster, node)]:
         with suppress(InvalidRequest):
             cluster.kill(*running)
 
 
-def _start(cluster: "LocalCluster", nodes: Iterable[str]) -> None:
+def _start(cluster: "ProcessCluster", nodes: Iterable[str]) -> None:
     """Start the nodes that are not running. Nodes that are stopping are first stopped completely."""
     for node in nodes:
         if _runs(cluster, node) and cluster.node(node).put_down:

@@ -8,14 +8,14 @@ because they are in the cluster's stored state.
 import sys
 
 from kvstore.core.errors import NotConnected
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 
 
 def watch(folder: str) -> None:
     """Wait for the end of stdin, then take the cluster down, unless that was already done."""
     sys.stdin.buffer.read()
     try:
-        LocalCluster(folder).down()
+        ProcessCluster(folder).down()
     except NotConnected:
         return
 

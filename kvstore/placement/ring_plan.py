@@ -82,7 +82,7 @@ class ReplicaMove:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class RingPlan:
     """A table and the changes that lead to it. A new keyspace has no moves."""
 
     rows: tuple[tuple[NodeId, ...], ...]
@@ -101,7 +101,7 @@ def plan_rows(
     replicas: int,
     before: Rows = (),
     other_load: NodeLoad | None = None,
-) -> Plan:
+) -> RingPlan:
     """Place a keyspace's partitions on the nodes that may hold replicas.
 
     `before` is its present table (empty for a new keyspace), `other_load` the load of other keyspaces. Raises
@@ -124,7 +124,7 @@ def plan_rows(
     return _compared(rows, before)
 
 
-def replan(keyspaces: Sequence[Keyspace], nodes: Iterable[NodeInfo]) -> dict[KeyspaceId, Plan]:
+def replan(keyspaces: Sequence[Keyspace], nodes: Iterable[NodeInfo]) -> dict[KeyspaceId, RingPlan]:
     """Return new plans for all keyspaces after nodes joined, left or changed weight, balanced over all of them
     together.
 
@@ -132,7 +132,7 @@ def replan(keyspaces: Sequence[Keyspace], nodes: Iterable[NodeInfo]) -> dict[Key
     """
     nodes = tuple(nodes)
     other_load = NodeLoad([row for keyspace in keyspaces for row in keyspace.rows()])
-    plans: dict[KeyspaceId, Plan] = {}
+    plans: dict[KeyspaceId, RingPlan] = {}
     for keyspace in keyspaces:
         before = keyspace.rows()
         other_load.remove(before)
@@ -250,7 +250,7 @@ class _Planner:
         return (self.salts[node] ^ (partition + 1) * 0x9E3779B97F4A7C15) * 0xBF58476D1CE4E5B9 >> 32 & 0xFFFFFFFF
 
 
-def _compared(rows: list[tuple[NodeId, ...]], before: Rows) -> Plan:
+def _compared(rows: list[tuple[NodeId, ...]], before: Rows) -> RingPlan:
     moves: list[ReplicaMove] = []
     new_leaders: list[PartitionId] = []
     for number, (row, old) in enumerate(zip(rows, before, strict=False)):
@@ -260,7 +260,7 @@ def _compared(rows: list[tuple[NodeId, ...]], before: Rows) -> Plan:
         moves += [ReplicaMove(partition, old_node, new_node) for old_node, new_node in zip_longest(leaving, arriving)]
         if row[0] != old[0]:
             new_leaders.append(partition)
-    return Plan(tuple(rows), tuple(moves), tuple(new_leaders))
+    return RingPlan(tuple(rows), tuple(moves), tuple(new_leaders))
 
 
 class CarrierGroup(msgspec.Struct, frozen=True, array_like=True):

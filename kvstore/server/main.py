@@ -38,7 +38,7 @@ from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2,
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 if TYPE_CHECKING:
-    from kvstore.server.fault_injection.injector import FaultInjector
+    from kvstore.server.fault_injection.injector import NodeFaultInjector
 
 log = logging.getLogger("kvstore.server")
 
@@ -257,13 +257,13 @@ class Listeners:
         await self._http.close()
 
 
-def _create_fault_injector(runtime: NodeRuntime) -> "FaultInjector | None":
+def _create_fault_injector(runtime: NodeRuntime) -> "NodeFaultInjector | None":
     """Create the fault injector if `testing.faults` is set. Must be called before the node's first step."""
     if not runtime.config.testing.faults:
         return None
-    from kvstore.server.fault_injection.injector import FaultInjector
+    from kvstore.server.fault_injection.injector import NodeFaultInjector
 
-    return FaultInjector(runtime)
+    return NodeFaultInjector(runtime)
 
 
 def _port_error(name: str, address: str, error: Exception) -> ConfigError:

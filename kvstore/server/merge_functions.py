@@ -25,7 +25,7 @@ import msgspec
 
 from kvstore.core.errors import ConfigError
 from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction
-from kvstore.core.merge_functions.laws import Counterexample, LawCheck, check_laws, format_result, triples_for
+from kvstore.core.merge_functions.laws import LawCheck, LawViolation, check_laws, format_result, triples_for
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 
 GROUP: Final = "kvstore.merge_functions"
@@ -123,7 +123,7 @@ def run_trials(reference: str) -> LawCheck:
                 name: format_result(function.form, function.form.encode(value)) for name, value in (("a", a), ("b", b))
             }
             law = "it is not deterministic: two processes return different results for a and b (is there a set in it?)"
-            return trials[0]._replace(broken=Counterexample(law, shown))
+            return trials[0]._replace(broken=LawViolation(law, shown))
     return trials[0]
 
 
@@ -141,13 +141,13 @@ def _read_trial(process: "subprocess.Popen[bytes]") -> LawCheck:
     except subprocess.TimeoutExpired:
         process.kill()
         process.communicate()
-        return LawCheck(Counterexample(f"the trial did not finish within {TRIAL_S_MAX} s", {}), 0, 0, [])
+        return LawCheck(LawViolation(f"the trial did not finish within {TRIAL_S_MAX} s", {}), 0, 0, [])
     try:
         return msgspec.json.decode(output.splitlines()[-1] if output else b"", type=LawCheck)
     except msgspec.DecodeError:
         last = errors.decode(errors="replace").strip().rpartition("\n")[2]
         return LawCheck(
-            Counterexample(f"it ended the process that tried it (status {process.returncode})", {"stderr": last}),
+            LawViolation(f"it ended the process that tried it (status {process.returncode})", {"stderr": last}),
             0,
             0,
             [],

@@ -1,4 +1,4 @@
-"""SimCluster: the machines, links and clocks of a simulated cluster, and the injection of faults."""
+"""Simulator: the machines, links and clocks of a simulated cluster, and the injection of faults."""
 
 from collections import Counter
 from collections.abc import Callable
@@ -36,7 +36,7 @@ from kvstore.sim.faults import (
     LeaderTransfer,
     Mend,
     NetworkFaults,
-    Partition,
+    NetworkPartition,
     Pause,
     Restart,
     RestoreDisk,
@@ -51,7 +51,7 @@ from kvstore.sim.faults import (
 )
 from kvstore.sim.machine import Machine, NullObserver, Observer
 from kvstore.sim.network import ClientNetwork, Network
-from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Clock, Micros, RandomStreams, Scheduler, Trace
+from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Micros, RandomStreams, Scheduler, SimClock, Trace
 
 if TYPE_CHECKING:
     from kvstore.sim.offline_machine import OfflineMachine
@@ -79,7 +79,7 @@ class SimSettings:
     wall_offsets_ms: tuple[int, ...] = ()
 
 
-class SimCluster:
+class Simulator:
     """All machines of one run."""
 
     def __init__(self, settings: SimSettings, observer: Observer | None = None, trace: Trace | None = None) -> None:
@@ -103,7 +103,7 @@ class SimCluster:
         settings = self.settings
         rates, offsets = settings.clock_rates, settings.wall_offsets_ms
         start = self.streams.stream(f"clock {name}").randrange(1, 1000 * SECOND)
-        clock = Clock(
+        clock = SimClock(
             start,
             rates[number] if number < len(rates) else TRUE_RATE,
             offsets[number] * MILLI if number < len(offsets) else 0,
@@ -186,7 +186,7 @@ class SimCluster:
                 self.network.set_conditions(network, links)
             case ClientWeather():
                 self.client_network.set_conditions(fault)
-            case Partition():
+            case NetworkPartition():
                 self.network.cut(fault)
             case Mend(partition=partition):
                 self.network.heal(partition)
@@ -272,7 +272,7 @@ def name_of(fault: Fault) -> str:
     """Return the name under which a fault is counted."""
     name = type(fault).__name__
     match fault:
-        case Partition(shape=shape):
+        case NetworkPartition(shape=shape):
             return f"Partition {shape}"
         case Crash(nodes=nodes, in_step=in_step):
             return ("Crash in step" if in_step else "Crash") + (" of several" if len(nodes) > 1 else "")

@@ -38,7 +38,7 @@ from kvstore.sim.disk import Disk
 from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.sim.network import Network
 from kvstore.sim.recorded_environment import Failpoint, RecordedEnvironment, find_failpoint
-from kvstore.sim.scheduler import MILLI, SECOND, Clock, Micros, RandomStreams, Scheduler
+from kvstore.sim.scheduler import MILLI, SECOND, Micros, RandomStreams, Scheduler, SimClock
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import value_prefix
@@ -116,7 +116,7 @@ class Machine:
         scheduler: Scheduler,
         streams: RandomStreams,
         network: Network,
-        clock: Clock,
+        clock: SimClock,
         observer: Observer,
         *,
         fsync_us: tuple[Micros, Micros],

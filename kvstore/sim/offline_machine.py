@@ -22,9 +22,9 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.replication.multileader.messages import Message
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine, Observer
-from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Clock, Micros
+from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Micros, SimClock
 
 RECONNECT_INTERVAL: Micros = 50 * MILLI
 REQUEST_TIMEOUT_MS = 1_000
@@ -33,7 +33,7 @@ REQUEST_TIMEOUT_MS = 1_000
 class OfflineMachine(Machine):
     """One offline leader; call `join` when the keyspace exists."""
 
-    def __init__(self, cluster: SimCluster, name: str, observer: Observer) -> None:
+    def __init__(self, cluster: Simulator, name: str, observer: Observer) -> None:
         settings = cluster.settings
         config = NodeConfig(
             node=SelfConfig(id=name, data="sim"),
@@ -49,7 +49,7 @@ class OfflineMachine(Machine):
             cluster.scheduler,
             cluster.streams,
             cluster.network,
-            Clock(start, TRUE_RATE, 0),
+            SimClock(start, TRUE_RATE, 0),
             observer,
             fsync_us=settings.fsync_us,
             step_us=settings.step_us,

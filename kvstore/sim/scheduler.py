@@ -137,7 +137,7 @@ WALL_EPOCH: Micros = 1_750_000_000 * TRUE_RATE
 """The time of a correct wall clock at the start of the run."""
 
 
-class Clock:
+class SimClock:
     """Both clocks of one machine. They survive its processes and run on while it is suspended or a process is stopped.
 
     >>> clock = Clock(start=5_000_000)

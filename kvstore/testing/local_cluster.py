@@ -51,7 +51,7 @@ class LocalCluster(Cluster):
         settings: Mapping[str, Mapping[str, Any]] | None = None,
         **keyspace: Any,
     ) -> None:
-        self.processes = cluster.LocalCluster.create(Topology.plain(nodes, "test", settings))
+        self.processes = cluster.ProcessCluster.create(Topology.plain(nodes, "test", settings))
         """The cluster of processes, with its logs, data and addresses."""
         self._runner: asyncio.Runner | None = None
         self._clients: list[Client | AsyncClient] = []

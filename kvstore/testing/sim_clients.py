@@ -11,7 +11,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
 from kvstore.core.ids import ClientId, NodeId
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.testing.sim_transport import SimTransport
 from kvstore.testing.virtual_loop import VirtualLoop
 
@@ -23,7 +23,7 @@ class AsyncSimClient(AsyncClient):
 
     def __init__(
         self,
-        cluster: SimCluster,
+        cluster: Simulator,
         loop: VirtualLoop,
         name: str,
         home: NodeId,

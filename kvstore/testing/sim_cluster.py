@@ -29,7 +29,7 @@ from kvstore.sim.faults import (
     Fault,
     Mend,
     NetworkFaults,
-    Partition,
+    NetworkPartition,
     Pause,
     Restart,
     Resume,
@@ -79,10 +79,10 @@ class SimCluster(Cluster):
         on_line: Callable[[str], None] | None = None,
         **keyspace: Any,
     ) -> None:
-        self._cluster = simulator.SimCluster(_settings(nodes, seed, settings or {}), trace=Trace(on_line))
+        self._cluster = simulator.Simulator(_settings(nodes, seed, settings or {}), trace=Trace(on_line))
         self._loop = VirtualLoop(self._cluster.scheduler)
         self._clients: list[SimClient | AsyncSimClient] = []
-        self._partition: Partition | None = None
+        self._partition: NetworkPartition | None = None
         self._end_states: dict[NodeId, str] = {}
         """For nodes that were ended by this object: killed or stopped."""
         make_node = _with_functions((*BUILT_IN, *merge_functions))
@@ -202,7 +202,7 @@ class SimCluster(Cluster):
         links = [link for nth, part in enumerate(parts) for other in parts[nth + 1 :] for link in between(part, other)]
         self._remove_partition()
         if links:
-            self._partition = Partition("sides", tuple(links))
+            self._partition = NetworkPartition("sides", tuple(links))
             self.inject(self._partition)
 
     def _remove_partition(self) -> None:

@@ -22,7 +22,7 @@ from kvstore.node.node import Node
 from kvstore.node.requests import Answer, Failure, Request
 from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
 from kvstore.server.sessions.session import check_hello
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.network import NO_DELAY
 from kvstore.sim.scheduler import MILLI, SECOND, Micros, between
@@ -43,7 +43,7 @@ class SimSession:
     connection.
     """
 
-    def __init__(self, cluster: SimCluster, machine: Machine, send: SendReply) -> None:
+    def __init__(self, cluster: Simulator, machine: Machine, send: SendReply) -> None:
         self._cluster, self._machine, self._send = cluster, machine, send
         self._is_open = False
         self._is_closed = False
@@ -127,7 +127,7 @@ class SimHost:
     the machine notifies it as a client connection.
     """
 
-    def __init__(self, cluster: SimCluster, machine: Machine, loop: VirtualLoop) -> None:
+    def __init__(self, cluster: Simulator, machine: Machine, loop: VirtualLoop) -> None:
         self._cluster, self._machine, self._loop = cluster, machine, loop
         self._watchers: list[Callable[[], None]] = []
 
@@ -190,7 +190,7 @@ class SimTransport(InProcessAdmin):
     """
 
     def __init__(
-        self, cluster: SimCluster, loop: VirtualLoop, rng: Random, name: str, home: NodeId, address: str
+        self, cluster: Simulator, loop: VirtualLoop, rng: Random, name: str, home: NodeId, address: str
     ) -> None:
         if asyncio.get_running_loop() is not loop:
             raise RuntimeError(f"this client cannot work in another event loop: {PLAIN_TEST_HINT}")
@@ -314,7 +314,7 @@ class _OrderedChannel(Generic[_T]):
 
     def __init__(
         self,
-        cluster: SimCluster,
+        cluster: Simulator,
         rng: Random,
         node: NodeId,
         endpoints: tuple[str, str],

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.__main__ import main
-from bench.anti_entropy import Figure, cells_of, measure_all
+from bench.anti_entropy import ExchangeRow, cells_of, measure_all
 from kvstore.core.ids import Millis
 from kvstore.replication.leaderless.settings import ExchangeSettings
 
@@ -29,7 +29,7 @@ def test_every_line_is_measured(tmp_path: Path) -> None:
 
 
 def test_the_command(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    figure = Figure(item="equal", note="pretended", ms=1.0, cpu_ms=1.0, bytes=60, messages=2, ratio=0.01)
+    figure = ExchangeRow(item="equal", note="pretended", ms=1.0, cpu_ms=1.0, bytes=60, messages=2, ratio=0.01)
     monkeypatch.setattr("bench.anti_entropy.measure_all", lambda *_: iter([figure]))
     done = CliRunner().invoke(main, ["anti-entropy", "--folder", str(tmp_path), "-o", "json"])
     assert (done.exit_code, json.loads(done.stdout)) == (0, [asdict(figure)])

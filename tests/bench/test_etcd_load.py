@@ -18,7 +18,7 @@ from bench.etcd_peer import EtcdCluster
 from bench.hpack import encode_block
 from bench.http2 import DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, frame
 from bench.load import run_generator
-from bench.workload import OPS, LoadPlan, Tally
+from bench.workload import OPS, FailureCounter, LoadPlan
 
 ROOT = Path(__file__).parents[2]
 PREFACE_BYTES = 24
@@ -62,14 +62,14 @@ def test_a_second_of_everything_on_a_real_etcd(tmp_path: Path) -> None:
 def test_a_get_of_a_key_that_was_never_loaded_is_an_error(tmp_path: Path) -> None:
     with EtcdCluster(nodes=1, folder=tmp_path) as cluster:
         load = EtcdLoad(cluster.endpoints[0], connections=1)
-        tally = Tally()
+        tally = FailureCounter()
         load.drive(iter([load.single((b"key:000000000000", None))]), 1, tally)
         load.close()
     assert tally.errors == 1
     assert "expected at least" in tally.first_error
 
 
-class Conflicts(Tally):
+class Conflicts(FailureCounter):
     """Counts them."""
 
     def __init__(self) -> None:
@@ -152,7 +152,7 @@ def requests(load: EtcdLoad, count: int) -> Iterator[Request]:
 def test_a_lost_connection_costs_its_calls_and_is_replaced() -> None:
     """3 calls are answered, the 4th and 5th are lost; on the second connection likewise, until 8 are used up."""
     with serving(Script(answered=3, then=b"", connections=2)) as endpoint:
-        load, tally = EtcdLoad(endpoint, connections=1), Tally()
+        load, tally = EtcdLoad(endpoint, connections=1), FailureCounter()
         load.drive(requests(load, 8), 2, tally)
         load.close()
     assert load.acknowledged + tally.errors == 8
@@ -164,7 +164,7 @@ def test_goaway_moves_calls_to_a_new_connection() -> None:
     """The server names the last stream it answers, 5, and closes; what came after goes to a new connection."""
     goaway = frame(GOAWAY, 0, 0, (5).to_bytes(4, "big") + bytes(4) + b"restart")
     with serving(Script(answered=3, then=goaway, connections=2)) as endpoint:
-        load, tally = EtcdLoad(endpoint, connections=1), Tally()
+        load, tally = EtcdLoad(endpoint, connections=1), FailureCounter()
         load.drive(requests(load, 7), 1, tally)
         load.close()
     assert (load.acknowledged, tally.errors) == (6, 1)
@@ -173,7 +173,7 @@ def test_goaway_moves_calls_to_a_new_connection() -> None:
 
 def test_a_call_may_consist_of_several_requests() -> None:
     with serving(Script(answered=9, then=b"", connections=1)) as endpoint:
-        load, tally = EtcdLoad(endpoint, connections=1), Tally()
+        load, tally = EtcdLoad(endpoint, connections=1), FailureCounter()
         (last,) = requests(load, 1)
         load.drive(iter([(*last[:3], lambda _: last)] * 3), 1, tally)
         assert load._channels[0].http2.call(last[0], last[1]) == 13, "six streams were used before"
@@ -184,7 +184,7 @@ def test_a_call_may_consist_of_several_requests() -> None:
 def test_a_call_is_lost_if_the_server_goes_away_in_the_middle() -> None:
     goaway = frame(GOAWAY, 0, 0, (1).to_bytes(4, "big") + bytes(4) + b"restart")
     with serving(Script(answered=0, then=ok(1) + goaway, connections=2)) as endpoint:
-        load, tally = EtcdLoad(endpoint, connections=1), Tally()
+        load, tally = EtcdLoad(endpoint, connections=1), FailureCounter()
         (last,) = requests(load, 1)
         load.drive(iter([(*last[:3], lambda _: last)]), 1, tally)
         load.close()
@@ -197,7 +197,7 @@ def test_a_server_that_closes_every_connection_ends_the_load(monkeypatch: pytest
     with serving(Script(answered=0, then=b"", connections=3)) as endpoint:
         load = EtcdLoad(endpoint, connections=1)
         with pytest.raises(LoadFailed, match="closed the connection 3 times"):
-            load.drive(requests(load, 100), 1, Tally())
+            load.drive(requests(load, 100), 1, FailureCounter())
         load.close()
 
 
@@ -208,7 +208,7 @@ def test_a_server_without_responses_ends_the_load(monkeypatch: pytest.MonkeyPatc
         load._channels[0].socket.setblocking(False)
         load._channels[0].flush = lambda: True  # type: ignore[method-assign]
         with pytest.raises(LoadFailed, match="not answered"):
-            load.drive(requests(load, 1), 1, Tally())
+            load.drive(requests(load, 1), 1, FailureCounter())
         load.close()
 
 

@@ -23,8 +23,8 @@ from bench.http2 import (
     RST_STREAM,
     SETTINGS,
     WINDOW_UPDATE,
+    FrameTooLarge,
     ProtocolError,
-    RequestTooLarge,
     UnaryConnection,
     frame,
     request_block,
@@ -192,10 +192,10 @@ def test_requests_wait_for_the_limit_on_streams() -> None:
 def test_a_request_larger_than_a_frame_is_refused() -> None:
     connection = opened()
     connection.call(BLOCK, bytes(FRAME_BYTES_DEFAULT - 5))
-    with pytest.raises(RequestTooLarge):
+    with pytest.raises(FrameTooLarge):
         connection.call(BLOCK, bytes(FRAME_BYTES_DEFAULT - 4))
     connection.receive(frame(SETTINGS, 0, 0, settings_payload({4: 100})))
-    with pytest.raises(RequestTooLarge):
+    with pytest.raises(FrameTooLarge):
         connection.call(BLOCK, bytes(96))
 
 

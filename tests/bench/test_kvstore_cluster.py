@@ -13,7 +13,7 @@ from kvstore.local.topology import Topology
 
 
 class FakeLocalCluster:
-    """The part of LocalCluster that benchmarks use; `alive` of its nodes run."""
+    """The part of ProcessCluster that benchmarks use; `alive` of its nodes run."""
 
     def __init__(self, topology: Topology, folder: str, alive: int) -> None:
         nodes = [SimpleNamespace(client=f"127.0.0.1:{7_400 + i}") for i, _ in enumerate(topology.nodes, 1)]
@@ -32,7 +32,7 @@ def fake_cluster(monkeypatch: pytest.MonkeyPatch, alive: int) -> None:
     def create(topology: Topology, *, folder: str) -> FakeLocalCluster:
         return FakeLocalCluster(topology, folder, alive)
 
-    monkeypatch.setattr(kvstore_cluster.LocalCluster, "create", create)
+    monkeypatch.setattr(kvstore_cluster.ProcessCluster, "create", create)
 
 
 def test_a_cluster_is_started_named_and_stopped(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -71,7 +71,7 @@ def test_a_cluster_that_does_not_start_leaves_nothing(monkeypatch: pytest.Monkey
         (Path(folder) / "n1.log").write_text("no")
         raise NotReady("node n1 ended before it was ready")
 
-    monkeypatch.setattr(kvstore_cluster.LocalCluster, "create", create)
+    monkeypatch.setattr(kvstore_cluster.ProcessCluster, "create", create)
     with pytest.raises(StoreFailed, match="node n1 ended"), KvstoreCluster(nodes=1, folder=tmp_path):
         raise AssertionError("it must not have started")
     assert list(tmp_path.iterdir()) == []

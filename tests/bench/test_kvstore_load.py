@@ -9,7 +9,7 @@ import pytest
 from bench import kvstore_load
 from bench.kvstore_load import LoadFailed, Replacing, calls_of, check_read_after_write, drive, measure, preload
 from bench.processes import ProcessGone
-from bench.workload import BATCH_PUTS, LoadPlan, Tally, Window, Workload
+from bench.workload import BATCH_PUTS, FailureCounter, LoadPlan, MeasuredWindow, OperationSource
 from kvstore.core.errors import Overloaded
 
 
@@ -66,8 +66,8 @@ def plan(op: str = "put", **changed: object) -> LoadPlan:
     return LoadPlan(**{**reported, **changed})  # type: ignore[arg-type]
 
 
-def workload(op: str = "put") -> Workload:
-    return Workload(op, key_count=200, seed=1)
+def workload(op: str = "put") -> OperationSource:
+    return OperationSource(op, key_count=200, seed=1)
 
 
 async def test_every_key_is_loaded() -> None:
@@ -80,7 +80,7 @@ async def test_every_key_is_loaded() -> None:
 async def test_loading_that_was_refused_is_an_error() -> None:
     db = Memory(refuses=True)
     with pytest.raises(LoadFailed, match="Overloaded: no room"):
-        await preload(db, Workload("put", key_count=400, seed=1))
+        await preload(db, OperationSource("put", key_count=400, seed=1))
 
 
 @pytest.mark.parametrize("op", ["put", "get", "mixed", "batch"])
@@ -131,7 +131,7 @@ async def test_other_errors_are_not_taken_for_refusals() -> None:
             raise ZeroDivisionError
 
     with pytest.raises(BaseExceptionGroup) as reported:
-        await drive(calls_of(Broken(), workload(), "put", Window(plan())), 1, Tally())
+        await drive(calls_of(Broken(), workload(), "put", MeasuredWindow(plan())), 1, FailureCounter())
     assert reported.group_contains(ZeroDivisionError)
 
 

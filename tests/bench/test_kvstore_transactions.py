@@ -8,7 +8,7 @@ import pytest
 
 from bench.kvstore_load import measure_calls
 from bench.kvstore_transactions import commit, read_two, rewrite, transactions_of, transfer, two_keys
-from bench.workload import TRANSACTIONS, LoadFailed, LoadPlan, Tally, Workload
+from bench.workload import TRANSACTIONS, FailureCounter, LoadFailed, LoadPlan, OperationSource
 from kvstore.placement.hashing import partition_of
 
 A, B, C = (letter * 100 for letter in (b"a", b"b", b"c"))
@@ -51,10 +51,10 @@ class Page:
 async def test_the_writes_of_each_workload() -> None:
     db = Ledger()
     db.rows = {b"1": A, b"2": B}
-    await commit(db, "", Tally(), transfer, b"1", b"2")
+    await commit(db, "", FailureCounter(), transfer, b"1", b"2")
     assert db.rows == {b"1": B, b"2": A}
-    await commit(db, "", Tally(), rewrite, b"1", C)
-    await commit(db, "", Tally(), read_two, b"1", b"2")
+    await commit(db, "", FailureCounter(), rewrite, b"1", C)
+    await commit(db, "", FailureCounter(), read_two, b"1", b"2")
     assert db.rows == {b"1": C, b"2": A}
 
 
@@ -65,13 +65,13 @@ async def test_a_key_that_was_never_loaded_is_an_error(work: Any, arguments: tup
     db = Ledger()
     db.rows = {b"1": A}
     with pytest.raises(LoadFailed, match="b'2' was loaded with 100 bytes"):
-        await commit(db, "", Tally(), work, *arguments)
+        await commit(db, "", FailureCounter(), work, *arguments)
     assert db.rows == {b"1": A}
 
 
 @pytest.mark.parametrize("apart", [True, False])
 def test_two_keys_of_one_partition_or_of_two(apart: bool) -> None:
-    workload = Workload("rmw", key_count=200, seed=1)
+    workload = OperationSource("rmw", key_count=200, seed=1)
     for _ in range(200):
         one, other = two_keys(workload, 8, apart=apart)
         assert one != other
@@ -80,7 +80,7 @@ def test_two_keys_of_one_partition_or_of_two(apart: bool) -> None:
 
 @pytest.mark.parametrize("op", TRANSACTIONS)
 async def test_a_measured_load_counts_commits_and_conflicts(op: str) -> None:
-    db, workload = Ledger(conflicts=2), Workload(op, key_count=200, seed=1)
+    db, workload = Ledger(conflicts=2), OperationSource(op, key_count=200, seed=1)
     for puts in workload.every_key():
         db.rows.update(puts)
     plan = LoadPlan(

@@ -14,9 +14,9 @@ from bench.pbs_model import (
     MODELS,
     REPLICAS,
     DelayDistribution,
+    DelayModel,
     Exponential,
     Mixture,
-    Model,
     Pareto,
     Prediction,
     Samples,
@@ -102,7 +102,7 @@ def test_distributions_have_their_theoretical_means(law: DelayDistribution, mean
 
 def test_distant_replicas_are_slower() -> None:
     here = Samples((1.0,))
-    trial = Trial.drawn(Model(name="-", w=here, a=here, r=here, s=here, apart_ms=75.0), Random(1))
+    trial = Trial.drawn(DelayModel(name="-", w=here, a=here, r=here, s=here, apart_ms=75.0), Random(1))
     for there, back in ((trial.w, trial.a), (trial.r, trial.s)):
         assert sorted(there) == [1.0, 76.0, 76.0] and there == back
     assert trial.local == (trial.w.index(1.0), trial.r.index(1.0))
@@ -161,7 +161,7 @@ def test_sampled_delays_give_the_result_of_their_distribution() -> None:
         elif line and not line.startswith("replica"):
             values.append(float(line))
     laws = {kind: Samples(tuple(values)) for kind, values in kinds.items()}
-    sampled = Prediction(Model(name="file", **laws), 1, 1, trials=20_000, seed=1)  # type: ignore[arg-type]
+    sampled = Prediction(DelayModel(name="file", **laws), 1, 1, trials=20_000, seed=1)  # type: ignore[arg-type]
     drawn = Prediction(MODELS["YMMR"], 1, 1, trials=20_000, seed=1)
     assert sampled.consistent_at(0.0) == pytest.approx(drawn.consistent_at(0.0), abs=0.03)
     assert sampled.write_ms(0.5) == pytest.approx(drawn.write_ms(0.5), rel=0.05)

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from bench.__main__ import main
-from bench.pbs_model import MODELS, Model, Samples
+from bench.pbs_model import MODELS, DelayModel, Samples
 from bench.sim_cluster import SimulationFailed
 from bench.staleness import Delays, Point, SimulatedStore, measure
 from kvstore.core.ids import GroupId, NodeId
@@ -17,8 +17,8 @@ from kvstore.sim.scheduler import RandomStreams
 GROUP = GroupId(1)
 
 
-def fixed(w: float, a: float, r: float, s: float) -> Model:
-    return Model(name="fixed", **{kind: Samples((ms,)) for kind, ms in zip("wars", (w, a, r, s), strict=True)})
+def fixed(w: float, a: float, r: float, s: float) -> DelayModel:
+    return DelayModel(name="fixed", **{kind: Samples((ms,)) for kind, ms in zip("wars", (w, a, r, s), strict=True)})
 
 
 @pytest.mark.parametrize(

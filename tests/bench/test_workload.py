@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from bench.workload import BATCH_PUTS, LoadPlan, LoadResult, Tally, Window, Workload
+from bench.workload import BATCH_PUTS, FailureCounter, LoadPlan, LoadResult, MeasuredWindow, OperationSource
 
 S = 1_000_000_000
 
@@ -38,7 +38,7 @@ def test_an_invalid_plan_is_refused(changed: dict[str, object]) -> None:
 
 
 def test_keys_and_values_have_the_configured_sizes() -> None:
-    workload = Workload("put", 1_000, seed=3)
+    workload = OperationSource("put", 1_000, seed=3)
     for key, value in itertools.islice(workload.operations(), 2_000):
         assert len(key) == 16
         assert value is not None
@@ -47,19 +47,19 @@ def test_keys_and_values_have_the_configured_sizes() -> None:
 
 def test_the_same_seed_draws_the_same_requests() -> None:
     def requested(seed: int) -> list[object]:
-        return list(itertools.islice(Workload("mixed", 500, seed).operations(), 50))
+        return list(itertools.islice(OperationSource("mixed", 500, seed).operations(), 50))
 
     assert requested(1) == requested(1) != requested(2)
 
 
 def test_mixed_is_half_puts() -> None:
-    operations = itertools.islice(Workload("mixed", 500, seed=1).operations(), 4_000)
+    operations = itertools.islice(OperationSource("mixed", 500, seed=1).operations(), 4_000)
     puts = sum(value is not None for _, value in operations)
     assert 1_800 < puts < 2_200, "a fixed seed: 6 standard deviations wide"
 
 
 def test_hot_keys_follow_the_zipfian_distribution() -> None:
-    workload = Workload("rmw", 10, seed=1, skew=1.0)
+    workload = OperationSource("rmw", 10, seed=1, skew=1.0)
     drawn = Counter(workload.key() for _ in range(20_000))
     for number in range(1, 10):
         times = drawn[b"key:%012d" % 0] / drawn[b"key:%012d" % number]
@@ -67,24 +67,24 @@ def test_hot_keys_follow_the_zipfian_distribution() -> None:
 
 
 def test_gets_carry_no_value() -> None:
-    assert all(value is None for _, value in itertools.islice(Workload("get", 500, seed=1).operations(), 100))
+    assert all(value is None for _, value in itertools.islice(OperationSource("get", 500, seed=1).operations(), 100))
 
 
 def test_a_batch_has_distinct_keys() -> None:
     """Also when there are hardly more keys than a batch needs."""
-    batch = next(Workload("batch", BATCH_PUTS + 1, seed=1).batches())
+    batch = next(OperationSource("batch", BATCH_PUTS + 1, seed=1).batches())
     assert len(batch) == BATCH_PUTS
 
 
 def test_every_key_is_loaded_once() -> None:
-    batches = list(Workload("get", 250, seed=1).every_key())
+    batches = list(OperationSource("get", 250, seed=1).every_key())
     keys = [key for batch in batches for key in batch]
     assert [len(batch) for batch in batches] == [100, 100, 50]
     assert keys == [b"key:%012d" % number for number in range(250)]
 
 
 def test_the_window_counts_operations_that_end_inside_it() -> None:
-    window = Window(plan(warmup_s=1.0, node_pids=(os.getpid(),)))
+    window = MeasuredWindow(plan(warmup_s=1.0, node_pids=(os.getpid(),)))
     window.begin(0)
     for now, latency_us in ((S // 2, 1), (S, 10), (2 * S, 20), (3 * S - 1, 30), (3 * S, 5), (4 * S, 6)):
         window.advance(now)
@@ -97,7 +97,7 @@ def test_the_window_counts_operations_that_end_inside_it() -> None:
 
 
 def test_a_batch_is_one_call_and_a_hundred_ops() -> None:
-    window = Window(plan(op="batch", warmup_s=0.0))
+    window = MeasuredWindow(plan(op="batch", warmup_s=0.0))
     window.begin(0)
     window.advance(0)
     window.ended(7_000)
@@ -106,7 +106,7 @@ def test_a_batch_is_one_call_and_a_hundred_ops() -> None:
 
 
 def test_failures_are_counted_and_the_first_is_kept() -> None:
-    window = Window(plan(warmup_s=0.0))
+    window = MeasuredWindow(plan(warmup_s=0.0))
     window.begin(0)
     window.failed("first")
     window.advance(0)
@@ -116,7 +116,7 @@ def test_failures_are_counted_and_the_first_is_kept() -> None:
 
 
 def test_conflicts_count_inside_the_window() -> None:
-    window = Window(plan(op="rmw", warmup_s=1.0))
+    window = MeasuredWindow(plan(op="rmw", warmup_s=1.0))
     window.begin(0)
     for now in (S // 2, S, 2 * S, 3 * S):
         window.advance(now)
@@ -125,7 +125,7 @@ def test_conflicts_count_inside_the_window() -> None:
 
 
 def test_a_window_that_never_closed_reports_nothing() -> None:
-    window = Window(plan())
+    window = MeasuredWindow(plan())
     window.begin(0)
     window.advance(2 * S)
     with pytest.raises(RuntimeError, match="never closed"):
@@ -133,7 +133,7 @@ def test_a_window_that_never_closed_reports_nothing() -> None:
 
 
 def test_a_tally_keeps_no_time() -> None:
-    tally = Tally()
+    tally = FailureCounter()
     tally.advance(1)
     tally.ended(1)
     tally.conflicted()

@@ -48,7 +48,7 @@ def version(number: int) -> Version:
 
 
 @dataclass
-class Store:
+class FakeClientState:
     """The state that all views of one fake client share."""
 
     keyspaces: dict[str, dict[bytes, tuple[bytes, Version]]] = field(default_factory=lambda: {"default": {}})
@@ -76,8 +76,8 @@ class Store:
 class FakeClient:
     """Also its own views: `keyspace` and `with_options` give another one on the same store."""
 
-    def __init__(self, store: Store | None = None, name: str = "default") -> None:
-        self.store, self.name = store or Store(), name
+    def __init__(self, store: FakeClientState | None = None, name: str = "default") -> None:
+        self.store, self.name = store or FakeClientState(), name
 
     @property
     def rows(self) -> dict[bytes, tuple[bytes, Version]]:
@@ -301,7 +301,7 @@ def report(node: str, **changed: Any) -> dict[str, Any]:
 
 
 @dataclass
-class Run:
+class CommandRun:
     """How one command ended."""
 
     code: int
@@ -335,8 +335,8 @@ class CommandLine:
             stdin_is_terminal=is_terminal, stdout_is_terminal=is_terminal, color=color, columns=80,
         )  # fmt: skip
 
-    def __call__(self, *words: str, stdin: bytes = b"", is_terminal: bool = False, color: bool = False) -> Run:
+    def __call__(self, *words: str, stdin: bytes = b"", is_terminal: bool = False, color: bool = False) -> CommandRun:
         terminal = self.terminal(stdin, is_terminal, color)
         code = run_program(words, terminal, self.connect, self.environment)
         out, err = cast(io.BytesIO, terminal.stdout), cast(io.BytesIO, terminal.stderr)
-        return Run(code, out.getvalue(), err.getvalue().decode())
+        return CommandRun(code, out.getvalue(), err.getvalue().decode())

@@ -7,12 +7,12 @@ from typing import cast
 from kvstore.client.sync.client import Client
 from tests.cli.fake_client import CommandLine, FakeClient
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 
 
 @contextmanager
-def leaderless_line() -> Iterator[tuple[CommandLine, Client, LeaderlessCluster]]:
-    cluster = LeaderlessCluster()
+def leaderless_line() -> Iterator[tuple[CommandLine, Client, FakeLeaderlessCluster]]:
+    cluster = FakeLeaderlessCluster()
     with line_on(cluster) as (line, db):
         yield line, db, cluster
 

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.completion import Names, candidates
+from kvstore.cli.completion import NameSources, candidates
 from kvstore.cli.entry_point import make_registry
 from kvstore.cli.shell.prompt import IDLE, hint
 
 REGISTRY = make_registry()
-NAMES = Names(
+NAMES = NameSources(
     keyspaces=lambda: ["default", "carts"],
     nodes=lambda: ["n1", "n2"],
     clusters=lambda: ["demo"],

@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.cli import help as helping
 from kvstore.cli.commandline import Verbs, parse_words
-from kvstore.cli.completion import Names, candidates
+from kvstore.cli.completion import NameSources, candidates
 from kvstore.cli.entry_point import COMMANDS, make_registry
 from kvstore.cli.global_options import GLOBAL_OPTIONS
 from kvstore.cli.lexer import Word, split
@@ -85,11 +85,11 @@ def test_the_overview_lists_every_command_once(where: Availability) -> None:
 
 @IN_SHELL
 def test_the_shell_completes_every_command_and_option(command: CliCommand) -> None:
-    first = [found.text for found in candidates(REGISTRY, command.path[0][:2], Names())]
+    first = [found.text for found in candidates(REGISTRY, command.path[0][:2], NameSources())]
     assert command.path[0] in first
     if len(command.path) > 1:
-        assert command.path[1] in [found.text for found in candidates(REGISTRY, f"{command.path[0]} ", Names())]
-    options = [found.text for found in candidates(REGISTRY, f"{command.name} -", Names())]
+        assert command.path[1] in [found.text for found in candidates(REGISTRY, f"{command.path[0]} ", NameSources())]
+    options = [found.text for found in candidates(REGISTRY, f"{command.name} -", NameSources())]
     if not any(argument.kind is ArgumentType.LINE for argument in command.arguments):
         assert options == [option.long for option in REGISTRY.options_of(command) if option.name != "cluster"]
 
@@ -130,13 +130,13 @@ PLAIN = CliCommand(("plain",), "does nothing", nothing, section="data")
 
 def test_two_commands_of_one_name_are_a_mistake() -> None:
     with pytest.raises(AssertionError, match="same name"):
-        Registry((PLAIN, PLAIN), (), lambda given: Names())
+        Registry((PLAIN, PLAIN), (), lambda given: NameSources())
 
 
 def test_an_option_must_not_hide_a_global_one() -> None:
     command = replace(PLAIN, options=(Option("other", "-o", ArgumentType.TEXT),))
     with pytest.raises(AssertionError, match="two parts of plain"):
-        Registry((command,), GLOBAL_OPTIONS, lambda given: Names())
+        Registry((command,), GLOBAL_OPTIONS, lambda given: NameSources())
 
 
 def test_options_of_a_group_are_shown_as_alternatives() -> None:

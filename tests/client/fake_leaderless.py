@@ -75,7 +75,7 @@ class LeaderlessGroup(FakeGroup):
         return pb.PageReply(rows=msgspec.msgpack.encode(rows), more=len(shown) < len(keys))
 
 
-class LeaderlessCluster(FakeCluster):
+class FakeLeaderlessCluster(FakeCluster):
     """Its `default` keyspace, and every other, is leaderless."""
 
     starts = 0

@@ -11,7 +11,7 @@ from kvstore.core.hybrid_clock import stamp_at
 from kvstore.core.ids import ClientId, Millis, OperationId
 from kvstore.v1 import admin_pb2 as pb
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 from tests.client.virtual_client import play
 
 WALL = 1_700_000_000_000
@@ -84,7 +84,7 @@ def test_a_restored_value_replaces_all_siblings() -> None:
         assert (await db.conflicts.restore("7f3a-2")).found
         assert await db.get("user:1") is None, "a delete was lost"
 
-    play(scenario, LeaderlessCluster())
+    play(scenario, FakeLeaderlessCluster())
 
 
 def test_in_leader_mode_a_restore_is_an_ordinary_put() -> None:

@@ -11,7 +11,7 @@ from kvstore.core.commands import Kind, decode_batch
 from kvstore.core.errors import InvalidRequest, KvError, NotConnected, NotReady, OutcomeUnknown, QuorumNotMet
 from kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import Answer, FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 from tests.client.virtual_client import play
 from tests.client.virtual_time import now
 
@@ -19,7 +19,7 @@ KEY = b"k"
 
 
 def played(scenario: Callable[[Any, AsyncClient], Any]) -> None:
-    play(scenario, LeaderlessCluster("crdt"))
+    play(scenario, FakeLeaderlessCluster("crdt"))
 
 
 def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[pb.Call], Answer | bool]:
@@ -36,7 +36,7 @@ def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[
 
 
 def test_an_increment_that_may_have_been_applied_is_not_retried() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         visits = db.counter(KEY)
         await visits.add(1)
         node = cluster.coordinator_of(KEY)
@@ -51,7 +51,7 @@ def test_an_increment_that_may_have_been_applied_is_not_retried() -> None:
 
 @pytest.mark.parametrize(("error", "again"), [(NotReady(), True), (QuorumNotMet(needed=2, got=1), False)])
 def test_an_increment_is_retried_only_after_a_definite_failure(error: KvError, again: bool) -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).add(1)
         cluster.coordinator_of(KEY).before = [lambda call: error]
         if again:
@@ -65,7 +65,7 @@ def test_an_increment_is_retried_only_after_a_definite_failure(error: KvError, a
 
 
 def test_an_increment_waits_for_an_unresponsive_node() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).add(1)
         cluster.coordinator_of(KEY).latency_s = 1.7
         began = now()
@@ -76,7 +76,7 @@ def test_an_increment_waits_for_an_unresponsive_node() -> None:
 
 
 def test_all_other_updates_are_retried() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.set(KEY).add("a")
         node = cluster.coordinator_of(KEY)
         node.before = [lost(cluster, node.name, happens=False)]
@@ -88,7 +88,7 @@ def test_all_other_updates_are_retried() -> None:
 
 
 def test_the_full_form_of_add_returns_the_sum_and_a_receipt() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         written = await db.space("carts:").set(KEY).add_in_full("milk", "tea")
         assert written.found and written.key == KEY and (await db.outcome(written.operation)).written
         assert written.receipt.node == cluster.coordinator_of(b"carts:" + KEY).name
@@ -97,7 +97,7 @@ def test_the_full_form_of_add_returns_the_sum_and_a_receipt() -> None:
 
 
 def test_a_removal_carries_its_context_and_is_not_sent_for_a_missing_value() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         cart = db.set(KEY)
         await cart.add("milk", "tea")
         assert not await cart.remove("salt")
@@ -112,7 +112,7 @@ def test_a_removal_carries_its_context_and_is_not_sent_for_a_missing_value() -> 
 
 
 def test_several_siblings_are_one_value() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.set(KEY).add("milk")
         group, lone = cluster.group(KEY), dict(cluster.group(KEY).known)
         await db.set(KEY).add("tea")
@@ -130,7 +130,7 @@ def test_several_siblings_are_one_value() -> None:
 
 
 def test_invalid_updates_are_refused_before_anything_is_sent() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.counter(KEY).value()
         before = sum(len(node.requests) for node in cluster.nodes.values())
         for nonsense in (

@@ -11,7 +11,7 @@ from kvstore.core.errors import DeadlineExceeded, RequestTooLarge
 from kvstore.node.open_requests import OPERATIONS_PER_BATCH_MAX
 from tests.client.fake_cluster import FakeCluster
 from tests.client.virtual_client import play
-from tests.client.virtual_time import VirtualLoop
+from tests.client.virtual_time import SkippingLoop
 
 MANY = 50_000
 
@@ -24,7 +24,7 @@ class SlowCodec:
 
     def encode(self, value: bytes) -> bytes:
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
+        assert isinstance(loop, SkippingLoop)
         loop.jump(0.001)
         self.encoded += 1
         return value

@@ -27,20 +27,20 @@ from kvstore.core.versions import CausalVersion, Version
 from kvstore.v1 import kv_pb2 as pb
 from tests.client import virtual_client
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import SIBLINGS_MAX, LeaderlessCluster, LeaderlessGroup
+from tests.client.fake_leaderless import SIBLINGS_MAX, FakeLeaderlessCluster, LeaderlessGroup
 
-Scenario = Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]]
+Scenario = Callable[[FakeLeaderlessCluster, AsyncClient], Awaitable[Any]]
 
 
 def play(scenario: Scenario) -> None:
     async def with_cluster(cluster: FakeCluster, db: AsyncClient) -> None:
-        assert isinstance(cluster, LeaderlessCluster)
+        assert isinstance(cluster, FakeLeaderlessCluster)
         await scenario(cluster, db)
 
-    virtual_client.play(with_cluster, LeaderlessCluster())
+    virtual_client.play(with_cluster, FakeLeaderlessCluster())
 
 
-async def two_siblings(cluster: LeaderlessCluster, db: AsyncClient, key: str = "cart:42") -> Record[bytes]:
+async def two_siblings(cluster: FakeLeaderlessCluster, db: AsyncClient, key: str = "cart:42") -> Record[bytes]:
     """Two concurrent writes, accepted by two actors."""
     await db.put(key, b"milk")
     cluster.starts += 1
@@ -52,7 +52,7 @@ async def two_siblings(cluster: LeaderlessCluster, db: AsyncClient, key: str = "
 
 
 def test_put_get_delete() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         assert await db.get("a") is None and await db.get("a", 7) == 7 and not await db.exists("a")
         version = await db.put("a", b"1")
         assert isinstance(version, CausalVersion) and await db.get("a") == b"1" and await db.exists("a")
@@ -63,7 +63,7 @@ def test_put_get_delete() -> None:
 
 
 def test_a_record_has_all_its_fields() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         record = await db.read("a")
         assert (record.exists, record.value, record.version) == (True, b"1", version)
@@ -75,7 +75,7 @@ def test_a_record_has_all_its_fields() -> None:
 
 
 def test_keys_that_are_not_there_have_a_context_too() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         never = await db.read("a")
         assert (never.exists, never.value, never.siblings, never.written) == (False, None, (), None)
         assert isinstance(never.version, CausalVersion) and never.version.seen == {}
@@ -90,7 +90,7 @@ def test_keys_that_are_not_there_have_a_context_too() -> None:
 
 
 def test_a_version_that_put_returned_is_a_context() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         first = await db.put("a", b"1")
         second = await db.put("a", b"2", context=first)
         third = await db.put("a", b"3", context=str(second))
@@ -103,7 +103,7 @@ def test_a_version_that_put_returned_is_a_context() -> None:
 
 
 def test_siblings_are_reported_and_never_silently_resolved() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         assert [sibling.value for sibling in record.siblings] == [b"milk", b"tea"] and record.exists
         assert record.siblings[0].written <= record.siblings[1].written == record.written
@@ -119,7 +119,7 @@ def test_siblings_are_reported_and_never_silently_resolved() -> None:
 
 
 def test_resolving_replaces_exactly_what_was_read() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         await db.resolve(record, record.siblings[-1])
         assert await db.get("cart:42") == b"tea"
@@ -133,7 +133,7 @@ def test_resolving_replaces_exactly_what_was_read() -> None:
 
 
 def test_the_version_of_a_sibling_replaces_only_that_sibling() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         await db.put("cart:42", b"bread", context=record.siblings[0].version)
         assert [sibling.value for sibling in (await db.read("cart:42")).siblings] == [b"tea", b"bread"]
@@ -142,7 +142,7 @@ def test_the_version_of_a_sibling_replaces_only_that_sibling() -> None:
 
 
 def test_a_delete_takes_all_it_has_seen_and_nothing_else() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         await db.put("cart:42", b"late")
         assert await db.delete("cart:42", context=record)
@@ -155,7 +155,7 @@ def test_a_delete_takes_all_it_has_seen_and_nothing_else() -> None:
 
 
 def test_too_many_siblings_are_refused() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         for number in range(SIBLINGS_MAX):
             await db.put("a", b"%d" % number)
         with pytest.raises(SiblingsExceeded, match="5 unresolved siblings") as caught:
@@ -175,7 +175,7 @@ def test_a_resolver_makes_one_value_of_several() -> None:
         assert key == b"42"
         return sorted({item for value in values for item in value})
 
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         carts = db.space("cart:", codec=codecs.json)
         await carts.put("42", ["milk"])
         await carts.put("42", ["tea"])
@@ -193,7 +193,7 @@ def test_a_resolver_makes_one_value_of_several() -> None:
 
 
 def test_last_writer_wins_as_an_option_of_a_read() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         record = await two_siblings(cluster, db)
         newest = db.with_options(resolver="lww")
         assert await newest.get("cart:42") == b"tea" and await newest.exists("cart:42")
@@ -206,7 +206,7 @@ def test_last_writer_wins_as_an_option_of_a_read() -> None:
 
 
 def test_a_keyspace_where_the_last_writer_wins_has_no_siblings() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         cluster.add_keyspace("newest", conflicts="lww")
         newest = db.keyspace("newest")
         await newest.put("a", b"1")
@@ -217,7 +217,7 @@ def test_a_keyspace_where_the_last_writer_wins_has_no_siblings() -> None:
 
 
 def test_invalid_resolvers() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         with pytest.raises(InvalidRequest, match="'lww' or 'raise'"):
             await db.get("a", resolver="newest")
 
@@ -225,7 +225,7 @@ def test_invalid_resolvers() -> None:
 
 
 def test_an_update_without_a_resolver_does_not_guess() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         counted = db.space(codec=codecs.json)
         assert await counted.update("n", lambda n: (n or 0) + 1) == 1
         assert await counted.update("n", lambda n: (n or 0) + 1) == 2
@@ -241,7 +241,7 @@ def test_an_update_without_a_resolver_does_not_guess() -> None:
 
 
 def test_a_context_of_something_else_is_refused() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         assert isinstance(version, CausalVersion)
         with pytest.raises(InvalidRequest, match="comes from another key"):
@@ -265,7 +265,7 @@ def test_a_context_of_something_else_is_refused() -> None:
 
 
 def test_conditions_are_refused_with_an_alternative() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
         asks: list[Callable[[], Awaitable[Any]]] = [
             lambda: db.put("a", b"2", if_absent=True),
@@ -304,14 +304,14 @@ def test_a_context_is_refused_in_leader_mode() -> None:
 # ── levels ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def quorums_asked(cluster: LeaderlessCluster, kind: str) -> list[int]:
+def quorums_asked(cluster: FakeLeaderlessCluster, kind: str) -> list[int]:
     calls = [call for node in cluster.nodes for call in cluster.calls(node) if call.WhichOneof("body") == kind]
     return [call.write.write_quorum if kind == "write" else getattr(call, kind).read_quorum for call in calls]
 
 
 @pytest.mark.parametrize(("level", "count"), [(None, 0), ("one", 1), ("quorum", 2), ("all", 3), (2, 2), ("3", 3)])
 def test_levels_become_numbers_of_replicas(level: Any, count: int) -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"1", write=level)
         await db.get("a", read=level)
         await db.with_options(read=level, write=level).put("a", b"1")
@@ -324,7 +324,7 @@ def test_levels_become_numbers_of_replicas(level: Any, count: int) -> None:
 
 
 def test_sloppy_quorums_can_be_requested_or_forbidden() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         await db.put("a", b"1", sloppy=True)
         await db.with_options(sloppy=True).delete("a", sloppy=False)
@@ -338,7 +338,7 @@ def test_sloppy_quorums_can_be_requested_or_forbidden() -> None:
 
 @pytest.mark.parametrize("wrong", [0, -1, True, "most", "leader", 1.5])
 def test_levels_that_do_not_exist(wrong: Any) -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         with pytest.raises(ConsistencyNotSupported, match="one, quorum, all, or a number"):
             await db.get("a", read=wrong)
         with pytest.raises(ConsistencyNotSupported, match="one, quorum, all, or a number"):
@@ -348,7 +348,7 @@ def test_levels_that_do_not_exist(wrong: Any) -> None:
 
 
 def test_more_replicas_than_there_are_is_refused_before_anything_is_sent() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         with pytest.raises(ConsistencyNotSupported, match=r"read=4: .* has 3 replicas .* from 1 to 3"):
             await db.get("a", read=4)
         with pytest.raises(ConsistencyNotSupported, match="write=4"):
@@ -359,7 +359,7 @@ def test_more_replicas_than_there_are_is_refused_before_anything_is_sent() -> No
 
 
 def test_levels_of_the_other_mode_are_refused_and_the_right_ones_named() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         for view in (db, db.with_options(consistency="leader")):
             with pytest.raises(
                 ConsistencyNotSupported, match=r"does not support consistency=leader; allowed: read=one\|quorum"
@@ -393,7 +393,7 @@ def test_levels_of_the_other_mode_are_refused_and_the_right_ones_named() -> None
 
 
 def test_many_keys_at_once() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         items = {f"k{number}": b"%d" % number for number in range(50)}
         versions = await db.put_many(items, write="all")
         assert all(isinstance(version, CausalVersion) for version in versions.values())
@@ -407,7 +407,7 @@ def test_many_keys_at_once() -> None:
 
 
 def test_a_batch_replaces_what_was_read_and_deletes_what_is_there() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put_many({"a": b"1", "b": b"1", "c": b"1"})
         record = await db.read("a")
         async with db.batch() as batch:
@@ -427,7 +427,7 @@ def test_a_batch_replaces_what_was_read_and_deletes_what_is_there() -> None:
 
 
 def test_a_scan_skips_deleted_keys_and_stops_at_siblings() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put_many({f"k{number}": b"x" for number in range(40)})
         async with db.batch() as batch:
             for number in range(40):
@@ -448,7 +448,7 @@ def test_a_scan_skips_deleted_keys_and_stops_at_siblings() -> None:
 
 
 def test_an_outcome_has_the_version_if_the_key_is_given() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         assert (await db.outcome(written)).verdict is Verdict.WRITTEN
         outcome = await db.outcome(str(written.operation), key="a")
@@ -458,7 +458,7 @@ def test_an_outcome_has_the_version_if_the_key_is_given() -> None:
 
 
 def test_an_outcome_is_requested_from_every_replica() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         written = await db.write("a", b"1")
         first, second, third = (cluster.nodes[name] for name in cluster.group(b"a").replicas)
         knows_nothing = cluster.execute(first, LeaderlessGroup(1, [], ""), pb.Call(outcome=pb.OutcomeQuery(client=1)))
@@ -475,7 +475,7 @@ def test_an_outcome_is_requested_from_every_replica() -> None:
 
 
 def test_the_description_of_a_keyspace() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         info = await db.info()
         assert (info.is_leaderless, info.read_quorum, info.write_quorum, info.sloppy) == (True, 2, 2, False)
         assert str(info) == "default mode=leaderless n=3 r=2 w=2 conflicts=siblings partitions=4"
@@ -487,7 +487,7 @@ def test_the_description_of_a_keyspace() -> None:
 
 
 def test_the_preferred_replica_of_a_client_coordinates_all_partitions() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         keys = [f"k{number}" for number in range(60)]
         await db.put_many(dict.fromkeys(keys, b"1"))
         first, second, _ = cluster.requested(b"k0")
@@ -503,7 +503,7 @@ def test_the_preferred_replica_of_a_client_coordinates_all_partitions() -> None:
     "error", [NotReady("recovering"), QuorumUnreachable(needed=2, got=1), QuorumNotMet(needed=2, got=1)]
 )
 def test_another_replica_is_used_when_one_fails(error: Exception) -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         group, (first, second, _) = cluster.group(b"a"), cluster.requested(b"a")
         cluster.nodes[first].always = lambda call: error  # type: ignore[assignment, return-value]
         written = await db.write("a", b"1")
@@ -514,7 +514,7 @@ def test_another_replica_is_used_when_one_fails(error: Exception) -> None:
 
 
 def test_a_node_without_the_merge_function_is_tried_only_once() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         requested = cluster.requested(b"a")
         for name in requested[:2]:
             cluster.nodes[name].always = lambda call: MergeFunctionMissing("cart@1")
@@ -529,7 +529,7 @@ def test_a_node_without_the_merge_function_is_tried_only_once() -> None:
 
 
 def test_a_write_that_is_retried_elsewhere_is_applied_once() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         group = cluster.group(b"a")
         first = cluster.coordinator_of(b"a")
 
@@ -544,7 +544,7 @@ def test_a_write_that_is_retried_elsewhere_is_applied_once() -> None:
 
 
 def test_an_unreachable_quorum_gives_an_unknown_outcome() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         for node in cluster.nodes.values():
             node.always = lambda call: QuorumNotMet(needed=2, got=1, replicas="n1")
         with pytest.raises(QuorumNotMet, match="2 replicas were needed") as caught:

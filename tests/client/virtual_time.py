@@ -13,7 +13,7 @@ T = TypeVar("T")
 IDLE_TURNS_MAX = 100_000
 
 
-class VirtualLoop(asyncio.SelectorEventLoop):
+class SkippingLoop(asyncio.SelectorEventLoop):
     """Time passes only when there is nothing to do, and then at once."""
 
     def __init__(self) -> None:
@@ -28,7 +28,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 class _JumpingSelector(selectors.SelectSelector):
-    def __init__(self, loop: VirtualLoop) -> None:
+    def __init__(self, loop: SkippingLoop) -> None:
         super().__init__()
         self._loop = loop
 
@@ -43,7 +43,7 @@ class _JumpingSelector(selectors.SelectSelector):
 
 def run(work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in virtual time."""
-    with asyncio.Runner(loop_factory=VirtualLoop) as runner:
+    with asyncio.Runner(loop_factory=SkippingLoop) as runner:
         context = copy_context()
         context.run(clocks.set, Clocks(runner.get_loop().time, time.time))
         return runner.run(work, context=context)

@@ -35,7 +35,7 @@ NODE = {"node": {"id": "n1", "data": "./n1"}, "cluster": {"id": "example"}}
 MEMBER = {"id": "n1", "client": "127.0.0.1:7401", "peer": "127.0.0.1:7601", "http": "127.0.0.1:7501"}
 
 
-class Example(NamedTuple):
+class CodeBlock(NamedTuple):
     """One fenced block."""
 
     language: str
@@ -46,15 +46,15 @@ class Example(NamedTuple):
     is_exempt: bool
 
 
-def examples_of(page: str) -> Iterator[Example]:
+def examples_of(page: str) -> Iterator[CodeBlock]:
     """Every block that could be run; `text`, `proto` and others are for reading."""
     for found in _BLOCK.finditer(page):
         line = page.count("\n", 0, found.start("language")) + 1
         if found["language"] in ("bash", "console", "python", "toml"):
-            yield Example(found["language"], found["text"], found["output"], line, found["exempt"] is not None)
+            yield CodeBlock(found["language"], found["text"], found["output"], line, found["exempt"] is not None)
 
 
-class Shell:
+class ExampleRunner:
     """Runs examples in a folder of their own, with `kvstore` and `python` on the path and no other cluster in sight."""
 
     def __init__(self, home: Path) -> None:
@@ -73,7 +73,7 @@ class Shell:
         self.addresses: dict[str, str] = {}
         """Addresses on the pages, and their replacements, because a port may be taken."""
 
-    def run(self, example: Example) -> None:
+    def run(self, example: CodeBlock) -> None:
         """Raises AssertionError if the example does not do what the page says."""
         text = example.text
         for written, real in self.addresses.items():

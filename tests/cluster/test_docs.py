@@ -14,7 +14,7 @@ from click.testing import CliRunner
 import bench.__main__
 import chaos.__main__
 import kvstore
-from tests.cluster.examples import Example, Shell, examples_of
+from tests.cluster.examples import CodeBlock, ExampleRunner, examples_of
 
 ROOT = Path(__file__).parents[2]
 PAGES = {file.stem: list(examples_of(file.read_text(encoding="utf-8"))) for file in sorted(ROOT.glob("docs/*.md"))}
@@ -34,9 +34,9 @@ def other_ports() -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
+def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ExampleRunner]:
     """One cluster for all pages."""
-    shell = Shell(tmp_path_factory.mktemp("docs"))
+    shell = ExampleRunner(tmp_path_factory.mktemp("docs"))
     shell.script("kvstore local up")
     nodes = json.loads(shell.script("kvstore local status -o json"))["nodes"]
     for i, node in enumerate(nodes):
@@ -46,7 +46,7 @@ def shell(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
 
 
 @pytest.fixture
-def empty(shell: Shell) -> Iterator[Shell]:
+def empty(shell: ExampleRunner) -> Iterator[ExampleRunner]:
     """No page sees what another one wrote or broke."""
     yield shell
     shell.script("kvstore local heal")
@@ -62,7 +62,7 @@ def empty(shell: Shell) -> Iterator[Shell]:
             time.sleep(0.1)
 
 
-def run(shell: Shell, name: str, examples: list[Example]) -> None:
+def run(shell: ExampleRunner, name: str, examples: list[CodeBlock]) -> None:
     for example in examples:
         if not example.is_exempt:
             try:
@@ -72,7 +72,7 @@ def run(shell: Shell, name: str, examples: list[Example]) -> None:
 
 
 @pytest.mark.parametrize("page", [name for name, examples in PAGES.items() if not all(e.is_exempt for e in examples)])
-def test_page(empty: Shell, page: str) -> None:
+def test_page(empty: ExampleRunner, page: str) -> None:
     run(empty, f"docs/{page}.md", PAGES[page])
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.core.errors import ConfigError
-from tests.cluster.examples import Shell, examples_of
+from tests.cluster.examples import ExampleRunner, examples_of
 
 RIGHT = [
     "```bash\nfalse  # exit status 1\ntrue\n```",
@@ -27,14 +27,14 @@ WRONG = [
 @pytest.mark.parametrize("page", RIGHT)
 def test_right_examples_pass(tmp_path: Path, page: str) -> None:
     (example,) = examples_of(page)
-    Shell(tmp_path).run(example)
+    ExampleRunner(tmp_path).run(example)
 
 
 @pytest.mark.parametrize("page", WRONG)
 def test_wrong_examples_fail(tmp_path: Path, page: str) -> None:
     (example,) = examples_of(page)
     with pytest.raises((AssertionError, ConfigError)):
-        Shell(tmp_path).run(example)
+        ExampleRunner(tmp_path).run(example)
 
 
 def test_exempt_examples_are_known() -> None:

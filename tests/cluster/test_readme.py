@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.examples import Shell, examples_of
+from tests.cluster.examples import ExampleRunner, examples_of
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
@@ -21,16 +21,16 @@ def content(package: Path) -> set[Path]:
 
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Shell:
+def shell(tmp_path: Path) -> ExampleRunner:
     """A terminal that has `python3`, but neither `python` nor `kvstore` of the checkout."""
-    shell = Shell(tmp_path)
+    shell = ExampleRunner(tmp_path)
     (tmp_path / "bin" / "kvstore").unlink()
     (tmp_path / "bin" / "python").rename(tmp_path / "bin" / "python3")
     shell.environment["PYTHONPATH"] = DEPENDENCIES
     return shell
 
 
-def test_readme_from_top_to_bottom(shell: Shell) -> None:
+def test_readme_from_top_to_bottom(shell: ExampleRunner) -> None:
     examples = [example for example in examples_of(README.read_text(encoding="utf-8")) if not example.is_exempt]
     script = "".join(COMMANDS[example.language].format(example.text) for example in examples)
     try:

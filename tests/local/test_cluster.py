@@ -1,4 +1,4 @@
-"""The processes and folders of LocalCluster. The nodes here are fakes: see fake_node.py."""
+"""The processes and folders of ProcessCluster. The nodes here are fakes: see fake_node.py."""
 
 import os
 import signal
@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.core.errors import ConfigError, ForeignData, InvalidRequest, NotConnected, NotReady, VersionSkew
 from kvstore.local import cluster_files
-from kvstore.local.cluster import LocalCluster, environment
+from kvstore.local.cluster import ProcessCluster, environment
 from kvstore.local.process import readiness_problem, wait_until
 from kvstore.local.topology import Topology
 from kvstore.server.config_file import read_config
@@ -21,21 +21,21 @@ TIMEOUT_S = 60.0
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3), folder=tmp_path / "demo", command=FAKE) as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3), folder=tmp_path / "demo", command=FAKE) as made:
         yield made
 
 
-def order(cluster: LocalCluster, n: int, what: str) -> None:
+def order(cluster: ProcessCluster, n: int, what: str) -> None:
     """Set the behaviour of a fake node from its next start on."""
     (cluster.data_path(n) / "order").write_text(what)
 
 
-def runs(cluster: LocalCluster, n: int) -> int:
+def runs(cluster: ProcessCluster, n: int) -> int:
     return len((cluster.data_path(n) / "runs").read_text())
 
 
-def test_every_node_runs_with_a_configuration_of_its_own(cluster: LocalCluster) -> None:
+def test_every_node_runs_with_a_configuration_of_its_own(cluster: ProcessCluster) -> None:
     assert cluster.nodes == ["n1", "n2", "n3"]
     assert [cluster.state(n) for n in (1, "n2", "3")] == ["up"] * 3
     configs = [read_config(cluster.folder / node / "node.toml") for node in cluster.nodes]
@@ -47,7 +47,7 @@ def test_every_node_runs_with_a_configuration_of_its_own(cluster: LocalCluster) 
     assert "node n2 begins demo" in cluster.logs(2)
 
 
-def test_a_node_may_have_a_command_of_its_own(cluster: LocalCluster) -> None:
+def test_a_node_may_have_a_command_of_its_own(cluster: ProcessCluster) -> None:
     """It keeps the command until that of the cluster is restored."""
     reported = ("/bin/sh", "-c", 'echo "another version"; exec "$@"', "sh", *FAKE)
     cluster.kill(2)
@@ -63,18 +63,18 @@ def test_settings_reach_every_node(tmp_path: Path) -> None:
     topology = Topology.plain(
         2, settings={"raft": {"heartbeat_ms": 50, "lease_reads": False}, "log": {"level": "error"}}
     )
-    with LocalCluster.create(topology, folder=tmp_path / "demo", command=FAKE) as cluster:
+    with ProcessCluster.create(topology, folder=tmp_path / "demo", command=FAKE) as cluster:
         raft = [read_config(cluster.folder / node / "node.toml").raft for node in cluster.nodes]
         assert [(part.heartbeat_ms, part.lease_reads) for part in raft] == [(50, False)] * 2
 
 
 def test_invalid_settings_leave_nothing_behind(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"raft\.heartbeat_ms: expected at most half"):
-        LocalCluster.create(Topology.plain(1, settings={"raft": {"heartbeat_ms": 500}}), folder=tmp_path / "demo")
+        ProcessCluster.create(Topology.plain(1, settings={"raft": {"heartbeat_ms": 500}}), folder=tmp_path / "demo")
     assert not (tmp_path / "demo").exists()
 
 
-def test_kill_start_stop_restart(cluster: LocalCluster) -> None:
+def test_kill_start_stop_restart(cluster: ProcessCluster) -> None:
     cluster.kill(2)
     assert cluster.state(2) == "killed"
     cluster.start(2)
@@ -88,7 +88,7 @@ def test_kill_start_stop_restart(cluster: LocalCluster) -> None:
     assert (cluster.state(2), runs(cluster, 2)) == ("up", 4)
 
 
-def test_a_paused_node_does_not_respond_and_can_be_resumed(cluster: LocalCluster) -> None:
+def test_a_paused_node_does_not_respond_and_can_be_resumed(cluster: ProcessCluster) -> None:
     cluster.pause(3)
     assert wait_until(lambda: cluster.state(3) == "paused", TIMEOUT_S)
     with pytest.raises(NotReady, match=r"node n3 was not ready after 0\.05 s"):
@@ -98,12 +98,12 @@ def test_a_paused_node_does_not_respond_and_can_be_resumed(cluster: LocalCluster
     assert runs(cluster, 3) == 1
 
 
-def test_a_paused_node_is_stopped_cleanly(cluster: LocalCluster) -> None:
+def test_a_paused_node_is_stopped_cleanly(cluster: ProcessCluster) -> None:
     cluster.pause(1)
     assert cluster.stop(1) is True
 
 
-def test_a_node_that_lingers_is_killed(cluster: LocalCluster) -> None:
+def test_a_node_that_lingers_is_killed(cluster: ProcessCluster) -> None:
     cluster.stop(1)
     order(cluster, 1, "linger")
     cluster.start(1)
@@ -111,7 +111,7 @@ def test_a_node_that_lingers_is_killed(cluster: LocalCluster) -> None:
     assert cluster.state(1) == "stopped"
 
 
-def test_invalid_actions_are_refused(cluster: LocalCluster) -> None:
+def test_invalid_actions_are_refused(cluster: ProcessCluster) -> None:
     with pytest.raises(InvalidRequest, match="n1 is running already"):
         cluster.start(1)
     with pytest.raises(InvalidRequest, match="n1 is running: stop or kill it first"):
@@ -125,14 +125,14 @@ def test_invalid_actions_are_refused(cluster: LocalCluster) -> None:
             cluster.kill(name)
 
 
-def test_a_wiped_node_comes_back_empty(cluster: LocalCluster) -> None:
+def test_a_wiped_node_comes_back_empty(cluster: ProcessCluster) -> None:
     cluster.kill(2)
     cluster.wipe(2)
     cluster.start(2)
     assert runs(cluster, 2) == 1
 
 
-def test_a_node_that_dies_at_start_is_reported_with_the_end_of_its_log(cluster: LocalCluster) -> None:
+def test_a_node_that_dies_at_start_is_reported_with_the_end_of_its_log(cluster: ProcessCluster) -> None:
     cluster.kill(2)
     order(cluster, 2, "die")
     with pytest.raises(NotReady) as caught:
@@ -144,7 +144,7 @@ def test_a_node_that_dies_at_start_is_reported_with_the_end_of_its_log(cluster: 
         cluster.wait_ready()
 
 
-def test_a_node_that_never_gets_ready_is_reported(cluster: LocalCluster) -> None:
+def test_a_node_that_never_gets_ready_is_reported(cluster: ProcessCluster) -> None:
     cluster.kill(2)
     order(cluster, 2, "mute")
     cluster.start(2, wait=False)
@@ -157,18 +157,18 @@ def test_a_node_that_never_gets_ready_is_reported(cluster: LocalCluster) -> None
 
 def test_a_cluster_that_cannot_start_is_removed(tmp_path: Path) -> None:
     with pytest.raises(NotReady, match="/no/such/program: not found"):
-        LocalCluster.create(Topology.plain(2), folder=tmp_path / "demo", command=["/no/such/program"])
+        ProcessCluster.create(Topology.plain(2), folder=tmp_path / "demo", command=["/no/such/program"])
     assert not (tmp_path / "demo").exists()
 
 
-def test_logs_are_cut_at_a_line(cluster: LocalCluster) -> None:
+def test_logs_are_cut_at_a_line(cluster: ProcessCluster) -> None:
     with cluster.log_path(1).open("w") as log:
         log.writelines(f"line {i}\n" for i in range(1000))
     assert cluster.logs(1, 20).splitlines() == ["line 998", "line 999"]
     assert len(cluster.logs(1, 0).splitlines()) == 1000
 
 
-def test_nothing_is_left_after_down(cluster: LocalCluster) -> None:
+def test_nothing_is_left_after_down(cluster: ProcessCluster) -> None:
     cluster.pause(1)
     processes = cluster.record.alive
     assert len(processes) == 3
@@ -181,19 +181,19 @@ def test_nothing_is_left_after_down(cluster: LocalCluster) -> None:
 
 
 def test_foreign_files_stay(tmp_path: Path) -> None:
-    with LocalCluster.create(Topology.plain(1), folder=tmp_path / "demo", command=FAKE) as cluster:
+    with ProcessCluster.create(Topology.plain(1), folder=tmp_path / "demo", command=FAKE) as cluster:
         (cluster.folder / "notes.txt").write_text("mine")
     assert [path.name for path in (tmp_path / "demo").iterdir()] == ["notes.txt"]
     with pytest.raises(InvalidRequest, match="expected a new or empty folder"):
-        LocalCluster.create(Topology.plain(1), folder=tmp_path / "demo", command=FAKE)
+        ProcessCluster.create(Topology.plain(1), folder=tmp_path / "demo", command=FAKE)
 
 
 def test_kept_data_survives_and_is_used_again(tmp_path: Path) -> None:
-    with LocalCluster.create(Topology.plain(1), folder=tmp_path / "demo", keep=True, command=FAKE) as cluster:
+    with ProcessCluster.create(Topology.plain(1), folder=tmp_path / "demo", keep=True, command=FAKE) as cluster:
         order(cluster, 1, "")
     assert (cluster.state(1), cluster.record.alive) == ("stopped", [])
     assert (cluster.data_path(1) / "clean").exists()
-    again = LocalCluster(tmp_path / "demo")
+    again = ProcessCluster(tmp_path / "demo")
     again.launch(bound=True)
     assert runs(again, 1) == 2
     again.remove()
@@ -203,7 +203,7 @@ def test_kept_data_survives_and_is_used_again(tmp_path: Path) -> None:
 def test_a_block_that_raises_ends_the_cluster(tmp_path: Path) -> None:
     with (
         pytest.raises(ZeroDivisionError),
-        LocalCluster.create(Topology.plain(2), folder=tmp_path / "demo", command=FAKE) as cluster,
+        ProcessCluster.create(Topology.plain(2), folder=tmp_path / "demo", command=FAKE) as cluster,
     ):
         processes = cluster.record.alive
         print(1 / 0)
@@ -212,9 +212,9 @@ def test_a_block_that_raises_ends_the_cluster(tmp_path: Path) -> None:
 
 PARENT = """
 import sys
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
-cluster = LocalCluster.create(Topology.plain(2), folder=sys.argv[1], command=sys.argv[2:])
+cluster = ProcessCluster.create(Topology.plain(2), folder=sys.argv[1], command=sys.argv[2:])
 cluster.pause(2)
 print("up", flush=True)
 input()
@@ -227,7 +227,7 @@ def test_a_cluster_ends_with_the_process_that_created_it(tmp_path: Path) -> None
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment()) as parent:
         assert parent.stdout is not None
         assert parent.stdout.readline() == b"up\n"
-        cluster = LocalCluster(tmp_path / "demo")
+        cluster = ProcessCluster(tmp_path / "demo")
         cluster.restart(1)
         processes = cluster.record.alive
         assert len(processes) == 2
@@ -238,13 +238,13 @@ def test_a_cluster_ends_with_the_process_that_created_it(tmp_path: Path) -> None
 
 RESTARTER = """
 import sys
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 for _ in range(5):
-    LocalCluster(sys.argv[1]).restart(1)
+    ProcessCluster(sys.argv[1]).restart(1)
 """
 
 
-def test_two_processes_do_not_act_at_once(cluster: LocalCluster) -> None:
+def test_two_processes_do_not_act_at_once(cluster: ProcessCluster) -> None:
     """Many restarts from this and other processes leave one process per node, all of them recorded."""
     command = [sys.executable, "-c", RESTARTER, str(cluster.folder)]
     with subprocess.Popen(command, env=environment()) as other:
@@ -258,11 +258,11 @@ def test_two_processes_do_not_act_at_once(cluster: LocalCluster) -> None:
 def test_a_state_of_another_kind_is_refused(tmp_path: Path) -> None:
     (tmp_path / cluster_files.STATE).write_text("[]")
     with pytest.raises(ForeignData, match="not the state of a local cluster"):
-        LocalCluster(tmp_path)
+        ProcessCluster(tmp_path)
     record = cluster_files.ClusterRecord("demo", 0.0, False, False, [], [], format=2)
     cluster_files.save(tmp_path, record)
     with pytest.raises(VersionSkew, match="format 2, this version reads 1"):
-        LocalCluster(tmp_path)
+        ProcessCluster(tmp_path)
 
 
 def test_nodes_inherit_the_environment_and_the_package(monkeypatch: pytest.MonkeyPatch) -> None:

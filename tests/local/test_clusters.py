@@ -11,7 +11,7 @@ import pytest
 from kvstore.client.discovery import RunningCluster, discover
 from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster_files
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import HOST, config_file, free_ports, is_free
 from kvstore.local.clusters import attach, kept_nodes, list_clusters, unused_name, up
 from kvstore.local.topology import read_topology
@@ -31,7 +31,7 @@ def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "temporary"))
     yield
     for cluster in list_clusters():
-        LocalCluster(cluster.folder).remove()
+        ProcessCluster(cluster.folder).remove()
 
 
 @pytest.fixture
@@ -191,7 +191,7 @@ def test_a_cluster_that_does_not_come_up_again_keeps_its_data(file: Path) -> Non
 
 
 def test_data_in_a_folder_that_was_named_is_kept_from_then_on(file: Path, tmp_path: Path) -> None:
-    cluster = LocalCluster.create(read_topology(file), folder=tmp_path / "here", bound=False, command=FAKE)
+    cluster = ProcessCluster.create(read_topology(file), folder=tmp_path / "here", bound=False, command=FAKE)
     cluster.kill("a", "b")
     assert kept_nodes(dir=tmp_path / "here") == ["a", "b"] and kept_nodes(dir=tmp_path) == kept_nodes() == []
     up(file=file, dir=tmp_path / "here", command=FAKE).down()

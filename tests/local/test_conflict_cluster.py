@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotFound
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
@@ -19,18 +19,18 @@ KEYS = [f"user:{number}" for number in range(20)]
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial", settings=SETTINGS), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial", settings=SETTINGS), folder=tmp_path / "trial") as made:
         yield made
 
 
-def beside(cluster: LocalCluster, zone: str) -> Client:
+def beside(cluster: ProcessCluster, zone: str) -> Client:
     """A client that uses the node in this zone, with quorums of one."""
     return Client(f"{cluster.url}?zone={zone}&read=1&write=1", keyspace="users", timeout=TIMEOUT_S)
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_the_loser_of_two_sides_is_in_the_ledger_and_can_be_restored(cluster: LocalCluster, mode: str) -> None:
+def test_the_loser_of_two_sides_is_in_the_ledger_and_can_be_restored(cluster: ProcessCluster, mode: str) -> None:
     with beside(cluster, "z1") as left, beside(cluster, "z2") as right:
         left.create_keyspace("users", mode=mode, partitions=4, conflicts="lww")
         for key in KEYS:

@@ -8,7 +8,7 @@ import pytest
 from kvstore.client.aio.client import create_transport
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
@@ -20,12 +20,12 @@ UNREACHABLE = "127.0.0.1:1"
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="merging", settings=SETTINGS), folder=tmp_path / "made") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="merging", settings=SETTINGS), folder=tmp_path / "made") as made:
         yield made
 
 
-def beside(cluster: LocalCluster, node: str) -> Client:
+def beside(cluster: ProcessCluster, node: str) -> Client:
     """A client that reaches this node alone, although the ring names others."""
     address = cluster.node(node).client
 
@@ -36,7 +36,7 @@ def beside(cluster: LocalCluster, node: str) -> Client:
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_both_sides_of_a_network_partition_update_counters_and_sets(cluster: LocalCluster, mode: str) -> None:
+def test_both_sides_of_a_network_partition_update_counters_and_sets(cluster: ProcessCluster, mode: str) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("baskets", mode=mode, conflicts="crdt", partitions=2)
         baskets = db.keyspace("baskets")

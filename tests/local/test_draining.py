@@ -6,7 +6,7 @@ from typing import Any
 
 import grpc
 
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
@@ -28,7 +28,7 @@ def test_calls_around_a_clean_stop_end_well_or_as_unavailable() -> None:
         except grpc.RpcError as error:
             ends.append((what, error.code()))  # type: ignore[attr-defined]
 
-    with LocalCluster.create(Topology.plain(1)) as cluster, grpc.insecure_channel(cluster.node(1).client) as channel:
+    with ProcessCluster.create(Topology.plain(1)) as cluster, grpc.insecure_channel(cluster.node(1).client) as channel:
         kv = kv_pb2_grpc.KvStub(channel)
         kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=b"%03d" % i, value=VALUE) for i in range(ROWS)]))
         watch, scan = kv.Watch(pb.WatchRequest(key=b"quiet")), kv.Scan(pb.ScanRequest())

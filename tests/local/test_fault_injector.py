@@ -10,7 +10,7 @@ import pytest
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import METADATA_GROUP, NodeId
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import config_file
 from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
@@ -27,7 +27,7 @@ N1, N2, N3 = NODES = [NodeId(f"n{number}") for number in (1, 2, 3)]
 class Trial:
     """A cluster and a client."""
 
-    def __init__(self, cluster: LocalCluster, client: Client) -> None:
+    def __init__(self, cluster: ProcessCluster, client: Client) -> None:
         self.cluster, self.client, self.inject = cluster, client, cluster.inject
 
     def work(self) -> None:
@@ -70,7 +70,7 @@ class Trial:
 @pytest.fixture(scope="module")
 def trial() -> Iterator[Trial]:
     with (
-        LocalCluster.create(Topology.plain(3, name="trial")) as cluster,
+        ProcessCluster.create(Topology.plain(3, name="trial")) as cluster,
         Client(cluster.url, timeout=TIMEOUT_S) as client,
     ):
         yield Trial(cluster, client)
@@ -114,14 +114,14 @@ def pause(trial: Trial) -> None:
     assert trial.cluster.state(N2) == "paused"
     trial.inject(words.Resume(N2))
     trial.inject(words.Pause(N1))
-    trial.inject(words.Partition("one way", ((N1, N2),)))  # it cannot be reached now
+    trial.inject(words.NetworkPartition("one way", ((N1, N2),)))  # it cannot be reached now
     assert trial.cluster.state(N1) == "paused"
     trial.inject(words.Resume(N1))
     assert trial.sees(lambda: trial.counts(N1, "frames cut"))
 
 
 def test_a_fault_that_one_node_refuses_is_applied_to_no_other() -> None:
-    with LocalCluster.create(Topology.plain(2, name="partly")) as cluster, Client(cluster.url) as client:
+    with ProcessCluster.create(Topology.plain(2, name="partly")) as cluster, Client(cluster.url) as client:
         file = config_file(cluster.folder, N2)
         file.write_text(file.read_text().replace("faults = true", "faults = false"))
         cluster.restart(N2)
@@ -133,9 +133,9 @@ def test_a_fault_that_one_node_refuses_is_applied_to_no_other() -> None:
         assert trial.counts(N1, "frames cut") == before
 
 
-@about(words.Partition, words.Mend)
+@about(words.NetworkPartition, words.Mend)
 def partition(trial: Trial) -> None:
-    cut = words.Partition("one way", ((N1, N2), (N1, N3)))
+    cut = words.NetworkPartition("one way", ((N1, N2), (N1, N3)))
     trial.inject(cut)
     assert trial.sees(lambda: not trial.is_connected(N2, N1) and not trial.is_connected(N3, N1))
     assert trial.is_connected(N1, N2), "the other way is open"

@@ -76,10 +76,10 @@ DELETES = """
         assert db.get("0") is None
 """
 CLUSTER = """
-    from kvstore.local.cluster import LocalCluster
+    from kvstore.local.cluster import ProcessCluster
     from kvstore.local.topology import Topology
 
-    with LocalCluster.create(Topology.plain(3, name="full"), folder=Path(sys.argv[1]) / "it") as cluster:
+    with ProcessCluster.create(Topology.plain(3, name="full"), folder=Path(sys.argv[1]) / "it") as cluster:
         with kvstore.Client(cluster.url, timeout=20) as db:
             db.put_many({f"old:{number}": b"v" * 1_000 for number in range(100)})
             try:
@@ -95,11 +95,11 @@ CLUSTER = """
             assert " ends: " not in (cluster.folder / node / "node.log").read_text()
 """
 MANAGED = """
-    from kvstore.local.cluster import LocalCluster
+    from kvstore.local.cluster import ProcessCluster
     from kvstore.local.topology import Topology
 
     folder = Path(sys.argv[1]) / "it"
-    cluster = LocalCluster.create(Topology.plain(1, name="full"), folder=folder, keep=True)
+    cluster = ProcessCluster.create(Topology.plain(1, name="full"), folder=folder, keep=True)
     try:
         fill()
         assert cluster.stop(1) and cluster.state(1) == "stopped"

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, OutcomeUnknown, QuorumUnreachable, SiblingsExceeded
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.v1 import kv_pb2, kv_pb2_grpc
@@ -20,17 +20,17 @@ SETTINGS = {"leaderless": {"exchange_interval_ms": 1_000}}
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial", settings=SETTINGS), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial", settings=SETTINGS), folder=tmp_path / "trial") as made:
         yield made
 
 
-def at(cluster: LocalCluster, node: str) -> Client:
+def at(cluster: ProcessCluster, node: str) -> Client:
     """A client that knows this node alone."""
     return Client(f"kv://{cluster.node(node).client}", timeout=TIMEOUT_S)
 
 
-def put_at(cluster: LocalCluster, node: str, key: bytes, value: bytes) -> None:
+def put_at(cluster: ProcessCluster, node: str, key: bytes, value: bytes) -> None:
     """Write with this node as coordinator, whichever the client would prefer."""
     options = [("grpc.max_send_message_length", 16 << 20)]
     with grpc.insecure_channel(cluster.node(node).client, options=options) as channel:
@@ -38,7 +38,7 @@ def put_at(cluster: LocalCluster, node: str, key: bytes, value: bytes) -> None:
         kv_pb2_grpc.KvStub(channel).Put(request, timeout=TIMEOUT_S)
 
 
-def test_both_sides_of_a_network_partition_write_and_converge_afterwards(cluster: LocalCluster) -> None:
+def test_both_sides_of_a_network_partition_write_and_converge_afterwards(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=4, write_quorum=1, read_quorum=2)
         carts = db.keyspace("carts")
@@ -62,7 +62,7 @@ def test_both_sides_of_a_network_partition_write_and_converge_afterwards(cluster
         assert all(carts.get(key) == b"both" for key in read)
 
 
-def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: LocalCluster) -> None:
+def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: ProcessCluster) -> None:
     """Neither side of the cut knew that there would be another large value."""
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, write_quorum=1, value_bytes_max=15 << 20)
@@ -81,7 +81,7 @@ def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: LocalC
         assert carts.get("film") == record.siblings[0].value
 
 
-def test_a_minority_cannot_reach_a_quorum_and_names_the_reachable_replicas(cluster: LocalCluster) -> None:
+def test_a_minority_cannot_reach_a_quorum_and_names_the_reachable_replicas(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1)
         cluster.partition([1], [2, 3])

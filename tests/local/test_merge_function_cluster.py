@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.embedded import open_database
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
@@ -39,8 +39,8 @@ def module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.fixture
-def cluster(tmp_path: Path, module: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="shop", settings=SETTINGS), folder=tmp_path / "made") as made:
+def cluster(tmp_path: Path, module: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="shop", settings=SETTINGS), folder=tmp_path / "made") as made:
         yield made
 
 
@@ -58,7 +58,7 @@ def test_an_embedded_database_takes_its_functions_as_an_argument(
         db.get("42")
 
 
-def test_carts_merge_and_a_node_without_the_function_refuses_clients(cluster: LocalCluster, module: Path) -> None:
+def test_carts_merge_and_a_node_without_the_function_refuses_clients(cluster: ProcessCluster, module: Path) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         with pytest.raises(UnknownMergeFunction, match=r"cart@1, only cart@2, json-union@1"):
             db.create_keyspace("baskets", mode="leaderless", conflicts="merge:cart@1")

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client.sync.client import Client
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
@@ -17,17 +17,17 @@ KEYS = [f"note:{number}" for number in range(50)]
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
         yield made
 
 
-def near(cluster: LocalCluster, zone: str) -> Client:
+def near(cluster: ProcessCluster, zone: str) -> Client:
     """A client that uses the leader in this zone. Each of the three nodes has a zone of its own."""
     return Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=TIMEOUT_S)
 
 
-def test_leaders_write_alone_and_converge_after_the_partition_heals(cluster: LocalCluster) -> None:
+def test_leaders_write_alone_and_converge_after_the_partition_heals(cluster: ProcessCluster) -> None:
     with near(cluster, "z1") as left, near(cluster, "z2") as right:
         left.create_keyspace("notes", mode="multileader", partitions=4)
         for key in KEYS:
@@ -53,7 +53,7 @@ def test_leaders_write_alone_and_converge_after_the_partition_heals(cluster: Loc
         assert wait_until(lambda: all(left.get(key) == b"both" for key in KEYS), TIMEOUT_S)
 
 
-def test_a_star_works_without_its_hub(cluster: LocalCluster) -> None:
+def test_a_star_works_without_its_hub(cluster: ProcessCluster) -> None:
     with near(cluster, "z1") as left, near(cluster, "z3") as right:
         made = left.create_keyspace("notes", mode="multileader", partitions=4, topology="star", hub="n2")
         assert (made.replicas, made.topology, made.hub) == (3, "star", "n2")

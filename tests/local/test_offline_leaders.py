@@ -21,7 +21,7 @@ from kvstore.core.errors import (
     NotConnected,
     OutsidePrefix,
 )
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from kvstore.server.offline_sync import client as home_links
@@ -32,13 +32,13 @@ TIMEOUT_S = 60.0
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path_factory.mktemp("trial") / "it") as made:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial"), folder=tmp_path_factory.mktemp("trial") / "it") as made:
         yield made
 
 
 @pytest.fixture
-def notes(cluster: LocalCluster) -> Iterator[Client]:
+def notes(cluster: ProcessCluster) -> Iterator[Client]:
     """A client of the cluster, in a new keyspace `notes`."""
     with Client(cluster.url, keyspace="notes", timeout=TIMEOUT_S) as client:
         client.create_keyspace("notes", mode="multileader", partitions=4)
@@ -47,7 +47,7 @@ def notes(cluster: LocalCluster) -> Iterator[Client]:
 
 
 def test_both_sides_write_while_disconnected_and_converge_afterwards(
-    cluster: LocalCluster, notes: Client, tmp_path: Path
+    cluster: ProcessCluster, notes: Client, tmp_path: Path
 ) -> None:
     notes.put_many({f"old:{i}": b"%d" % i for i in range(100)})
     with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
@@ -71,7 +71,7 @@ def test_both_sides_write_while_disconnected_and_converge_afterwards(
         assert notes.get("mine") == b"written alone" and notes.get("old:1") == b"changed alone"
 
 
-def test_an_offline_database_sends_nothing(cluster: LocalCluster, notes: Client, tmp_path: Path) -> None:
+def test_an_offline_database_sends_nothing(cluster: ProcessCluster, notes: Client, tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as db:
         db.sync()
         with db.offline():
@@ -84,7 +84,7 @@ def test_an_offline_database_sends_nothing(cluster: LocalCluster, notes: Client,
         assert db.get("there") == b"too" and notes.get("quiet") == b"here"
 
 
-def test_a_leader_with_a_prefix_has_only_its_keys(cluster: LocalCluster, notes: Client, tmp_path: Path) -> None:
+def test_a_leader_with_a_prefix_has_only_its_keys(cluster: ProcessCluster, notes: Client, tmp_path: Path) -> None:
     notes.put_many({f"{whose}:{i}": b"before" for whose in ("ada", "bob") for i in range(40)})
     with kvstore.open(tmp_path / "ada", join=cluster.url, keyspace="notes", prefix="ada:") as ada:
         ada.sync(timeout=TIMEOUT_S)
@@ -100,7 +100,7 @@ def test_a_leader_with_a_prefix_has_only_its_keys(cluster: LocalCluster, notes: 
 
 
 def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
-    cluster: LocalCluster, notes: Client, tmp_path: Path
+    cluster: ProcessCluster, notes: Client, tmp_path: Path
 ) -> None:
     folder = tmp_path / "laptop"
     with kvstore.open(folder, join=cluster.url, keyspace="notes", name="laptop") as laptop:
@@ -126,7 +126,7 @@ def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
 
 
 def test_of_two_copies_one_is_refused_and_nothing_of_either_is_lost(
-    cluster: LocalCluster, notes: Client, tmp_path: Path
+    cluster: ProcessCluster, notes: Client, tmp_path: Path
 ) -> None:
     with kvstore.open(tmp_path / "one", join=cluster.url, keyspace="notes", name="one") as one:
         one.put("shared", b"by both")
@@ -153,7 +153,7 @@ def test_of_two_copies_one_is_refused_and_nothing_of_either_is_lost(
 
 
 def test_a_transient_error_does_not_end_the_sync(
-    cluster: LocalCluster, notes: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: ProcessCluster, notes: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A disk that is slow when the database is opened, and a stream that ends while it is written to."""
     folder = tmp_path / "laptop"

@@ -13,7 +13,7 @@ import pytest
 from kvstore.client.discovery import discover
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotReady
-from kvstore.local.cluster import LocalCluster, environment
+from kvstore.local.cluster import ProcessCluster, environment
 from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
@@ -25,13 +25,13 @@ TIMEOUT_S = 60.0
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
         yield made
 
 
 @pytest.fixture
-def store(cluster: LocalCluster) -> Iterator[Client]:
+def store(cluster: ProcessCluster) -> Iterator[Client]:
     with Client(cluster.url, timeout=TIMEOUT_S) as made:
         yield made
 
@@ -40,13 +40,13 @@ def rows(word: str, count: int = 200) -> dict[str, bytes]:
     return {f"{word}:{i}": f"{word} {i}".encode() for i in range(count)}
 
 
-def framed_sessions(cluster: LocalCluster) -> int:
+def framed_sessions(cluster: ProcessCluster) -> int:
     """Count the nodes to whose framed endpoint a session has moved since their start."""
     pages = [urlopen(f"http://{node.http}/metrics").read() for node in cluster.record.nodes]
     return sum(b"\nkvstore_framed_sessions_total 0" not in page for page in pages)
 
 
-def test_every_fault_in_turn(cluster: LocalCluster, store: Client) -> None:
+def test_every_fault_in_turn(cluster: ProcessCluster, store: Client) -> None:
     """After each fault new writes succeed, and at the end every one of them is there."""
     written = rows("calm")
     store.put_many(written)
@@ -82,7 +82,7 @@ def test_every_fault_in_turn(cluster: LocalCluster, store: Client) -> None:
     assert wait_until(lambda: status(cluster).is_healthy, TIMEOUT_S), status(cluster).as_json()
 
 
-def test_values_expire_on_all_nodes_through_kills(cluster: LocalCluster, store: Client) -> None:
+def test_values_expire_on_all_nodes_through_kills(cluster: ProcessCluster, store: Client) -> None:
     """There are no more writes, so the new leader must detect the expiry itself."""
     store.put_many(rows("brief"), ttl=3)
     store.put_many(rows("stays"))
@@ -97,7 +97,7 @@ def test_values_expire_on_all_nodes_through_kills(cluster: LocalCluster, store: 
     assert store.put("brief:0", b"again", if_absent=True)
 
 
-def test_losing_power_on_all_nodes_at_once_loses_nothing(cluster: LocalCluster, store: Client) -> None:
+def test_losing_power_on_all_nodes_at_once_loses_nothing(cluster: ProcessCluster, store: Client) -> None:
     written = rows("before")
     store.put_many(written)
     for node in cluster.nodes:
@@ -108,7 +108,7 @@ def test_losing_power_on_all_nodes_at_once_loses_nothing(cluster: LocalCluster, 
     assert store.get_many(list(written)) == written
 
 
-def test_a_port_that_is_taken_is_named(cluster: LocalCluster) -> None:
+def test_a_port_that_is_taken_is_named(cluster: ProcessCluster) -> None:
     cluster.kill(2)
     http = cluster.node(2).http
     with (

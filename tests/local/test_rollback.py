@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.sim.faults import CopyDisk, RestoreDisk
@@ -22,8 +22,8 @@ N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
 
 
 @pytest.fixture
-def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="rollback")) as cluster:
+def cluster() -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="rollback")) as cluster:
         yield cluster
 
 
@@ -47,20 +47,20 @@ def missing(client: Client, what: str, count: int = 40) -> list[str]:
     ]
 
 
-def is_whole(cluster: LocalCluster, node: NodeId, before: str) -> bool:
+def is_whole(cluster: ProcessCluster, node: NodeId, before: str) -> bool:
     """Whether the node runs as another incarnation than before, and no replica of it recovers."""
     status = status_of(cluster.node(node).http, 5.0) or {}
     groups = status.get("groups") or []
     return status.get("incarnation", before) != before and all(group["standing"] == "voter" for group in groups)
 
 
-def incarnation(cluster: LocalCluster, node: NodeId) -> str:
+def incarnation(cluster: ProcessCluster, node: NodeId) -> str:
     status = status_of(cluster.node(node).http, TIMEOUT_S)
     assert status is not None
     return str(status["incarnation"])
 
 
-def test_writes_after_the_copy_survive_the_stop_of_another_node(cluster: LocalCluster) -> None:
+def test_writes_after_the_copy_survive_the_stop_of_another_node(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as client:
         for mode in MODES:
             client.create_keyspace(mode, mode=mode, partitions=2)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client.sync.client import Client
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
@@ -17,17 +17,17 @@ KEYS = [f"k{number}" for number in range(20)]
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
         yield made
 
 
-def near(cluster: LocalCluster, zone: str) -> Client:
+def near(cluster: ProcessCluster, zone: str) -> Client:
     """A client that accepts any replica, and prefers the one in this zone."""
     return Client(f"{cluster.url}?zone={zone}", timeout=TIMEOUT_S)
 
 
-def test_a_token_that_moves_to_a_node_that_is_behind_finds_what_it_has_seen(cluster: LocalCluster) -> None:
+def test_a_token_that_moves_to_a_node_that_is_behind_finds_what_it_has_seen(cluster: ProcessCluster) -> None:
     with near(cluster, "z1") as here, near(cluster, "z3") as there:
         for mode in MODES:
             here.create_keyspace(mode, mode=mode, partitions=4)

@@ -10,7 +10,7 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, Unavailable
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
@@ -20,12 +20,12 @@ TIMEOUT_S = 60.0
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="groups"), folder=tmp_path / "groups") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="groups"), folder=tmp_path / "groups") as made:
         yield made
 
 
-def test_partitions_of_a_group_survive_kills_and_restarts(cluster: LocalCluster) -> None:
+def test_partitions_of_a_group_survive_kills_and_restarts(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         rows = {f"key:{i}": b"%d" % i for i in range(200)}
         db.put_many(rows)
@@ -55,7 +55,7 @@ def test_partitions_of_a_group_survive_kills_and_restarts(cluster: LocalCluster)
         assert wait_until(lambda: all(report["healthy"] for report in db.status().nodes), TIMEOUT_S)
 
 
-def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: LocalCluster) -> None:
+def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: ProcessCluster) -> None:
     def spread(*options):
         command = [sys.executable, "-m", "kvstore", "-c", cluster.url, "keyspace", "spread", "default", *options]
         return subprocess.Popen(command, stdout=subprocess.DEVNULL)

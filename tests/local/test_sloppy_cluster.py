@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, NotConnected, QuorumUnreachable
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
@@ -21,18 +21,20 @@ KEYS = [f"cart:{number}" for number in range(60)]
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(5, name="trial", settings=SETTINGS), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(5, name="trial", settings=SETTINGS), folder=tmp_path / "trial") as made:
         yield made
 
 
-def hints(cluster: LocalCluster, what: str) -> int:
+def hints(cluster: ProcessCluster, what: str) -> int:
     """Of all nodes that answer."""
     documents = [node.document for node in status(cluster).nodes if node.document is not None]
     return sum(sum(document["hints"][what].values()) for document in documents)
 
 
-def test_writes_succeed_with_two_of_three_replicas_killed_and_return_from_fallback_nodes(cluster: LocalCluster) -> None:
+def test_writes_succeed_with_two_of_three_replicas_killed_and_return_from_fallback_nodes(
+    cluster: ProcessCluster,
+) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, sloppy=True)
         carts = db.keyspace("carts")

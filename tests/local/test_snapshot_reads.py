@@ -11,7 +11,7 @@ import pytest
 import kvstore
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import HistoryGone, InvalidRequest, KvError
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 
 TIMEOUT_S = 60.0
@@ -117,13 +117,13 @@ def test_a_history_is_there_when_the_database_is_opened_again(tmp_path: Path) ->
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
         yield made
 
 
 @pytest.mark.cluster
-def test_the_same_on_a_cluster_whose_leaders_move(cluster: LocalCluster) -> None:
+def test_the_same_on_a_cluster_whose_leaders_move(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as writer, Client(cluster.url, timeout=TIMEOUT_S) as reader:
         writer.create_keyspace("letters", history_versions=100_000)
         db = reader.keyspace("letters")

@@ -25,7 +25,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 
 TIMEOUT_S = 60.0
@@ -199,7 +199,7 @@ class Lists:
     ("level", "promise"), [("serializable", "strict-serializable"), ("snapshot", "strong-snapshot-isolation")]
 )
 def test_histories_satisfy_the_isolation_level_also_when_a_node_dies(tmp_path: Path, level: str, promise: str) -> None:
-    async def scenario(cluster: LocalCluster) -> None:
+    async def scenario(cluster: ProcessCluster) -> None:
         async with kvstore.AsyncClient(cluster.url, timeout=TIMEOUT_S) as db:
             lists = Lists(db, level)
             workers = [asyncio.create_task(lists.work(worker)) for worker in range(6)]
@@ -214,5 +214,5 @@ def test_histories_satisfy_the_isolation_level_also_when_a_node_dies(tmp_path: P
         verdict = check_lists(history, LEVELS[promise])
         assert verdict.answer is Answer.VALID, verdict
 
-    with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as cluster:
+    with ProcessCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as cluster:
         asyncio.run(scenario(cluster))

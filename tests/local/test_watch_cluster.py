@@ -9,7 +9,7 @@ import pytest
 from kvstore.client.results import Event, EventKind
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
@@ -20,12 +20,12 @@ ROUNDS = 120
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[LocalCluster]:
-    with LocalCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
+def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
+    with ProcessCluster.create(Topology.plain(3, name="trial"), folder=tmp_path / "trial") as made:
         yield made
 
 
-def write_rounds(cluster: LocalCluster) -> None:
+def write_rounds(cluster: ProcessCluster) -> None:
     """Every key gets the numbers from 0 on; on the way one leader dies and another one is stopped for a while."""
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         for number in range(ROUNDS):
@@ -43,7 +43,7 @@ def write_rounds(cluster: LocalCluster) -> None:
                     cluster.resume(node)
 
 
-def test_a_watch_sees_every_write_in_order_whatever_happens_to_leaders(cluster: LocalCluster) -> None:
+def test_a_watch_sees_every_write_in_order_whatever_happens_to_leaders(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db, db.watch(prefix="k") as events:
         writer = Thread(target=write_rounds, args=(cluster,))
         writer.start()
@@ -70,7 +70,7 @@ def test_a_watch_sees_every_write_in_order_whatever_happens_to_leaders(cluster: 
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-def test_without_a_leader_the_last_event_of_a_key_has_its_final_value(cluster: LocalCluster, mode: str) -> None:
+def test_without_a_leader_the_last_event_of_a_key_has_its_final_value(cluster: ProcessCluster, mode: str) -> None:
     zones = [Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=TIMEOUT_S) for zone in ("z1", "z3")]
     with zones[0] as left, zones[1] as right:
         left.create_keyspace("notes", mode=mode, partitions=4)

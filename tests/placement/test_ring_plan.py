@@ -15,7 +15,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.ring_plan import NodeLoad, Plan, ReplicaMove, plan_rows, replan
+from kvstore.placement.ring_plan import NodeLoad, ReplicaMove, RingPlan, plan_rows, replan
 
 ROOT = Path(__file__).parents[2]
 POWERS = st.sampled_from([1, 2, 4, 8, 16, 32, 64])
@@ -26,7 +26,7 @@ def cluster(size: int, zones: int = 1, first: int = 1) -> list[NodeInfo]:
     return [NodeInfo(NodeId(f"n{i}"), zone="abcdefgh"[i % zones]) for i in range(first, first + size)]
 
 
-def loads(plan: Plan, nodes: Sequence[NodeInfo]) -> tuple[list[int], list[int]]:
+def loads(plan: RingPlan, nodes: Sequence[NodeInfo]) -> tuple[list[int], list[int]]:
     """Replicas and leaderships per node, in the order of the nodes."""
     replicas = Counter(node for row in plan.rows for node in row)
     leaders = Counter(row[0] for row in plan.rows)
@@ -46,7 +46,7 @@ def clusters(draw: st.DrawFn, weighted: bool = True) -> tuple[list[NodeInfo], in
     return nodes, draw(st.integers(1, min(5, size)))
 
 
-def check_rows(plan: Plan, nodes: list[NodeInfo], partitions: int, replicas: int) -> None:
+def check_rows(plan: RingPlan, nodes: list[NodeInfo], partitions: int, replicas: int) -> None:
     """Check the guarantees that hold for every plan, whatever the previous one was."""
     zone = {node.id: node.zone for node in nodes}
     sizes = Counter(zone.values())
@@ -120,7 +120,7 @@ def test_load_is_passed_through_third_nodes_where_there_is_no_direct_way() -> No
     assert len(plan.moves) == 3
 
 
-def check_moves(plan: Plan, before: tuple[tuple[NodeId, ...], ...]) -> None:
+def check_moves(plan: RingPlan, before: tuple[tuple[NodeId, ...], ...]) -> None:
     """Check that the reported moves are exactly the difference between the tables."""
     rows = [set(row) for row in before]
     for move in plan.moves:

@@ -19,15 +19,15 @@ from kvstore.replication.raft.messages import (
     VoteRequest,
 )
 from kvstore.replication.raft.replica import RaftSettings, Role
-from tests.raft_cluster import Observer, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, StepObserver
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def cluster(count: int = 3, **settings: int) -> RaftCluster:
     names = [f"n{number}" for number in range(1, count + 1)]
-    return RaftCluster(names, settings=RaftSettings(**settings), watch=Invariants())  # type: ignore[arg-type]
+    return RaftCluster(names, settings=RaftSettings(**settings), watch=RaftInvariants())  # type: ignore[arg-type]
 
 
 def led_by_n1(count: int = 3, **settings: int) -> RaftCluster:
@@ -282,7 +282,7 @@ def test_3_5_a_follower_commits_only_what_equals_the_leaders_log() -> None:
     rest.
     """
     replicas = cluster()
-    replicas.observer = Observer()  # the leaders here are ghosts, and the laws would look for their disks
+    replicas.observer = StepObserver()  # the leaders here are ghosts, and the laws would look for their disks
     receive(replicas, "n1", "n2", append(1, LOG_START, 1, 1, 1))
     receive(replicas, "n1", "n3", beat(2, commit=3))
     assert replicas["n1"].commit == 0

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.requests import AdminResult, Answer, DataRequest, Failure, ReadLevel, ReadRequest, Request
-from kvstore.sim.cluster import SimCluster
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.scheduler import MILLI, Micros, happens
 from kvstore.wire.client_messages import encode_call, encode_reply
 
@@ -20,7 +20,7 @@ ADMIN_REQUEST_BYTES = 100
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ClientBehavior:
+class RawClientBehavior:
     """A client's timeouts and the quality of its connection."""
 
     try_ms: int = 500
@@ -38,12 +38,12 @@ class ClientBehavior:
     """Whether it never resends a request that may have been applied."""
 
 
-class Call:
+class RawCall:
     """One call, which may take several attempts."""
 
     __slots__ = ("attempt", "copies", "deadline", "done", "is_over", "open", "request", "tries")
 
-    def __init__(self, request: Request, deadline: Micros, done: Callable[["Call", Answer | None], None]) -> None:
+    def __init__(self, request: Request, deadline: Micros, done: Callable[["RawCall", Answer | None], None]) -> None:
         self.request, self.deadline, self.done = request, deadline, done
         self.attempt = 0
         self.tries = 0
@@ -59,25 +59,27 @@ class Call:
         return bool(self.open)
 
 
-class SimClient:
+class RawClient:
     """One client. Calls may run in parallel; `done(call, answer)` ends each, with `None` if it timed out."""
 
-    def __init__(self, cluster: SimCluster, name: str, home: NodeId, client_behavior: ClientBehavior) -> None:
+    def __init__(self, cluster: Simulator, name: str, home: NodeId, client_behavior: RawClientBehavior) -> None:
         self.name, self.home, self.behavior = name, home, client_behavior
         self._cluster = cluster
         self._rng = cluster.streams.stream(f"client {name}")
         self._leaders: dict[GroupId, NodeId] = {}
 
-    def call(self, request: Request, done: Callable[[Call, Answer | None], None], call_ms: int | None = None) -> Call:
+    def call(
+        self, request: Request, done: Callable[[RawCall, Answer | None], None], call_ms: int | None = None
+    ) -> RawCall:
         """Start a call."""
         limit = self.behavior.call_ms if call_ms is None else call_ms
-        call = Call(request, self._cluster.now + limit * MILLI, done)
+        call = RawCall(request, self._cluster.now + limit * MILLI, done)
         self._try(call)
         return call
 
     # --- attempts -----------------------------------------------------------------------------------------------------
 
-    def _try(self, call: Call) -> None:
+    def _try(self, call: RawCall) -> None:
         if call.is_over:
             return
         cluster, client_behavior = self._cluster, self.behavior
@@ -109,7 +111,7 @@ class SimClient:
             call.copies += 1
             cluster.scheduler.after(later, self._arrive, call, again, node, left_ms)
 
-    def _choose(self, call: Call) -> NodeId:
+    def _choose(self, call: RawCall) -> NodeId:
         """Return a replica for a follower read; otherwise the known leader, sometimes a random node."""
         request = call.request
         if isinstance(request, ReadRequest) and request.level == ReadLevel.FOLLOWER:
@@ -124,12 +126,12 @@ class SimClient:
             return self._rng.choice(self._cluster.names)
         return leader
 
-    def _arrive(self, call: Call, attempt: int, node: NodeId, left_ms: int) -> None:
+    def _arrive(self, call: RawCall, attempt: int, node: NodeId, left_ms: int) -> None:
         """The request arrives at the node's machine, where the process may be absent."""
         machine = self._cluster.machines[node]
         machine.request(attempt, call.request, left_ms, lambda answer: self._return(call, attempt, node, answer))
 
-    def _return(self, call: Call, attempt: int, node: NodeId, answer: Answer | None) -> None:
+    def _return(self, call: RawCall, attempt: int, node: NodeId, answer: Answer | None) -> None:
         """Send the response back, or the notice that the connection broke."""
         cluster = self._cluster
         if cluster.network.is_cut(node, self.home) or happens(self._rng, self.behavior.loss_per_mille):
@@ -143,14 +145,14 @@ class SimClient:
 
     # --- outcomes -----------------------------------------------------------------------------------------------------
 
-    def _on_timeout(self, call: Call, attempt: int, node: NodeId) -> None:
+    def _on_timeout(self, call: RawCall, attempt: int, node: NodeId) -> None:
         if call.is_over or call.attempt != attempt:
             return
         if self._leaders.get(call.request.group) == node:
             del self._leaders[call.request.group]
         self._retry(call)
 
-    def _retry(self, call: Call) -> None:
+    def _retry(self, call: RawCall) -> None:
         if self.behavior.never_resends and call.may_have_been_applied:
             self._end(call, None)
             return
@@ -158,7 +160,7 @@ class SimClient:
         call.attempt = 0
         self._cluster.scheduler.after(backoff, self._try, call)
 
-    def _on_answer(self, call: Call, attempt: int, node: NodeId, answer: Answer | None) -> None:
+    def _on_answer(self, call: RawCall, attempt: int, node: NodeId, answer: Answer | None) -> None:
         if isinstance(answer, Failure) and answer.definite:
             call.open.discard(attempt)
         if call.is_over:
@@ -172,7 +174,7 @@ class SimClient:
         elif attempt == call.attempt:
             self._on_failure(call, node, answer)
 
-    def _on_failure(self, call: Call, node: NodeId, failure: Failure | None) -> None:
+    def _on_failure(self, call: RawCall, node: NodeId, failure: Failure | None) -> None:
         if self._leaders.get(call.request.group) == node:
             del self._leaders[call.request.group]
         if failure is None:
@@ -187,7 +189,7 @@ class SimClient:
         else:
             self._end(call, failure)
 
-    def _end(self, call: Call, answer: Answer | None) -> None:
+    def _end(self, call: RawCall, answer: Answer | None) -> None:
         call.is_over = True
         call.done(call, answer)
 

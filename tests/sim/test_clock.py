@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.ids import Millis
 from kvstore.sim import scheduler as module
-from kvstore.sim.scheduler import TRUE_RATE, WALL_EPOCH, Clock
+from kvstore.sim.scheduler import TRUE_RATE, WALL_EPOCH, SimClock
 
 RATES = st.integers(TRUE_RATE // 2, TRUE_RATE * 2)
 
@@ -17,7 +17,7 @@ def test_examples() -> None:
 
 
 def test_the_wall_clock_jumps_and_the_other_one_does_not() -> None:
-    clock = Clock()
+    clock = SimClock()
     before = clock.instant(1_000_000)
     clock.wall_offset -= 60_000_000
     after = clock.instant(1_000_000)
@@ -28,7 +28,7 @@ def test_the_wall_clock_jumps_and_the_other_one_does_not() -> None:
 
 @given(RATES, RATES, st.integers(0, 10**9), st.integers(0, 10**9))
 def test_a_change_of_rate_never_moves_the_clock(first: int, second: int, start: int, at: int) -> None:
-    clock = Clock(start, first)
+    clock = SimClock(start, first)
     before = clock.monotonic(at)
     clock.set_rate(second, at)
     assert clock.monotonic(at) == before
@@ -39,7 +39,7 @@ def test_a_change_of_rate_never_moves_the_clock(first: int, second: int, start: 
 def test_when_returns_the_first_instant_at_which_the_clock_shows_that_time(
     rate: int, start: int, now: int, ahead: int
 ) -> None:
-    clock = Clock(start, rate)
+    clock = SimClock(start, rate)
     wanted = Millis(clock.monotonic(now) + ahead)
     at = clock.when(wanted, now)
     assert at >= now

@@ -7,7 +7,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.environment import POINTS
 from kvstore.node.requests import Answer, Failure, WriteRequest, Written
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import (
     ClientWeather,
     ClockDrift,
@@ -25,14 +25,14 @@ from kvstore.sim.faults import (
 )
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import SECOND
-from tests.sim.raw_client import Call, ClientBehavior, SimClient
+from tests.sim.raw_client import RawCall, RawClient, RawClientBehavior
 
 
 class Lab:
     """Three nodes that are ready, and a client that asks the leader of one partition, and no other node."""
 
     def __init__(self) -> None:
-        self.cluster = SimCluster(SimSettings(seed="words"))
+        self.cluster = Simulator(SimSettings(seed="words"))
         self.cluster.start()
         assert self.cluster.run_for(30 * SECOND, self.is_ready)
         self.sequence = 0
@@ -43,7 +43,7 @@ class Lab:
         self.group: GroupId = keyspace.partitions[0].group
         self.key = next(key for key in (b"%d" % number for number in range(99)) if keyspace.partition_of(key) == 0)
         assert self.cluster.run_for(5 * SECOND, lambda: self.cluster.leader_of(self.group) is not None)
-        self.client = SimClient(self.cluster, "client", self.leader.name, ClientBehavior(stays_at_home=True))
+        self.client = RawClient(self.cluster, "client", self.leader.name, RawClientBehavior(stays_at_home=True))
         assert isinstance(self.write(), Written)
 
     @property
@@ -64,7 +64,7 @@ class Lab:
             self.group, encode(batch_of(1, 0, [Command(self.sequence, Kind.PUT, self.key, self.value)]))
         )
 
-    def begin_write(self) -> tuple[Call, list[Answer | None]]:
+    def begin_write(self) -> tuple[RawCall, list[Answer | None]]:
         answers: list[Answer | None] = []
         call = self.client.call(self.request(), lambda _, answer: answers.append(answer))
         return call, answers

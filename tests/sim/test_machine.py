@@ -7,7 +7,7 @@ import pytest
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.effects import Effects
 from kvstore.node.requests import AdminResult, Answer, Failure, StatusRequest
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import Crash, Heal, Pause, Restart, Resume, Stop, Suspend, WipeDisk
 from kvstore.sim.machine import Machine, NullObserver
 from kvstore.sim.scheduler import SECOND, Trace
@@ -26,8 +26,8 @@ class Steps(NullObserver):
             self.act(machine, effects)
 
 
-def formed(watcher: Steps | None = None, nodes: int = 3) -> SimCluster:
-    cluster = SimCluster(SimSettings(seed="machines", nodes=nodes), watcher)
+def formed(watcher: Steps | None = None, nodes: int = 3) -> Simulator:
+    cluster = Simulator(SimSettings(seed="machines", nodes=nodes), watcher)
     cluster.start()
     ready = lambda: all(m.node is not None and m.node.is_ready for m in cluster.machines.values())  # noqa: E731
     assert cluster.run_for(30 * SECOND, ready)
@@ -190,7 +190,7 @@ def test_all_nodes_may_lose_power_at_once(torn: bool) -> None:
 def test_one_seed_gives_one_trace() -> None:
     def digest(seed: str) -> str:
         trace = Trace()
-        cluster = SimCluster(SimSettings(seed=seed), trace=trace)
+        cluster = Simulator(SimSettings(seed=seed), trace=trace)
         cluster.start()
         cluster.run_for(3 * SECOND)
         return trace.digest()

@@ -10,7 +10,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.config import KIB, MultileaderConfig, StorageConfig
 from kvstore.node.requests import CreateKeyspaceRequest, WriteRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import Crash, Heal, NetworkFaults, Restart
 from kvstore.sim.machine import Machine, NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
@@ -30,7 +30,7 @@ class Bond:
             multileader=MultileaderConfig(log_bytes_max=KIB, stuck_ms=300),
             network=NetworkFaults(loss_per_mille=20, repeat_per_mille=20, reset_per_mille=5, in_order=seed % 2 == 0),
         )
-        self.cluster = SimCluster(settings)
+        self.cluster = Simulator(settings)
         self.cluster.start()
         self.away = OfflineMachine(self.cluster, "away", NullObserver())
         self.away.start()

@@ -22,7 +22,7 @@ from chaos.checkers.isolation.graph import (
 )
 from chaos.checkers.isolation.levels import CLASSES, G_NONADJACENT, CycleClass, Level
 from chaos.checkers.isolation.transactions import READ, Records
-from chaos.checkers.isolation.versions import Anomaly, Chain, Version, last_writes
+from chaos.checkers.isolation.versions import Anomaly, Chain, KeyVersion, last_writes
 
 _STEPS_MAX = 2_000_000  # edges examined to find a smaller cycle: a second or two
 _DESCRIBED_MAX = 12  # transactions of a cycle that are described
@@ -143,7 +143,7 @@ def _explain_by_chain(chain: Chain, chains: list[Chain], before: int, kind: int,
 
 
 def _explain_by_versions(
-    key: Hashable, version: Version, following: Version, suffix: str, before: int, kind: int, after: int
+    key: Hashable, version: KeyVersion, following: KeyVersion, suffix: str, before: int, kind: int, after: int
 ) -> Iterator[str]:
     """Yield the reason, if it lies in one version and the next."""
     if following.writer != after:

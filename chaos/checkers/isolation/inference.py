@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 
 from chaos.checkers.isolation import serial_order
 from chaos.checkers.isolation.graph import INFERRED, RW, WR, WW, Graph, topological_order
-from chaos.checkers.isolation.vector_clocks import Clocks, Lanes
+from chaos.checkers.isolation.vector_clocks import Lanes, VectorClocks
 from chaos.checkers.isolation.versions import UNKNOWN_WRITER, Chain
 from chaos.checkers.verdict import Answer
 
@@ -71,7 +71,7 @@ class Orders:
             if not open_keys or serial_order.has_order(points, self.chains.values(), snapshots=self.snapshots):
                 return Answer.VALID
             lanes = lanes or Lanes(points, order, self.sessions, snapshots=self.snapshots)
-            if not self._infer_orders(open_keys, Clocks(points, order, lanes, snapshots=self.snapshots)):
+            if not self._infer_orders(open_keys, VectorClocks(points, order, lanes, snapshots=self.snapshots)):
                 break
         return Answer.UNKNOWN
 
@@ -102,7 +102,7 @@ class Orders:
                 self.graph.link(reader, RW, self._junctions[chain])
         return self._junctions[chain]
 
-    def _infer_orders(self, open_keys: Iterable[list[Chain]], clocks: Clocks) -> bool:
+    def _infer_orders(self, open_keys: Iterable[list[Chain]], clocks: VectorClocks) -> bool:
         """Add the orders that follow from the clocks; return whether any is new."""
         is_new = False
         for chains in open_keys:

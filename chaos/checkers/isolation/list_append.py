@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
 
 from chaos.checkers.isolation.transactions import APPEND, Part, Records
-from chaos.checkers.isolation.versions import UNKNOWN_WRITER, Anomaly, Chain, Observations, Version
+from chaos.checkers.isolation.versions import UNKNOWN_WRITER, Anomaly, Chain, KeyVersion, Observations
 from chaos.history import Operation
 
 _Elements = tuple[Hashable, ...]
@@ -183,12 +183,12 @@ def _chains(key: Hashable, operations: _List, updates_kept: bool) -> list[Chain]
 
     Elements without a known writer count as part of the version before them.
     """
-    first = Chain(key, [Version((), UNKNOWN_WRITER)])
+    first = Chain(key, [KeyVersion((), UNKNOWN_WRITER)])
     by_length = [first.last_version]
     for element in operations.longest_read:
         writer = operations.appended.get(element, UNKNOWN_WRITER)
         if writer not in (UNKNOWN_WRITER, first.last_version.writer):
-            first.versions.append(Version(element, writer))
+            first.versions.append(KeyVersion(element, writer))
         first.last_version.value = element
         by_length.append(first.last_version)
     for number, elements in operations.reads:
@@ -196,7 +196,7 @@ def _chains(key: Hashable, operations: _List, updates_kept: bool) -> list[Chain]
             by_length[len(elements)].readers.append(number)
     writers = {version.writer for version in first.versions}
     unseen = [
-        Version(elements[-1], writer) for writer, elements in operations.elements_of.items() if writer not in writers
+        KeyVersion(elements[-1], writer) for writer, elements in operations.elements_of.items() if writer not in writers
     ]
     if updates_kept:
         readers = set(first.last_version.readers) if unseen else set()

@@ -9,7 +9,7 @@ from collections.abc import Hashable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from chaos.checkers.isolation.transactions import READ, Part, Records
-from chaos.checkers.isolation.versions import UNKNOWN_WRITER, Anomaly, Chain, Observations, Version, last_writes
+from chaos.checkers.isolation.versions import UNKNOWN_WRITER, Anomaly, Chain, KeyVersion, Observations, last_writes
 from chaos.history import Operation
 
 _Slot = tuple[Hashable, Hashable]  # a key and a value
@@ -22,7 +22,7 @@ class _Registers:
     records: Records
     complete: bool
     found: Observations = field(default_factory=Observations)
-    versions: dict[Hashable, dict[Hashable, Version]] = field(default_factory=dict)
+    versions: dict[Hashable, dict[Hashable, KeyVersion]] = field(default_factory=dict)
     # overwritten in the same transaction: no other one may read it
     intermediate: dict[_Slot, int] = field(default_factory=dict)
     ambiguous: set[_Slot] = field(default_factory=set)  # written more than once
@@ -53,14 +53,14 @@ def _collect_writes(registers: _Registers, number: int, parts: tuple[Part, ...])
     for kind, key, value in parts:
         if kind == READ:
             continue
-        versions = registers.versions.setdefault(key, {None: Version(None, UNKNOWN_WRITER)})
+        versions = registers.versions.setdefault(key, {None: KeyVersion(None, UNKNOWN_WRITER)})
         if value in versions or (key, value) in registers.intermediate:
             registers.ambiguous.add((key, value))
             registers.found.reasons_unknown.append(
                 f"{key!r} became {value!r} more than once: the writer of a value read is ambiguous"
             )
         elif final[key] == value:
-            versions[value] = Version(value, number)
+            versions[value] = KeyVersion(value, number)
         else:
             registers.intermediate[key, value] = number
 
@@ -80,10 +80,10 @@ def _collect_reads(registers: _Registers, number: int, parts: tuple[Part, ...]) 
     final = last_writes(parts) if outside else {}
     for key, value in outside:
         registers.found.anomalies += _anomalies(registers, number, key, value)
-        versions = registers.versions.setdefault(key, {None: Version(None, UNKNOWN_WRITER)})
+        versions = registers.versions.setdefault(key, {None: KeyVersion(None, UNKNOWN_WRITER)})
         version = versions.get(value)
         if version is None:
-            version = versions[value] = Version(value, UNKNOWN_WRITER)
+            version = versions[value] = KeyVersion(value, UNKNOWN_WRITER)
         if version.writer == number:
             continue  # it cannot have come before itself
         version.readers.append(number)
@@ -110,7 +110,7 @@ def _anomalies(registers: _Registers, number: int, key: Hashable, value: Hashabl
 
 
 def _chains(
-    key: Hashable, versions: dict[Hashable, Version], replaced_by: Mapping[_Slot, list[Hashable]]
+    key: Hashable, versions: dict[Hashable, KeyVersion], replaced_by: Mapping[_Slot, list[Hashable]]
 ) -> list[Chain]:
     """Join versions that certainly followed each other.
 

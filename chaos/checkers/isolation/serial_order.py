@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from chaos.checkers.isolation.graph import Points
-from chaos.checkers.isolation.versions import UNKNOWN_WRITER, Chain, Version
+from chaos.checkers.isolation.versions import UNKNOWN_WRITER, Chain, KeyVersion
 
 _LOOK_AHEAD_MAX = 200  # points examined before a write
 
@@ -21,9 +21,9 @@ _LOOK_AHEAD_MAX = 200  # points examined before a write
 class _Key:
     """The current state of a key."""
 
-    current: Version
+    current: KeyVersion
     pending_readers: int  # transactions that still have to read the current version
-    last_of_chain: Version  # the last version of the current chain; no other chain may begin before it
+    last_of_chain: KeyVersion  # the last version of the current chain; no other chain may begin before it
     locked: bool = False  # whether a transaction that will write the key has begun
     blocked_points: list[int] = field(default_factory=list)  # points to retry once this key changes
 
@@ -35,10 +35,10 @@ class _Run:
     points: Points
     snapshots: bool
     newest_first: bool  # which point is retried first of those that wait before they lock a key
-    reads: dict[int, list[tuple[_Key, Version]]] = field(default_factory=dict)
-    writes: dict[int, list[tuple[_Key, Version]]] = field(default_factory=dict)
+    reads: dict[int, list[tuple[_Key, KeyVersion]]] = field(default_factory=dict)
+    writes: dict[int, list[tuple[_Key, KeyVersion]]] = field(default_factory=dict)
     # first written version of a chain -> all its written versions
-    chain_by_first_version: dict[Version, list[Version]] = field(default_factory=dict)
+    chain_by_first_version: dict[KeyVersion, list[KeyVersion]] = field(default_factory=dict)
     predecessors: Points = field(default_factory=list)  # the predecessors of each point
     done: bytearray = field(default_factory=bytearray)
     ready: deque[int] = field(default_factory=deque)
@@ -110,7 +110,7 @@ class _Run:
         self.ready.extend(key.blocked_points)
         key.blocked_points.clear()
 
-    def _must_wait(self, key: _Key, version: Version) -> bool:
+    def _must_wait(self, key: _Key, version: KeyVersion) -> bool:
         """Return whether another writer of the key has to come before the readers of the chain that begins with this
         version.
         """

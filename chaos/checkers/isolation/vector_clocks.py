@@ -52,7 +52,7 @@ class Lanes:
         self.count = len(length)
 
 
-class Clocks:
+class VectorClocks:
     """The clock of every point of a graph without cycles."""
 
     def __init__(self, points: Points, order: Sequence[int], lanes: Lanes, *, snapshots: bool) -> None:

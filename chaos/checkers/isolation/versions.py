@@ -13,7 +13,7 @@ UNKNOWN_WRITER = -1  # the writer of the initial state, and of values that were 
 
 
 @dataclass(slots=True, eq=False)
-class Version:
+class KeyVersion:
     """The value that a transaction left in a key, and the other transactions that read exactly this version."""
 
     value: Hashable
@@ -28,7 +28,7 @@ class Chain:
     """
 
     key: Hashable
-    versions: list[Version]
+    versions: list[KeyVersion]
     predecessors: set["Chain"] = field(default_factory=set)
 
     @property
@@ -38,7 +38,7 @@ class Chain:
         return self.versions[1].writer if first == UNKNOWN_WRITER and len(self.versions) > 1 else first
 
     @property
-    def last_version(self) -> Version:
+    def last_version(self) -> KeyVersion:
         """The last version of the chain."""
         return self.versions[-1]
 

@@ -93,7 +93,7 @@ _HEADER_AT_MAX = 30
 
 
 @dataclass(frozen=True, slots=True)
-class Layout:
+class CsvLayout:
     """Where the pairs of a table are. Columns count from 0."""
 
     separator: str
@@ -136,7 +136,7 @@ class _Rows:
         return count if 2 * count >= len(self.rows) else 0
 
 
-def find_layout(lines: Sequence[str], options: ReadOptions) -> Layout:
+def find_layout(lines: Sequence[str], options: ReadOptions) -> CsvLayout:
     """Return the layout of a table that begins with these lines. Raises CommandRefused if the columns are not known."""
     first = next((number for number, line in enumerate(lines) if line.strip()), 0)
     separator = _NAMED.get(options.separator or "", options.separator)
@@ -157,7 +157,7 @@ def find_layout(lines: Sequence[str], options: ReadOptions) -> Layout:
     return replace(layout, lines_before=first + layout.lines_before)
 
 
-def _with_header(table: _Rows, options: ReadOptions) -> Layout | None:
+def _with_header(table: _Rows, options: ReadOptions) -> CsvLayout | None:
     """Return the layout if one of the first rows names the columns of key and value."""
     for number, (line, row) in enumerate(table.rows[:_HEADER_AT_MAX]):
         quote = "'" if all(len(cell) > 1 and cell[0] == cell[-1] == "'" for cell in row) else '"'
@@ -173,7 +173,7 @@ def _with_header(table: _Rows, options: ReadOptions) -> Layout | None:
         if any(len(cells) > max(key, value or 0) and cells[key] and cells[value or 0] for cells in above):
             return None  # there is data above, so this is data, too
         below = [cells for _, cells in table.rows[number + 1 :]]
-        return _described(Layout(table.separator, line, tuple(names), key, value, quote=quote), len(above), below)
+        return _described(CsvLayout(table.separator, line, tuple(names), key, value, quote=quote), len(above), below)
     return None
 
 
@@ -182,7 +182,7 @@ def _column(names: list[str], chosen: str | None, usual: str) -> int | None:
     return names.index(wanted) if names.count(wanted) == 1 else None
 
 
-def _described(layout: Layout, above: int, below: list[list[str]]) -> Layout:
+def _described(layout: CsvLayout, above: int, below: list[list[str]]) -> CsvLayout:
     """Return the layout with its other known columns, and notes about what is left out: rows above the header, and
     columns that have a name or cells.
     """
@@ -200,7 +200,7 @@ def _described(layout: Layout, above: int, below: list[list[str]]) -> Layout:
     return replace(layout, expires=expires, keyspace=keyspace, notes=tuple(notes))
 
 
-def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOptions) -> Layout:
+def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOptions) -> CsvLayout:
     """Return the layout of a table without a header. Only one with two columns, or with columns chosen by number."""
     table = max(tables, key=lambda one: one.pairs)  # the first of equals, so commas come first
     others = [one for one in tables if one.separator != "," and one.pairs == len(one.rows)]
@@ -209,14 +209,14 @@ def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOpti
     if not table.pairs:
         table = max(tables, key=lambda one: len(one.rows[0][1]) if one.rows else 0)
     if not table.rows:
-        return Layout(table.separator)
+        return CsvLayout(table.separator)
     line, row = table.rows[0]
     if len(row) == 2 and not row[0]:  # the index of pandas, and a column with any name
-        return Layout(table.separator, line, tuple(row), notes=(f"keys are in column 1, values in {row[1]}",))
+        return CsvLayout(table.separator, line, tuple(row), notes=(f"keys are in column 1, values in {row[1]}",))
     chosen = [options.key_column, "1" if options.whole_rows else options.value_column]
     if all(name and name.isdecimal() and 0 < int(name) <= len(row) for name in chosen):
         key, value = (int(name or 0) - 1 for name in chosen)
-        return Layout(table.separator, key=key, value=None if options.whole_rows else value, notes=(_as_data(row),))
+        return CsvLayout(table.separator, key=key, value=None if options.whole_rows else value, notes=(_as_data(row),))
     columns = f"the columns are {quoted_names(row)}"
     if any(chosen) or options.whole_rows:
         missing = options.key_column or options.value_column or "key"
@@ -231,7 +231,7 @@ def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOpti
     if not table.pairs or {"key", "value"} & {cell.strip().lower() for cell in row}:
         raise CommandRefused(f"the columns of key and value are not known: {columns}",
                              "name them with --key-column and --value-column", exit_code=REFUSED)  # fmt: skip
-    return Layout(table.separator, notes=(_as_data(row),))
+    return CsvLayout(table.separator, notes=(_as_data(row),))
 
 
 def _as_data(row: list[str]) -> str:
@@ -324,7 +324,7 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
         number += len(lines.row)
 
 
-def _row_reader(layout: Layout, options: ReadOptions) -> Callable[[int, list[str]], Pair | BadLine]:
+def _row_reader(layout: CsvLayout, options: ReadOptions) -> Callable[[int, list[str]], Pair | BadLine]:
     """Return the function that converts a row to a pair."""
     width, needed = len(layout.names) or 2, max(layout.key, layout.value or 0) + 1
     is_plain_tsv = layout.separator == "\t" and not layout.names
@@ -355,7 +355,7 @@ def _row_reader(layout: Layout, options: ReadOptions) -> Callable[[int, list[str
     return pair_of
 
 
-def _value(row: list[str], layout: Layout) -> str:
+def _value(row: list[str], layout: CsvLayout) -> str:
     """Return the text of the value: a cell, or the whole row as a JSON object, without a header as an array."""
     if layout.value is not None:
         return row[layout.value]

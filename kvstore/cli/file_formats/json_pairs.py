@@ -62,7 +62,7 @@ _COLON = re.compile(rb"\s*:")
 
 
 @dataclass(frozen=True, slots=True)
-class Document:
+class JsonDocument:
     """A JSON value and the line where it begins. A field of an object has its name as `name`."""
 
     line: int
@@ -146,9 +146,9 @@ class _Decoder:
     def __init__(self) -> None:
         self._decode = msgspec.json.Decoder(float_hook=lambda text: msgspec.Raw(text.encode())).decode
 
-    def document(self, line: int, text: bytes, name: str | None = None) -> Document | BadLine:
+    def document(self, line: int, text: bytes, name: str | None = None) -> JsonDocument | BadLine:
         try:
-            return Document(line, self._decode(text), name)
+            return JsonDocument(line, self._decode(text), name)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             try:
                 text.decode()
@@ -161,7 +161,7 @@ class _Decoder:
             return BadLine(line, "not JSON", str(error))
 
 
-def documents(head: bytes, stream: BinaryIO, names: frozenset[str]) -> Iterator[Document | BadLine]:
+def documents(head: bytes, stream: BinaryIO, names: frozenset[str]) -> Iterator[JsonDocument | BadLine]:
     """Yield the documents of a stream that begins with `head`.
 
     `names` are fields that only documents have, in lower case. A single object without any of them has one field per
@@ -182,7 +182,7 @@ def documents(head: bytes, stream: BinaryIO, names: frozenset[str]) -> Iterator[
 
 
 def _has_document_per_line(head: bytes, decoder: _Decoder) -> bool:
-    return any(line[:1] == b"{" and isinstance(decoder.document(0, line), Document) for line in head.split(b"\n"))
+    return any(line[:1] == b"{" and isinstance(decoder.document(0, line), JsonDocument) for line in head.split(b"\n"))
 
 
 def _has_field_per_key(head: bytes, names: frozenset[str]) -> bool:
@@ -201,7 +201,7 @@ def _has_field_per_key(head: bytes, names: frozenset[str]) -> bool:
     return bool(found) and names.isdisjoint(found)
 
 
-def _lines(stream: BinaryIO, decoder: _Decoder) -> Iterator[Document | BadLine]:
+def _lines(stream: BinaryIO, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     number = 0
     while line := stream.readline(DOCUMENT_BYTES_MAX):
         number += 1
@@ -213,7 +213,7 @@ def _lines(stream: BinaryIO, decoder: _Decoder) -> Iterator[Document | BadLine]:
             yield decoder.document(number, line)
 
 
-def _values(scanner: Scanner, decoder: _Decoder) -> Iterator[Document | BadLine]:
+def _values(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     """Yield the values at the top level, and the elements of an array there."""
     while first := scanner.next_byte():
         if first == b"[":
@@ -222,7 +222,7 @@ def _values(scanner: Scanner, decoder: _Decoder) -> Iterator[Document | BadLine]
             yield _next_document(scanner, decoder)
 
 
-def _elements(scanner: Scanner, decoder: _Decoder) -> Iterator[Document | BadLine]:
+def _elements(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     scanner.next_byte()
     scanner.skip(1)
     while first := scanner.next_byte():
@@ -233,7 +233,7 @@ def _elements(scanner: Scanner, decoder: _Decoder) -> Iterator[Document | BadLin
     yield BadLine(scanner.line, "the array is not closed: the file is cut short")
 
 
-def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[Document | BadLine]:
+def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     """Yield each field of one object."""
     scanner.next_byte()
     scanner.skip(1)
@@ -249,7 +249,7 @@ def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[Document | BadLine]
     yield BadLine(scanner.line, "the object is not closed: the file is cut short")
 
 
-def _next_document(scanner: Scanner, decoder: _Decoder, name: str | None = None) -> Document | BadLine:
+def _next_document(scanner: Scanner, decoder: _Decoder, name: str | None = None) -> JsonDocument | BadLine:
     scanner.next_byte()
     line = scanner.line
     try:
@@ -412,7 +412,7 @@ class _DocumentReader:
         names = ", ".join(f"{name} ({format_count(count, 'line')})" for name, count in self._omitted.most_common())
         return [*sources, f"fields left out: {names}"]
 
-    def pair(self, document: Document) -> Pair:
+    def pair(self, document: JsonDocument) -> Pair:
         """Return the pair of a document. Raises ValueError with the reason, and details in a second line."""
         line, fields = document.line, document.value
         if document.name is not None:

@@ -33,7 +33,7 @@ from prompt_toolkit.utils import get_cwidth
 from kvstore.cli.completion import (
     COMPLETED_KEYS_MAX,
     NESTED_COMMANDS,
-    Names,
+    NameSources,
     argument_at,
     candidates,
     command_names,
@@ -56,7 +56,7 @@ NOT_CONNECTED = "(not connected)"
 COMPLETION_TIMEOUT_S = 0.5
 
 
-def names_of(shell: Shell) -> Names:
+def names_of(shell: Shell) -> NameSources:
     """Return the names for completion. They never raise, are quick, and do not connect."""
     context = shell.context
 
@@ -86,7 +86,7 @@ def names_of(shell: Shell) -> Names:
     def commands() -> Iterable[str]:
         return command_names(context.registry, Availability.SHELL)
 
-    return Names(
+    return NameSources(
         keyspaces=_ignore_errors(keyspaces),
         nodes=_ignore_errors(nodes),
         clusters=_ignore_errors(local_clusters),

@@ -25,7 +25,7 @@ from kvstore.cli.results import (
 from kvstore.core.errors import KvError, NotConnected, NotReady
 
 if TYPE_CHECKING:
-    from kvstore.local.cluster import LocalCluster
+    from kvstore.local.cluster import ProcessCluster
 
 FOLLOW_S = 0.2
 LINES_DEFAULT = 40
@@ -39,7 +39,7 @@ ADVICE = {
 }
 
 
-def cluster_of(context: Context, name: str | None = None) -> "LocalCluster":
+def cluster_of(context: Context, name: str | None = None) -> "ProcessCluster":
     """Return the cluster given by name or with -c, otherwise the one the shell is connected to, otherwise the only
     one.
     """
@@ -106,7 +106,7 @@ def _has_same_addresses(context: Context, url: str) -> bool:
     return bool(set(parse_url(url).endpoints) & set(context.connection.endpoints))
 
 
-def _described(cluster: "LocalCluster") -> dict[str, Any]:
+def _described(cluster: "ProcessCluster") -> dict[str, Any]:
     record = cluster.record
     nodes = [
         {"id": node.id, "zone": node.zone, "client": node.client, "http": node.http, "state": cluster.state(node.id)}
@@ -176,7 +176,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
 
 
 def remove(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.local.cluster import LocalCluster
+    from kvstore.local.cluster import ProcessCluster
     from kvstore.local.clusters import list_clusters
 
     name = str(parsed.word("name"))
@@ -184,14 +184,14 @@ def remove(context: Context, parsed: Parsed) -> CliResult:
     if not found:
         raise NotConnected(f"no local cluster is called {name}: `kvstore local ls` shows them")
     context.confirm(f"Stop {name} and delete its data in {found[0].folder}?")
-    LocalCluster(found[0].folder).remove()
+    ProcessCluster(found[0].folder).remove()
     return DoneResult(message=f"{name} was removed", facts={"name": name})
 
 
 # ── single nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _node_verb(does: str, act: Callable[["LocalCluster", str], object]) -> Callable[[Context, Parsed], CliResult]:
+def _node_verb(does: str, act: Callable[["ProcessCluster", str], object]) -> Callable[[Context, Parsed], CliResult]:
     """Return a verb that applies one action to nodes. `does` names the action in the result."""
 
     def run(context: Context, parsed: Parsed) -> CliResult:
@@ -214,7 +214,7 @@ def start(context: Context, parsed: Parsed) -> CliResult:
     """
     from kvstore.local.cluster import check_ports
 
-    def start_all(cluster: "LocalCluster", nodes: Sequence[str]) -> None:
+    def start_all(cluster: "ProcessCluster", nodes: Sequence[str]) -> None:
         # otherwise another cluster on these ports would answer for a node that cannot start
         check_ports(cluster.record, nodes)
         for node in nodes:
@@ -227,7 +227,7 @@ def start(context: Context, parsed: Parsed) -> CliResult:
 def restart(context: Context, parsed: Parsed) -> CliResult:
     """Restart the nodes one after the other, so that the others continue to serve."""
 
-    def restart_each(cluster: "LocalCluster", nodes: Sequence[str]) -> None:
+    def restart_each(cluster: "ProcessCluster", nodes: Sequence[str]) -> None:
         for node in nodes:
             cluster.restart(node, wait=False)
             _await_ready(cluster, [node])
@@ -236,7 +236,7 @@ def restart(context: Context, parsed: Parsed) -> CliResult:
 
 
 def _start_nodes(
-    context: Context, parsed: Parsed, does: str, act: Callable[["LocalCluster", Sequence[str]], None]
+    context: Context, parsed: Parsed, does: str, act: Callable[["ProcessCluster", Sequence[str]], None]
 ) -> CliResult:
     cluster = cluster_of(context)
     down = [node for node, state in _states(cluster).items() if state not in ALIVE]
@@ -256,22 +256,22 @@ def _start_nodes(
     return DoneResult(message=message, facts={"nodes": nodes, "did": does, "states": _states(cluster)})
 
 
-def _await_ready(cluster: "LocalCluster", nodes: Sequence[str]) -> None:
+def _await_ready(cluster: "ProcessCluster", nodes: Sequence[str]) -> None:
     """Wait until the nodes serve requests. Without a majority no node can, so do not wait."""
     if _has_majority(cluster):
         cluster.wait_ready(nodes)
 
 
-def _has_majority(cluster: "LocalCluster") -> bool:
+def _has_majority(cluster: "ProcessCluster") -> bool:
     states = list(_states(cluster).values())
     return 2 * states.count("up") > len(states)
 
 
-def _states(cluster: "LocalCluster") -> dict[str, str]:
+def _states(cluster: "ProcessCluster") -> dict[str, str]:
     return {node: cluster.state(node) for node in cluster.nodes}
 
 
-def _status_line(cluster: "LocalCluster") -> str:
+def _status_line(cluster: "ProcessCluster") -> str:
     """Return how many nodes are up, and what to do if they are no majority."""
     states = list(_states(cluster).values())
     count = states.count("up")
@@ -313,7 +313,7 @@ def _last_lines(text: str, count: int | None) -> str:
     return "\n".join(lines if not count else lines[-count:])
 
 
-def _follow_log(cluster: "LocalCluster", node: str, count: int) -> Iterator[bytes]:
+def _follow_log(cluster: "ProcessCluster", node: str, count: int) -> Iterator[bytes]:
     """Yield the end of the log, then new lines until Ctrl-C. Continues with the new file when the log is rotated."""
     path = cluster.log_path(node)
     file = path.open("rb")

@@ -32,7 +32,7 @@ _Results = dict[str, Result]
 """Results that violate a law, by the expression that gave them."""
 
 
-class Counterexample(NamedTuple):
+class LawViolation(NamedTuple):
     """Values that show that a function violates a law."""
 
     law: str
@@ -48,7 +48,7 @@ class Counterexample(NamedTuple):
 class LawCheck(NamedTuple):
     """The result of testing a function."""
 
-    broken: Counterexample | None
+    broken: LawViolation | None
     merges: int
     refused: int
     """How many of the merges the function refused."""
@@ -63,7 +63,7 @@ def check_laws(function: MergeFunction) -> LawCheck:
     for broken in _find_violations(trial, prints):
         return LawCheck(broken, trial.merges, trial.refused, prints)
     if trial.refused == trial.merges:
-        broken = Counterexample("it refuses all tested values", {"help": "add samples that it accepts"})
+        broken = LawViolation("it refuses all tested values", {"help": "add samples that it accepts"})
         return LawCheck(broken, trial.merges, trial.refused, prints)
     return LawCheck(None, trial.merges, trial.refused, prints)
 
@@ -105,7 +105,7 @@ class _TestedFunction:
 _Law = Callable[[_TestedFunction, bytes, bytes, bytes], _Results | None]
 
 
-def _find_violations(trial: _TestedFunction, prints: list[int]) -> Iterator[Counterexample]:
+def _find_violations(trial: _TestedFunction, prints: list[int]) -> Iterator[LawViolation]:
     """Yield every violation found."""
     for one, other in combinations_with_replacement(trial.function.samples, 2):
         yield from _check_law(trial, _LAWS[0], (one, other, other))
@@ -121,7 +121,7 @@ def _find_violations(trial: _TestedFunction, prints: list[int]) -> Iterator[Coun
             yield from _check_law(trial, law, values)
 
 
-def _check_law(trial: _TestedFunction, law: tuple[str, str, _Law], values: tuple[Any, ...]) -> Iterator[Counterexample]:
+def _check_law(trial: _TestedFunction, law: tuple[str, str, _Law], values: tuple[Any, ...]) -> Iterator[LawViolation]:
     message, names, check = law
     results = check(trial, *_encode_all(trial.function, values))
     if results is not None:
@@ -130,9 +130,9 @@ def _check_law(trial: _TestedFunction, law: tuple[str, str, _Law], values: tuple
 
 def _make_counterexample(
     function: MergeFunction, message: str, names: str, values: tuple[Any, ...], results: _Results
-) -> Counterexample:
+) -> LawViolation:
     shown = dict(zip(names, _encode_all(function, values), strict=False)) | results
-    return Counterexample(message, {name: format_result(function.form, result) for name, result in shown.items()})
+    return LawViolation(message, {name: format_result(function.form, result) for name, result in shown.items()})
 
 
 def _encode_all(function: MergeFunction, values: tuple[Any, ...]) -> list[bytes]:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from kvstore.replication.raft.replica import RaftReplica
 
 
-class Campaign:
+class Candidacy:
     """One attempt to be elected: the votes received so far, its own included."""
 
     __slots__ = ("pre", "term", "transfer", "votes")
@@ -45,7 +45,7 @@ def campaign(replica: "RaftReplica", now: Millis, out: Effects, *, pre: bool, tr
     counts its own vote.
     """
     term = Term(replica.hard_state.term + 1)
-    attempt = Campaign(replica.me, term, pre, transfer)
+    attempt = Candidacy(replica.me, term, pre, transfer)
     if not pre:
         replica.hard_state = out.hard_state = HardState(term, replica.me)
     replica.become_candidate(now, out, attempt)

@@ -37,7 +37,7 @@ from kvstore.replication.raft.effects import (
     TransferLeadership,
     VoterStatus,
 )
-from kvstore.replication.raft.election import Campaign
+from kvstore.replication.raft.election import Candidacy
 from kvstore.replication.raft.follower import FollowerState
 from kvstore.replication.raft.leader import FollowerStatus, LeaderState
 from kvstore.replication.raft.log import Log
@@ -206,7 +206,7 @@ class RaftReplica:
 
         self.role = Role.FOLLOWER
         self.leader: NodeId | None = None
-        self.campaign: Campaign | None = None
+        self.campaign: Candidacy | None = None
         self.leader_state: LeaderState | None = None
         self.incoming_snapshot: IncomingSnapshot | None = None
         self.installing: LogPosition | None = None  # the mark of a snapshot that is being written to disk
@@ -457,7 +457,7 @@ class RaftReplica:
             follower.reset_election_timer(self, now)
         self._enter(Role.FOLLOWER, leader, out)
 
-    def become_candidate(self, now: Millis, out: Effects, attempt: Campaign) -> None:
+    def become_candidate(self, now: Millis, out: Effects, attempt: Candidacy) -> None:
         """Start an election, or a pre-vote (`pre`)."""
         assert self.leader_state is None, "a leader does not campaign"
         assert self.voter_status is VoterStatus.VOTER, "a replica that lost its disk does not campaign"

@@ -38,7 +38,7 @@ on.
 """
 
 
-class FaultInjector(Collector):
+class NodeFaultInjector(Collector):
     """There is one per node. It must be created before the node's first step."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
@@ -102,7 +102,7 @@ def _read(file: Path) -> pb.Faults:
 class _TestingService(testing_pb2_grpc.TestingServicer):
     """Implements proto/kvstore/v1/testing.proto."""
 
-    def __init__(self, injector: FaultInjector) -> None:
+    def __init__(self, injector: NodeFaultInjector) -> None:
         self._injector = injector
 
     async def SetFaults(self, request: pb.Faults, context: grpc.aio.ServicerContext[Any, Any]) -> pb.FaultsSet:

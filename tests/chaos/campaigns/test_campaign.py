@@ -10,17 +10,17 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.campaigns.campaign import FIRST_SEED, Campaign, Plan
+from chaos.campaigns.campaign import FIRST_SEED, Campaign, CampaignPlan
 from chaos.campaigns.corpus import read_corpus
-from chaos.campaigns.jobs import Live, Outcome, Seed, ShrinkJob
-from chaos.campaigns.totals import Figures, add_to_file, read_totals
+from chaos.campaigns.jobs import JobResult, Live, Seed, ShrinkJob
+from chaos.campaigns.totals import CampaignTotals, add_to_file, read_totals
 from chaos.simulation.run import DRAW_FUNCTIONS
 from chaos.workloads.workload import MODES
 
 
 def test_corpus_seeds_run_first_and_new_seeds_continue_the_last_campaign(tmp_path: Path) -> None:
-    add_to_file(tmp_path / "totals", Figures(seeds={"leader": 5}))
-    campaign = Campaign(Plan(seconds=600, processes=1, file=tmp_path / "totals"), print)
+    add_to_file(tmp_path / "totals", CampaignTotals(seeds={"leader": 5}))
+    campaign = Campaign(CampaignPlan(seconds=600, processes=1, file=tmp_path / "totals"), print)
     for kept in read_corpus():
         assert campaign.next_job(600) == Seed(kept.mode, kept.seed, kept.seconds, is_new=False)
     live, *seeds = (campaign.next_job(600) for _ in range(len(DRAW_FUNCTIONS) + 1))
@@ -29,19 +29,19 @@ def test_corpus_seeds_run_first_and_new_seeds_continue_the_last_campaign(tmp_pat
 
 
 def test_campaigns_at_the_same_time_repeat_no_job(tmp_path: Path) -> None:
-    campaigns = [Campaign(Plan(seconds=600, processes=1, file=tmp_path / "totals"), print) for _ in range(2)]
+    campaigns = [Campaign(CampaignPlan(seconds=600, processes=1, file=tmp_path / "totals"), print) for _ in range(2)]
     jobs = [campaign.next_job(600) for _ in range(60) for campaign in campaigns]
     new = [job for job in jobs if isinstance(job, Live) or job.is_new]
     assert len(set(new)) == len(new) == len(jobs) - 2 * len(read_corpus())
 
 
 def test_a_live_run_begins_only_if_there_is_time_for_it(tmp_path: Path) -> None:
-    campaign = Campaign(Plan(seconds=600, processes=1, file=tmp_path / "totals"), print)
+    campaign = Campaign(CampaignPlan(seconds=600, processes=1, file=tmp_path / "totals"), print)
     assert all(isinstance(campaign.next_job(left=30), Seed) for _ in range(40))
 
 
 def test_a_campaign_without_seeds_runs_all_modes_live_and_ends_when_no_run_fits(tmp_path: Path) -> None:
-    campaign = Campaign(Plan(seconds=60, processes=1, file=tmp_path / "totals", include_seeds=False), print)
+    campaign = Campaign(CampaignPlan(seconds=60, processes=1, file=tmp_path / "totals", include_seeds=False), print)
     jobs = [campaign.next_job(600) for _ in MODES]
     assert [(type(job), job.mode) for job in jobs] == [(Live, mode) for mode in MODES]
     began = time.monotonic()
@@ -53,10 +53,11 @@ def test_a_failing_seed_is_reported_kept_and_shrunk(tmp_path: Path) -> None:
     file = tmp_path / "corpus.toml"
     file.write_text("")
     reported: list[str] = []
-    plan = Plan(seconds=60, processes=1, file=tmp_path / "totals", extend_corpus=True, corpus=file)
+    plan = CampaignPlan(seconds=60, processes=1, file=tmp_path / "totals", extend_corpus=True, corpus=file)
     campaign = Campaign(plan, reported.append)
     campaign.on_done(
-        Seed("leader", 7, 20), Outcome(what="leader seed 7", figures=Figures(), violation="lost: k1", command="so")
+        Seed("leader", 7, 20),
+        JobResult(what="leader seed 7", figures=CampaignTotals(), violation="lost: k1", command="so"),
     )
     assert "lost: k1" in reported[0] and "so" in reported[0]
     assert [(kept.mode, kept.seed, kept.what, kept.fixed_in) for kept in read_corpus(file)] == [

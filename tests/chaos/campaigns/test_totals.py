@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from chaos.campaigns.totals import Bug, Figures, add_to_file, read_totals
+from chaos.campaigns.totals import Bug, CampaignTotals, add_to_file, read_totals
 from kvstore.core.errors import ConfigError
 
-ONE = Figures(campaigns=1, seeds={"leader": 2}, virtual_seconds=7200.0, faults={"Crash": 3})
-OTHER = Figures(
+ONE = CampaignTotals(campaigns=1, seeds={"leader": 2}, virtual_seconds=7200.0, faults={"Crash": 3})
+OTHER = CampaignTotals(
     campaigns=1,
     seeds={"leader": 1, "crdt": 4},
     live_runs={"leader": 1},

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from chaos.campaigns.jobs import Outcome
-from chaos.campaigns.totals import Figures
+from chaos.campaigns.jobs import JobResult
+from chaos.campaigns.totals import CampaignTotals
 from chaos.campaigns.workers import Workers
 
 
@@ -20,7 +20,7 @@ class Errand:
 
     what: str
 
-    def apply(self) -> Outcome:
+    def apply(self) -> JobResult:
         match self.what:
             case "sleep":
                 time.sleep(3600)
@@ -28,7 +28,7 @@ class Errand:
                 os.kill(os.getpid(), signal.SIGKILL)
             case "stumble":
                 raise LookupError("nothing is here")
-        return Outcome(what=str(os.getpid()), figures=Figures())
+        return JobResult(what=str(os.getpid()), figures=CampaignTotals())
 
 
 def test_each_worker_does_one_job_at_a_time() -> None:

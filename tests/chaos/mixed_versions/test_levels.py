@@ -15,7 +15,7 @@ from chaos.mixed_versions.nodes import OtherNode
 from chaos.mixed_versions.package import Package
 from chaos.mixed_versions.revisions import checkout, node_command
 from kvstore.core.errors import ConfigError, NotReady
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 from kvstore.node.node import Node
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
@@ -81,7 +81,7 @@ def test_the_level_rises_after_the_last_old_node(tree: Path, monkeypatch: pytest
 def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folder(tree: Path) -> None:
     old, newer = node_command(tree), (sys.executable, "-m", "kvstore", "node", "run", "--config")
     with (
-        LocalCluster.create(Topology.plain(3, "levels"), command=old) as cluster,
+        ProcessCluster.create(Topology.plain(3, "levels"), command=old) as cluster,
         kvstore.Client(cluster.url, timeout=30) as db,
     ):
         with db.watch(prefix="key") as events, db.session() as session:
@@ -131,5 +131,5 @@ def levels(db: kvstore.Client) -> list[int]:
     return [report["format_level"]["level"] for report in db.status().nodes]
 
 
-def formats(cluster: LocalCluster) -> list[int]:
+def formats(cluster: ProcessCluster) -> list[int]:
     return [json.loads((cluster.data_path(node) / MANIFEST_FILE).read_text())["format"] for node in cluster.nodes]

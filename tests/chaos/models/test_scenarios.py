@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from chaos.models.scenarios import Anomaly, NamedRead, ScanSum, ScanValue, ScenarioResults
+from chaos.models.scenarios import AnomalyCondition, NamedRead, ScanSum, ScanValue, ScenarioResults
 
 PLAYED = ScenarioResults(
     initial={"x": 1, "y": 2},
@@ -34,11 +34,11 @@ PLAYED = ScenarioResults(
     ids=lambda each: next(iter(each)),
 )
 def test_an_anomaly_shows_in_what_was_seen(shows: dict[str, Any], does_not: dict[str, Any]) -> None:
-    assert Anomaly(**shows).happened(PLAYED)
-    assert not Anomaly(**does_not).happened(PLAYED)
+    assert AnomalyCondition(**shows).happened(PLAYED)
+    assert not AnomalyCondition(**does_not).happened(PLAYED)
 
 
 def test_everything_that_is_named_has_to_hold() -> None:
-    anomaly = Anomaly(committed=["A", "B"], all_reads_equal={"x1": 1})
+    anomaly = AnomalyCondition(committed=["A", "B"], all_reads_equal={"x1": 1})
     assert anomaly.happened(PLAYED)
     assert not anomaly.happened(replace(PLAYED, committed={"A"}))

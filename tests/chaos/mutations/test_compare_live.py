@@ -9,7 +9,7 @@ from chaos.mutations import compare_live
 from chaos.mutations.compare_live import RUNS, agree, run_verdict
 from chaos.mutations.rules import rule_for_nodes
 from chaos.runner import run
-from chaos.runner.run_config import Plan
+from chaos.runner.run_config import RunPlan
 
 QUICK = ("reads-are-validated", "writes-merge", "log-is-replayed", "applied-once")
 
@@ -35,7 +35,7 @@ def test_the_table_has_only_runnable_rules_of_real_nodes() -> None:
 def test_different_live_and_simulated_results_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Real nodes are not started here: they seem to keep the rule of the second row."""
 
-    def found(plan: Plan) -> Answer:
+    def found(plan: RunPlan) -> Answer:
         is_noticed = plan.broken and (plan.command, plan.broken) != ("live", "reads-ask")
         return Answer.INVALID if is_noticed else Answer.VALID
 

@@ -4,13 +4,13 @@ from chaos.nemesis.limits import FaultLimits, has_all_replicas
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests import Answer, CreateKeyspaceRequest, Failure, Request, WriteRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import BitRot, Mend, Restart, WipeDisk, isolated
 from kvstore.sim.scheduler import SECOND
 
 
-def formed() -> SimCluster:
-    cluster = SimCluster(SimSettings(seed="limits"))
+def formed() -> Simulator:
+    cluster = Simulator(SimSettings(seed="limits"))
     cluster.start()
     ready = lambda: all(m.node is not None and m.node.is_ready for m in cluster.machines.values())  # noqa: E731
     assert cluster.run_for(30 * SECOND, ready)

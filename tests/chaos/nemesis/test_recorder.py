@@ -7,7 +7,7 @@ from msgspec import structs
 
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.run import Run, config_of
+from chaos.simulation.run import SimulationRun, config_of
 from chaos.simulation.run_config import RunConfig
 from kvstore.core.ids import NodeId
 from kvstore.sim.cluster import SimSettings
@@ -33,10 +33,10 @@ def config_with(mode: str, kinds: tuple[str, ...] = ()) -> RunConfig:
 def test_replayed_faults_give_the_same_run(mode: str) -> None:
     config = config_with(mode, ("scenario", "triggered", "churn"))
     with forbid_nondeterminism():
-        first = Run(config)
+        first = SimulationRun(config)
         once = first.execute(3, ending=False)
         recorded = first.nemesis.recorder.actions
-        again = Run(config, faults=recorded).execute(3, ending=False)
+        again = SimulationRun(config, faults=recorded).execute(3, ending=False)
     assert once.valid, once.message
     assert any(isinstance(action.what, ScenarioRequest) and action.what.key for action in recorded)
     assert (again.outcomes, again.frames, again.elections) == (once.outcomes, once.frames, once.elections)
@@ -46,6 +46,6 @@ def test_a_replay_spares_the_last_disk() -> None:
     """Two machines lose their disks at once: that was never promised to be survived, so the second one is spared."""
     recorded = [RecordedFault(SECOND, WipeDisk(NodeId(name))) for name in ("n1", "n2")]
     with forbid_nondeterminism():
-        run = Run(config_with("leader"), faults=recorded)
+        run = SimulationRun(config_with("leader"), faults=recorded)
         run.execute(2, ending=False)
     assert [action.what for action in run.nemesis.recorder.actions] == [WipeDisk(NodeId("n1"))]

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.run import DRAW_FUNCTIONS, Run, config_of
+from chaos.simulation.run import DRAW_FUNCTIONS, SimulationRun, config_of
 from chaos.simulation.run_config import DEVICE_FAULT_KINDS, clock_rate_bounds
 from kvstore.sim.cluster import SimSettings
 
@@ -27,6 +27,6 @@ def test_a_cluster_survives_all_device_faults() -> None:
         config, fault_kinds=DEVICE_FAULT_KINDS, fault_gap_ms=50, fault_duration_ms=100, concurrent_faults=3
     )
     with forbid_nondeterminism():
-        report = Run(config).execute(6)
+        report = SimulationRun(config).execute(6)
     assert report.valid, report.message
     assert {"FullDisk", "FailingDisk", "ClientWeather", "ClockDrift", "Weather"} <= {*report.faults}

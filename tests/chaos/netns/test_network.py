@@ -8,12 +8,12 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.netns import namespaces
-from chaos.netns.network import Network
+from chaos.netns.network import NamespaceNetwork
 from chaos.runner.command import live
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster import LocalCluster
+from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.sim.faults import Mend, isolated
@@ -26,18 +26,18 @@ NODES = [NodeId(place.id) for place in TOPOLOGY.nodes]
 
 
 @pytest.fixture
-def network() -> Iterator[Network]:
+def network() -> Iterator[NamespaceNetwork]:
     try:
-        made = Network(TOPOLOGY)
+        made = NamespaceNetwork(TOPOLOGY)
     except ConfigError as error:
         pytest.skip(str(error))
     with made:
         yield made
 
 
-def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: Network) -> None:
+def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: NamespaceNetwork) -> None:
     with (
-        LocalCluster.create(TOPOLOGY, homes=network.node_homes) as cluster,
+        ProcessCluster.create(TOPOLOGY, homes=network.node_homes) as cluster,
         Client(cluster.url, timeout=PATIENCE_S) as client,
     ):
         version = client.put("key", b"before")
@@ -61,7 +61,7 @@ def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: Netw
 
 def test_no_namespace_is_left_afterwards() -> None:
     try:
-        with Network(TOPOLOGY) as network:
+        with NamespaceNetwork(TOPOLOGY) as network:
             door = network.interface
             assert door in interfaces()
     except ConfigError as error:

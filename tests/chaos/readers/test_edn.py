@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.readers.edn import Document, EdnError, hashable, parse
+from chaos.readers.edn import EdnDocument, EdnError, hashable, parse
 
 
 @pytest.mark.parametrize(
@@ -44,12 +44,12 @@ def test_values(text: str, value: object) -> None:
 )
 def test_broken_text_is_refused_with_its_line(text: str, line: int) -> None:
     with pytest.raises(EdnError) as caught:
-        Document(text).forms()
+        EdnDocument(text).forms()
     assert caught.value.line == line
 
 
 def test_events_of_a_vector_and_loose_ones_know_their_lines() -> None:
-    assert list(Document("; first\n[{:a 1}\n\n{:a 2}]\n{:a 3}").events()) == [
+    assert list(EdnDocument("; first\n[{:a 1}\n\n{:a 2}]\n{:a 3}").events()) == [
         (2, {":a": 1}),
         (4, {":a": 2}),
         (5, {":a": 3}),
@@ -69,6 +69,6 @@ def test_maps_become_hashable() -> None:
 @given(st.text())
 def test_any_text_is_read_or_refused(text: str) -> None:
     try:
-        Document(text).forms()
+        EdnDocument(text).forms()
     except EdnError as error:
         assert 1 <= error.line <= text.count("\n") + 1

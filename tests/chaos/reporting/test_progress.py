@@ -5,12 +5,12 @@ import io
 from rich.console import Console
 
 from chaos.history import Outcome
-from chaos.reporting.progress import Progress
+from chaos.reporting.progress import ProgressDisplay
 
 
 def test_the_live_line_shows_the_current_state() -> None:
     now = 100.0
-    progress = Progress(20, Console(file=io.StringIO()), clock=lambda: now)
+    progress = ProgressDisplay(20, Console(file=io.StringIO()), clock=lambda: now)
     for _ in range(30):
         progress.count(Outcome.OK)
     progress.count(Outcome.FAILED, "NotLeader")
@@ -28,7 +28,7 @@ def test_the_live_line_shows_the_current_state() -> None:
 def test_a_pipe_gets_only_events() -> None:
     stream = io.StringIO()
     now = 0.0
-    with Progress(20, Console(file=stream), clock=lambda: now) as progress:
+    with ProgressDisplay(20, Console(file=stream), clock=lambda: now) as progress:
         now = 2.5
         progress.fault_began("Partition [halves]")
         progress.count(Outcome.OK)
@@ -39,7 +39,7 @@ def test_a_pipe_gets_only_events() -> None:
 
 def test_a_long_line_continues_below_its_text() -> None:
     stream = io.StringIO()
-    progress = Progress(20, Console(file=stream, force_terminal=True, width=40), clock=lambda: 1.0)
+    progress = ProgressDisplay(20, Console(file=stream, force_terminal=True, width=40), clock=lambda: 1.0)
     progress.print_line("  longest without a write: leader 812 ms (names)")
     assert stream.getvalue().splitlines() == [
         "    0.0 s    longest without a write:",
@@ -49,7 +49,7 @@ def test_a_long_line_continues_below_its_text() -> None:
 
 def test_on_a_terminal_there_is_a_live_line() -> None:
     stream = io.StringIO()
-    with Progress(20, Console(file=stream, force_terminal=True, width=200)) as progress:
+    with ProgressDisplay(20, Console(file=stream, force_terminal=True, width=200)) as progress:
         progress.count(Outcome.OK)
         progress.print_line("n2 leads")
     assert "0/20 s" in stream.getvalue()

@@ -10,7 +10,7 @@ from rich.console import Console
 
 from chaos.history import Operation, Outcome
 from chaos.nemesis.nemesis import FaultInjector
-from chaos.reporting.progress import Progress
+from chaos.reporting.progress import ProgressDisplay
 from chaos.runner import progress_log
 from chaos.runner.progress_log import ProgressLog, WriteGap, longest_write_gap
 from chaos.runner.run import Run
@@ -47,7 +47,7 @@ def test_a_partition_without_requests_has_no_outage() -> None:
 async def test_faults_are_logged_with_their_effect_on_clients(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(progress_log, "REPORT_DELAY_S", 0.0)
     testbed, stream = OneNode(tmp_path), io.StringIO()
-    with Progress(1.0, Console(file=stream, width=200), clock=lambda: 0.0) as progress:
+    with ProgressDisplay(1.0, Console(file=stream, width=200), clock=lambda: 0.0) as progress:
         run = Run(testbed, Registers(WorkloadConfig(LEADER, 1, Random(1))), seed=1)
         commentary = ProgressLog(progress, [run])
         injector = FaultInjector(testbed, on_fault=commentary)

@@ -12,7 +12,7 @@ import pytest
 from chaos.checkers.verdict import Answer
 from chaos.history import Outcome
 from chaos.runner import run as play
-from chaos.runner.background_load import Load
+from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.run import Run, RunResult
 from chaos.workloads.registry import workload_for
 from chaos.workloads.workload import WorkloadConfig
@@ -86,7 +86,12 @@ async def test_a_store_that_returns_a_wrong_value_is_invalid(tmp_path: Path) -> 
 
 async def test_background_load_comes_at_its_times_and_is_kept_apart(tmp_path: Path) -> None:
     testbed, enough = OneNode(tmp_path), asyncio.Event()
-    run = Run(testbed, workload_for("counter", WorkloadConfig("leader", 1, Random(1))), seed=1, load=Load(500.0, "f"))
+    run = Run(
+        testbed,
+        workload_for("counter", WorkloadConfig("leader", 1, Random(1))),
+        seed=1,
+        load=BackgroundLoad(500.0, "f"),
+    )
     outcomes = []
 
     def on_end(outcome: Outcome, error: str) -> None:

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from chaos import schedules
 from chaos.checkers.verdict import Answer
 from chaos.runner import run
-from chaos.runner.run_config import Plan
+from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_run import run_simulated
 from chaos.simulation.command import sim
 
@@ -19,7 +19,7 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_seed_determines_the_whole_run() -> None:
-    plan = Plan("sim", "leaderless", "register", "wipe", seconds=2.0, seed=4, nodes=3)
+    plan = RunPlan("sim", "leaderless", "register", "wipe", seconds=2.0, seed=4, nodes=3)
     recording, played = run_simulated(plan)
     assert recording.answer is Answer.VALID, recording.check_results
     assert [interval.what for interval in recording.faults] == ["WipeDisk"]
@@ -27,11 +27,11 @@ def test_a_seed_determines_the_whole_run() -> None:
 
 
 def test_partitions_are_handed_over_beside_other_faults() -> None:
-    recording, _ = run_simulated(Plan("sim", "leader", "register", "kill,hand-over", seconds=3.0, seed=1, nodes=3))
+    recording, _ = run_simulated(RunPlan("sim", "leader", "register", "kill,hand-over", seconds=3.0, seed=1, nodes=3))
     assert recording.answer is Answer.VALID, recording.check_results
     assert recording.faults and recording.notes[0].endswith(" hand-overs")
     with pytest.raises(ValueError, match="no Raft groups"):
-        Plan("sim", "leaderless", "register", "hand-over", seconds=3.0, seed=1, nodes=3).check()
+        RunPlan("sim", "leaderless", "register", "hand-over", seconds=3.0, seed=1, nodes=3).check()
 
 
 def test_the_command_runs_a_schedule(tmp_path: Path) -> None:
@@ -74,7 +74,7 @@ def test_a_broken_rule_is_broken_for_that_run_only() -> None:
 
 def test_a_crashing_node_ends_the_run_with_a_verdict() -> None:
     """Killed and started again, each of these nodes gives a write a name that it gave before."""
-    plan = Plan("sim", "leaderless", "register", "kill-several", seconds=4.0, seed=4, nodes=3, broken="dots-once")
+    plan = RunPlan("sim", "leaderless", "register", "kill-several", seconds=4.0, seed=4, nodes=3, broken="dots-once")
     recording, played = run_simulated(plan)
     (broken,) = (each for each in recording.check_results if each.verdict.answer is Answer.INVALID)
     assert broken.check == run.CHECK_SERVING and "is used already" in str(broken.verdict)

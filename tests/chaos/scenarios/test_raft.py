@@ -12,7 +12,7 @@ from chaos.scenarios.transactions import TRANSACTION_SCENARIOS
 from chaos.simulation import leaderless_config, run_config, transaction_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.leaderless_config import draw_leaderless_config
-from chaos.simulation.run import Run
+from chaos.simulation.run import SimulationRun
 from chaos.simulation.run_config import KEYSPACE, RunConfig, draw_config
 from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.placement.keyspaces import Settings
@@ -48,7 +48,7 @@ def test_a_cluster_survives_the_scenario(name: str) -> None:
         scenarios=(name,),
         fault_gap_ms=100,
     )
-    run = Run(config)
+    run = SimulationRun(config)
     with forbid_nondeterminism():
         report = run.execute(4)
     assert report.valid, report.message
@@ -58,7 +58,7 @@ def test_a_cluster_survives_the_scenario(name: str) -> None:
 @pytest.mark.parametrize("name", ALL)
 def test_a_scenario_undoes_its_faults(name: str) -> None:
     config = replace(config_for(name), cluster=SimSettings(seed=f"{name} alone"), fault_kinds=(), scenarios=(name,))
-    run = Run(config)
+    run = SimulationRun(config)
     cluster, watch = run.cluster, run.invariants
     cluster.start()
     run.traffic.begin()

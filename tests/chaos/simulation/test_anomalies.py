@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.models.scenarios import Anomaly, Scenario, Step
+from chaos.models.scenarios import AnomalyCondition, Scenario, ScenarioStep
 from chaos.simulation.anomalies import run_scenarios
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 
@@ -17,16 +17,16 @@ ON_CALL = Scenario(
     name="two doctors leave, each because the other one stays",
     initial={"ann": 1, "bob": 1},
     schedule=[
-        Step("A", "begin"),
-        Step("B", "begin"),
-        Step("A", "read", "bob", name="bob stays"),
-        Step("B", "read", "ann", name="ann stays"),
-        Step("A", "write", "ann", 0),
-        Step("B", "write", "bob", 0),
-        Step("A", "commit"),
-        Step("B", "commit"),
+        ScenarioStep("A", "begin"),
+        ScenarioStep("B", "begin"),
+        ScenarioStep("A", "read", "bob", name="bob stays"),
+        ScenarioStep("B", "read", "ann", name="ann stays"),
+        ScenarioStep("A", "write", "ann", 0),
+        ScenarioStep("B", "write", "bob", 0),
+        ScenarioStep("A", "commit"),
+        ScenarioStep("B", "commit"),
     ],
-    anomaly_when=Anomaly(committed=["A", "B"], final_any_of=[{"ann": 0, "bob": 0}]),
+    anomaly_when=AnomalyCondition(committed=["A", "B"], final_any_of=[{"ann": 0, "bob": 0}]),
     expected={"strict-serializable": "prevented", "snapshot-isolation": "allowed"},
 )
 

@@ -15,7 +15,7 @@ from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Fa
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.raft.effects import VoterStatus
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import BitRot, Crash, Pause, Restart, WipeDisk, isolated
 from kvstore.sim.scheduler import SECOND
 
@@ -31,7 +31,7 @@ class Checked:
             storage=StorageConfig(flush_interval_ms=20),
             leaderless=LeaderlessConfig(collect_after_ms=1_000, exchange_interval_ms=200),
         )
-        self.cluster = cluster = SimCluster(settings, self.invariants)
+        self.cluster = cluster = Simulator(settings, self.invariants)
         self.invariants.set_cluster(cluster)
         cluster.start()
         self.machines = list(cluster.machines.values())

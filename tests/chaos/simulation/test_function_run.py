@@ -9,7 +9,7 @@ import pytest
 
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.merge_function_config import draw_merge_function_config
-from chaos.simulation.run import Run, run_seed
+from chaos.simulation.run import SimulationRun, run_seed
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from chaos.workloads.merge_function import FUNCTION, elements_in
 from kvstore.core.causality import Sibling
@@ -50,7 +50,7 @@ def test_every_kind_of_call_succeeds_without_faults() -> None:
     )
     load = replace(config.load, behavior=ClientBehavior(), own_quorums_per_mille=300, pause_ms=20, clients=3)
     with forbid_nondeterminism():
-        report = Run(replace(config, load=load)).execute(3)
+        report = SimulationRun(replace(config, load=load)).execute(3)
     assert report.valid, report.message
     assert {*report.outcomes} == {"read ok", "include ok"}
 

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.leaderless_config import LEADERLESS_FAULT_KINDS, QUORUMS, draw_leaderless_config
-from chaos.simulation.run import Report, Run, run_seed
+from chaos.simulation.run import Report, SimulationRun, run_seed
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.node.config import LeaderlessConfig
 from kvstore.placement.keyspaces import Settings
@@ -38,7 +38,7 @@ def test_every_kind_of_call_succeeds_without_faults(conflicts: str) -> None:
         config.load, mix=tuple((kind, 1) for kind in KINDS_OF_CALLS), behavior=ClientBehavior(), reader_pause_ms=20
     )
     with forbid_nondeterminism():
-        report = Run(replace(config, load=replace(load, own_quorums_per_mille=300, pause_ms=20))).execute(3)
+        report = SimulationRun(replace(config, load=replace(load, own_quorums_per_mille=300, pause_ms=20))).execute(3)
     assert report.valid, report.message
     assert {f"{kind} ok" for kind in ("read", "write", "delete", "sweep", "scan")} <= {*report.outcomes}
 
@@ -55,7 +55,7 @@ def test_flipped_bits_are_repaired_from_other_replicas() -> None:
         keyspace=keyspace,
         load=load,
     )
-    run = Run(config)
+    run = SimulationRun(config)
     with forbid_nondeterminism():
         report = run.execute(5)
     assert report.valid, report.message

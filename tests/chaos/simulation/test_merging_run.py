@@ -6,7 +6,7 @@ import pytest
 
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.leaderless_config import draw_crdt_config
-from chaos.simulation.run import Run, run_seed
+from chaos.simulation.run import SimulationRun, run_seed
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
@@ -25,6 +25,6 @@ def test_every_kind_of_call_succeeds_without_faults() -> None:
     config = replace(draw_crdt_config(1_000), fault_kinds=(), cluster=SimSettings(seed="good"), keyspace=keyspace)
     load = replace(config.load, behavior=ClientBehavior(), own_quorums_per_mille=300, pause_ms=20, clients=3)
     with forbid_nondeterminism():
-        report = Run(replace(config, load=load)).execute(3)
+        report = SimulationRun(replace(config, load=load)).execute(3)
     assert report.valid, report.message
     assert {*report.outcomes} >= {"read ok", "count ok", "include ok", "exclude ok"}

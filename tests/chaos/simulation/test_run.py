@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.simulation.command import seeds_of
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.run import Report, Run, run_seed
+from chaos.simulation.run import Report, SimulationRun, run_seed
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior, draw_config
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
@@ -49,7 +49,7 @@ def test_every_kind_of_call_succeeds_without_faults() -> None:
         config.load, mix=tuple((kind, 1) for kind in KINDS_OF_CALLS), behavior=ClientBehavior(), reader_pause_ms=20
     )
     with forbid_nondeterminism():
-        report = Run(replace(config, load=load)).execute(3)
+        report = SimulationRun(replace(config, load=load)).execute(3)
     assert report.valid, report.message
     assert {f"{kind} ok" for kind in ("get", "put", "cas", "delete", "weak put", "follower read")} <= {*report.outcomes}
     assert not [outcome for outcome in report.outcomes if not outcome.endswith(" ok")]

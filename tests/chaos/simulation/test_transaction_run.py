@@ -6,7 +6,7 @@ import pytest
 from msgspec import structs
 
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.run import Run, run_seed
+from chaos.simulation.run import SimulationRun, run_seed
 from chaos.simulation.run_config import ClientBehavior
 from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.sim.cluster import SimSettings
@@ -28,7 +28,7 @@ def test_transactions_commit_without_faults(level: str) -> None:
         config, fault_kinds=(), cluster=SimSettings(seed=level), keyspace=keyspace, transactions=level, load=load
     )
     with forbid_nondeterminism():
-        report = Run(config).execute(3)
+        report = SimulationRun(config).execute(3)
     assert report.valid, report.message
     assert report.outcomes["txn ok"] > report.outcomes["txn failed"] > 0
     assert not report.outcomes["txn unknown"]

@@ -9,7 +9,7 @@ from chaos.workloads.crdt import Carts
 from chaos.workloads.workload import LEADERLESS, WorkloadConfig
 from kvstore.client.aio.client import AsyncClient
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 from tests.client.virtual_client import play
 from tests.client.virtual_time import now
 
@@ -19,7 +19,7 @@ def shopped(*, forgets: bool) -> list[Operation]:
     calls = Calls(now)
 
     async def state(cluster: FakeCluster, db: AsyncClient) -> None:
-        assert isinstance(cluster, LeaderlessCluster)
+        assert isinstance(cluster, FakeLeaderlessCluster)
         me, before = RecordingClient("c1", db, "default", Random(1), calls), {}
         keys = [key.encode() for key in CARTS.all_keys()]  # it is no mapping
         while not any(each.kind == "exclude" and each.outcome is Outcome.OK for each in calls.history.operations()):
@@ -29,7 +29,7 @@ def shopped(*, forgets: bool) -> list[Operation]:
             cluster.group(key).known = known
         await CARTS.finish(me)
 
-    play(state, LeaderlessCluster("crdt"))
+    play(state, FakeLeaderlessCluster("crdt"))
     return list(calls.history.operations())
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from tests.cli.fake_client import CommandLine, Run
+from tests.cli.fake_client import CommandLine, CommandRun
 from tests.cli.real_client import command_line_on
 
 FAULTY = Path(__file__).parents[4] / "shared" / "faults" / "files"
@@ -119,7 +119,7 @@ def test_output_of_scan_is_imported(line: CommandLine, db: kvstore.Client) -> No
         assert dict(db.scan()) == {b"a": b"1", b"b": b"\xff"}
 
 
-def exported(run: Run, file: Path) -> bytes:
+def exported(run: CommandRun, file: Path) -> bytes:
     assert run.code == 0 and run.text.startswith("exported ") and run.err == ""
     return file.read_bytes()
 

@@ -303,7 +303,7 @@ def test_ls_and_rm(kvstore: CommandLine, cluster: Cluster, monkeypatch: pytest.M
     monkeypatch.setattr(clusters, "list_clusters", lambda: [info])
     removed: list[str] = []
     stub = SimpleNamespace(remove=lambda: removed.append("demo"))
-    monkeypatch.setattr(processes, "LocalCluster", lambda folder: stub)
+    monkeypatch.setattr(processes, "ProcessCluster", lambda folder: stub)
     assert kvstore("local", "ls").text == "demo\t1/2 up\tkv://h:1\tyes\t2023-11-14T22:13:20.000Z\tsomewhere\n"
     assert kvstore("local", "rm", "other", "--yes").code == 8
     assert kvstore("local", "rm", "demo").code == 2

@@ -10,9 +10,9 @@ from tests.cli.fake_client import CommandLine
 from tests.cli.leaderless import leaderless_line
 from tests.cli.shell.fake_shell import ShellDriver
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 
-Line = tuple[CommandLine, Client, LeaderlessCluster]
+Line = tuple[CommandLine, Client, FakeLeaderlessCluster]
 
 
 @pytest.fixture

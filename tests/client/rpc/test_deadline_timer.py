@@ -5,7 +5,7 @@ import itertools
 from math import inf
 
 from kvstore.client.rpc.request_timeouts import LATE_GRACE_S, LATE_S, SWEEP_S_MAX, SWEEP_S_MIN, DeadlineTimer
-from tests.client.virtual_time import VirtualLoop, now, run
+from tests.client.virtual_time import SkippingLoop, now, run
 
 
 def watch(deadlines: list[float]) -> tuple[DeadlineTimer, list[float]]:
@@ -68,7 +68,7 @@ def test_the_timer_waits_briefly_after_the_process_was_stopped() -> None:
         alarm, seen = watch([now() + 0.2])
         alarm.wake_by(now() + 0.2)
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
+        assert isinstance(loop, SkippingLoop)
         loop.jump(0.2 + LATE_S * 1.1)
         woken = now()
         alarm.fire()

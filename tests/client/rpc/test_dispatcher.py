@@ -37,7 +37,7 @@ from kvstore.core.ids import OperationId
 from kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import Answer, FakeCluster
 from tests.client.virtual_client import CLIENT, client_of, play
-from tests.client.virtual_time import VirtualLoop, now, run, turns
+from tests.client.virtual_time import SkippingLoop, now, run, turns
 
 
 def settled(db: AsyncClient) -> bool:
@@ -509,7 +509,7 @@ def test_answers_that_arrived_while_the_process_was_stopped_count() -> None:
         write = asyncio.create_task(db.put("a", b"1", timeout=5))
         await turns(5)
         loop = asyncio.get_running_loop()
-        assert isinstance(loop, VirtualLoop)
+        assert isinstance(loop, SkippingLoop)
         loop.jump(60)
         db._runtime.dispatcher.deadline_timer.fire()  # before anything else is looked at
         await write

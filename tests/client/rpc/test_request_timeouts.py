@@ -13,25 +13,25 @@ from kvstore.core.errors import DeadlineExceeded
 from kvstore.v1 import kv_pb2 as pb
 from tests.client import virtual_client
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 from tests.client.virtual_time import now
 
 NOTICED_S = TIMEOUT_S_MIN + 0.05
 """By then the client has replaced an unresponsive replica by another one, which has answered."""
 
 
-def play(scenario: Callable[[LeaderlessCluster, AsyncClient], Awaitable[Any]], conflicts: str = "lww") -> None:
+def play(scenario: Callable[[FakeLeaderlessCluster, AsyncClient], Awaitable[Any]], conflicts: str = "lww") -> None:
     """A keyspace in which any replica serves requests."""
 
     async def with_cluster(cluster: FakeCluster, db: AsyncClient) -> None:
-        assert isinstance(cluster, LeaderlessCluster)
+        assert isinstance(cluster, FakeLeaderlessCluster)
         await scenario(cluster, db)
 
-    virtual_client.play(with_cluster, LeaderlessCluster(conflicts))
+    virtual_client.play(with_cluster, FakeLeaderlessCluster(conflicts))
 
 
 def test_an_unresponsive_coordinator_is_replaced_at_once() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.coordinator_of(b"a").paused = True
         began = now()
@@ -47,7 +47,7 @@ def test_an_unresponsive_coordinator_is_replaced_at_once() -> None:
 
 
 def test_a_node_is_used_again_after_any_message_from_it() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         first = cluster.coordinator_of(b"a")
         first.paused = True
@@ -64,7 +64,7 @@ def test_a_node_is_used_again_after_any_message_from_it() -> None:
 def test_the_first_answer_counts_even_from_a_node_that_timed_out() -> None:
     """This holds even if another operation of the same call was cancelled meanwhile."""
 
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         slow, *others = cluster.requested(b"a")
         cluster.nodes[slow].latency_s = 0.2
@@ -82,7 +82,7 @@ def test_the_first_answer_counts_even_from_a_node_that_timed_out() -> None:
 def test_a_write_that_was_sent_to_several_nodes_is_reported_as_repeated() -> None:
     """Also if the first node answers: both may have applied it, which gives two siblings in leaderless mode."""
 
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         assert not (await db.write("a", b"0")).receipt.repeated
         slow, *others = cluster.requested(b"a")
         cluster.nodes[slow].latency_s = 0.2
@@ -95,7 +95,7 @@ def test_a_write_that_was_sent_to_several_nodes_is_reported_as_repeated() -> Non
 
 
 def test_a_leaderless_counter_update_is_never_sent_twice() -> None:
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.counter("a").add()
         cluster.coordinator_of(b"a").paused = True
         with pytest.raises(DeadlineExceeded) as caught:
@@ -111,7 +111,7 @@ def test_a_leaderless_counter_update_is_never_sent_twice() -> None:
 def test_a_request_that_a_node_never_accepted_goes_to_another_node() -> None:
     """A stopped process accepts connections, and never sends a welcome."""
 
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         first = cluster.coordinator_of(b"a")
         first.paused = True
         await db.connect()
@@ -141,7 +141,7 @@ def test_a_lost_call_is_sent_again_although_its_node_responds() -> None:
 def test_few_requests_are_repeated_if_all_nodes_are_slow() -> None:
     """Nodes keep getting slower, so the latency estimate is always too low."""
 
-    async def scenario(cluster: LeaderlessCluster, db: AsyncClient) -> None:
+    async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         count = 1_000
         for number in range(count):

@@ -25,7 +25,7 @@ from kvstore.client.sync.space import Space
 from kvstore.client.sync.transaction import Transaction, TransactionCounter
 from kvstore.core.errors import ClientClosed, ConflictError, DeadlineExceeded, NotConnected, PreconditionFailed
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 from tests.client.real_node import served
 from tests.conventions import sync_client
 
@@ -49,7 +49,7 @@ def db(cluster: FakeCluster) -> Iterator[Client]:
 
 
 def test_every_operation_of_a_leaderless_keyspace() -> None:
-    cluster = LeaderlessCluster()
+    cluster = FakeLeaderlessCluster()
     with Client(cluster.url, timeout=60, link=cluster.link, read="one", write=3) as db:
         db.put("cart", b"milk")
         db.put("cart", b"tea")

@@ -11,10 +11,10 @@ from kvstore.client import codecs
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, NotFound
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import LeaderlessCluster
+from tests.client.fake_leaderless import FakeLeaderlessCluster
 
 
-@pytest.fixture(params=[FakeCluster, LeaderlessCluster])
+@pytest.fixture(params=[FakeCluster, FakeLeaderlessCluster])
 def db(request: pytest.FixtureRequest) -> Iterator[Client]:
     cluster = request.param()
     with Client(cluster.url, timeout=60, link=cluster.link) as db:

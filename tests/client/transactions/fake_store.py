@@ -16,7 +16,7 @@ from tests.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode, 
 
 
 @dataclass
-class LockTable:
+class FakeLockTable:
     """The holder of each key, and the start of that transaction."""
 
     holders: dict[bytes, dict[tuple[int, int], int]] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class TransactionalCluster(FakeCluster):
 
     def __init__(self, partitions: int = 4) -> None:
         self.now = 1_000
-        self.locks = LockTable()
+        self.locks = FakeLockTable()
         self.ended: list[PrepareRequest | CommitRequest | Release] = []
         """The commits and releases that transactions sent, in order."""
         super().__init__(partitions=partitions)

@@ -27,25 +27,25 @@ WITHOUT_DELETES = {("count",): Type.COUNTER, ("best",): Type.MAXIMUM, ("worst",)
 
 
 @dataclass(frozen=True)
-class Event:
+class UpdateEvent:
     """An update or a delete (None), and the events its author had seen."""
 
     number: int
     update: Update | None
-    seen: frozenset["Event"]
+    seen: frozenset["UpdateEvent"]
 
 
 @dataclass
-class Replicas:
+class CrdtReplicas:
     states: list[State] = field(default_factory=lambda: [EMPTY_STATE] * REPLICAS)
-    events: list[frozenset[Event]] = field(default_factory=lambda: [frozenset()] * REPLICAS)
+    events: list[frozenset[UpdateEvent]] = field(default_factory=lambda: [frozenset()] * REPLICAS)
     numbers: "count[int]" = field(default_factory=lambda: count(1))
 
     def update(self, at: int, update: Update | None) -> None:
         number = next(self.numbers)
         dot, state = (at + 1, number), self.states[at]
         self.states[at] = emptied(state, dot) if update is None else applied(state, update, dot, number)
-        self.events[at] |= {Event(number, update, self.events[at])}
+        self.events[at] |= {UpdateEvent(number, update, self.events[at])}
 
     def merge(self, at: int, other: int) -> None:
         self.states[at] = merged(self.states[at], self.states[other])
@@ -73,9 +73,9 @@ def updates(draw: st.DrawFn, types: dict[tuple[str, ...], Type] = TYPES) -> Upda
 
 
 @st.composite
-def replicas(draw: st.DrawFn, types: dict[tuple[str, ...], Type] = TYPES) -> Replicas:
+def replicas(draw: st.DrawFn, types: dict[tuple[str, ...], Type] = TYPES) -> CrdtReplicas:
     """After some updates, deletes (unless the types do without) and merges."""
-    made = Replicas()
+    made = CrdtReplicas()
     one = st.integers(0, REPLICAS - 1)
     for _ in range(draw(st.integers(0, 14))):
         match draw(st.sampled_from("uuummd" if types is TYPES else "uuumm")):
@@ -88,7 +88,7 @@ def replicas(draw: st.DrawFn, types: dict[tuple[str, ...], Type] = TYPES) -> Rep
     return made
 
 
-def removes(later: Event, earlier: Event, element: Any) -> bool:
+def removes(later: UpdateEvent, earlier: UpdateEvent, element: Any) -> bool:
     """Whether `later`, which has seen `earlier`, removed what that put under its path (in a set: this element)."""
     if later.update is None:
         return True
@@ -104,7 +104,7 @@ def removes(later: Event, earlier: Event, element: Any) -> bool:
     return removal.verb == Verb.REMOVE or removal.type in (Type.REGISTER, Type.MULTI_REGISTER)
 
 
-def replay_events(events: frozenset[Event]) -> dict[tuple[str, ...], Any]:
+def replay_events(events: frozenset[UpdateEvent]) -> dict[tuple[str, ...], Any]:
     """Return the expected value by path: everything that no later event that had seen it removed."""
     found: dict[tuple[str, ...], Any] = {}
     for event in sorted(events, key=lambda each: each.number):

@@ -4,14 +4,14 @@ from hypothesis import given, settings
 
 from kvstore.core.causality import descends
 from kvstore.core.crdt.state import decode, encode, merged, merged_all, value_of
-from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, Replicas, flat, replay_events, replicas
+from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, CrdtReplicas, flat, replay_events, replicas
 
 EXAMPLES = 150
 
 
 @settings(max_examples=EXAMPLES)
 @given(replicas())
-def test_merging_is_commutative_associative_and_idempotent(made: Replicas) -> None:
+def test_merging_is_commutative_associative_and_idempotent(made: CrdtReplicas) -> None:
     one, two, other = made.states
     assert merged(one, two) == merged(two, one)
     assert merged(merged(one, two), other) == merged(one, merged(two, other))
@@ -21,7 +21,7 @@ def test_merging_is_commutative_associative_and_idempotent(made: Replicas) -> No
 
 @settings(max_examples=EXAMPLES)
 @given(replicas(WITHOUT_DELETES))
-def test_the_laws_hold_for_counters_and_extremes(made: Replicas) -> None:
+def test_the_laws_hold_for_counters_and_extremes(made: CrdtReplicas) -> None:
     one, two, other = made.states
     assert merged(one, two) == merged(two, one)
     assert merged(merged(one, two), other) == merged(one, merged(two, other))
@@ -29,7 +29,7 @@ def test_the_laws_hold_for_counters_and_extremes(made: Replicas) -> None:
 
 
 @given(replicas())
-def test_a_merge_only_adds_to_what_was_seen(made: Replicas) -> None:
+def test_a_merge_only_adds_to_what_was_seen(made: CrdtReplicas) -> None:
     """Inflation: the merge is above both in the order that merging makes."""
     one, two, _ = made.states
     both = merged(one, two)
@@ -39,7 +39,7 @@ def test_a_merge_only_adds_to_what_was_seen(made: Replicas) -> None:
 
 @settings(max_examples=EXAMPLES)
 @given(replicas())
-def test_equal_states_have_equal_bytes(made: Replicas) -> None:
+def test_equal_states_have_equal_bytes(made: CrdtReplicas) -> None:
     one, two, other = made.states
     assert encode(merged_all([one, two, other])) == encode(merged_all([other, two, one]))
     for state in made.states:
@@ -49,14 +49,14 @@ def test_equal_states_have_equal_bytes(made: Replicas) -> None:
 
 @settings(max_examples=2 * EXAMPLES)
 @given(replicas())
-def test_the_value_has_everything_that_no_causally_later_event_removed(made: Replicas) -> None:
+def test_the_value_has_everything_that_no_causally_later_event_removed(made: CrdtReplicas) -> None:
     for state, events in zip(made.states, made.events, strict=True):
         assert flat(value_of(state)) == replay_events(events)
 
 
 @settings(max_examples=EXAMPLES)
 @given(replicas(WITHOUT_DELETES))
-def test_counters_and_extremes_cover_all_merged_updates(made: Replicas) -> None:
+def test_counters_and_extremes_cover_all_merged_updates(made: CrdtReplicas) -> None:
     for state, events in zip(made.states, made.events, strict=True):
         assigned = {name: [e.update.arguments[0] for e in events if e.update and e.update.path == (name,)]
                     for (name,) in WITHOUT_DELETES}  # fmt: skip

@@ -12,7 +12,7 @@ from kvstore.node.liveness import Identity, Liveness, Peer, PhiAccrualDetector
 from kvstore.node.requests import Answer, Found, ReadRequest, WriteRequest, Written
 from kvstore.node.status import recovers_from_older_disk
 from kvstore.node.storage.rollback import SAVE_INTERVAL_MS, PeerDisks
-from kvstore.sim.cluster import SimCluster, SimSettings
+from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop
 from kvstore.sim.scheduler import SECOND
 from kvstore.storage.disk_history import DiskHistory
@@ -20,7 +20,7 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import PEER_DISKS
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.node.three_nodes import SteppedCluster
-from tests.sim.raw_client import ClientBehavior, SimClient
+from tests.sim.raw_client import RawClient, RawClientBehavior
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
 
@@ -99,11 +99,11 @@ def test_one_write_after_the_copy_is_enough_if_all_nodes_stop_in_order() -> None
 
 @pytest.mark.parametrize("seed", range(6))
 def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_restored(seed: int) -> None:
-    cluster = SimCluster(SimSettings(seed=f"older disk {seed}"))
+    cluster = Simulator(SimSettings(seed=f"older disk {seed}"))
     cluster.start()
     ready = lambda: all(m.node is not None and m.node.is_ready for m in cluster.machines.values())  # noqa: E731
     assert cluster.run_for(30 * SECOND, ready)
-    client = SimClient(cluster, "client", N1, ClientBehavior(call_ms=20_000))
+    client = RawClient(cluster, "client", N1, RawClientBehavior(call_ms=20_000))
 
     def send_request(request: WriteRequest | ReadRequest) -> Answer | None:
         answers: list[Answer | None] = []

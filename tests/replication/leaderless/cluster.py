@@ -39,7 +39,7 @@ WALL = 1_700_000_000_000
 LogStep = tuple[list[Record], list[Operation], list[bytes], tuple[int, int] | None]
 
 
-class MemoryTable:
+class DictTable:
     """A table in a dict. Damaged keys raise until they are put again."""
 
     def __init__(self) -> None:
@@ -130,7 +130,7 @@ class LeaderlessCluster:
         self.rng = Random(seed)
         self.now = 1_000
         self.replicas: dict[NodeId, LeaderlessReplica] = {}
-        self.tables: dict[NodeId, MemoryTable] = {}
+        self.tables: dict[NodeId, DictTable] = {}
         self.logs: dict[NodeId, list[bytes]] = {name: [] for name in all_nodes}
         self.synced: dict[NodeId, int] = dict.fromkeys(all_nodes, 0)
         self.ledgers: dict[NodeId, list[tuple[int, DroppedValue]]] = {name: [] for name in all_nodes}
@@ -176,7 +176,7 @@ class LeaderlessCluster:
             hint_store.replay(Entry(LOG_TERM, Index(index), payload))
 
     def _start_replica(self, name: NodeId, recovering: bool) -> None:
-        table = self.tables[name] = MemoryTable()
+        table = self.tables[name] = DictTable()
         for payload in self.logs[name]:
             records, operations, removed, rounds = msgspec.msgpack.decode(payload, type=LogStep)
             table.gc_rounds = rounds or table.gc_rounds
@@ -192,7 +192,7 @@ class LeaderlessCluster:
             fallback_nodes=self.others,
         )  # fmt: skip
 
-    def _replay(self, table: MemoryTable, key: bytes, record: bytes) -> None:
+    def _replay(self, table: DictTable, key: bytes, record: bytes) -> None:
         known = merged(table.known(key), decode(record)) if record else table.known(key)
         if self.settings.lww:
             known = newest_only(known)

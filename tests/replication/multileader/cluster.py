@@ -36,14 +36,14 @@ from kvstore.replication.multileader.messages import Message
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.multileader.step_log import LOG_TERM
-from tests.replication.leaderless.cluster import MemoryTable
+from tests.replication.leaderless.cluster import DictTable
 
 WALL = 1_700_000_000_000
 TAIL_BYTES = 300
 """Logs read what is older from their disks."""
 
 
-class Disk:
+class LeaderDisk:
     """The state that survives a crash."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class Disk:
         return [(Index(index), decode_step(self.entries[index])) for index in range(after + 1, upto + 1)]
 
 
-class Write:
+class ModelWrite:
     """A write in the model: its position among all, and the writes that its leader had applied."""
 
     def __init__(self, number: int, change: Change, causes: int) -> None:
@@ -85,13 +85,13 @@ class MultileaderCluster:
         self.rng = Random(seed)
         self.now = 1_000
         self.replicas: dict[NodeId, MultileaderReplica] = {}
-        self.tables: dict[NodeId, MemoryTable] = {}
-        self.disks = {name: Disk() for name in self.names}
+        self.tables: dict[NodeId, DictTable] = {}
+        self.disks = {name: LeaderDisk() for name in self.names}
         self.awaiting_fsync: dict[NodeId, list[tuple[int, NodeId, Message]]] = {}
         self.in_flight: list[tuple[NodeId, NodeId, Message]] = []
         self.answers: dict[int, Answer] = {}
         self.handles = self.sequence = self.starts = 0
-        self.writes: dict[Dot, Write] = {}
+        self.writes: dict[Dot, ModelWrite] = {}
         self.causes: list[Dot] = []
         """All writes there ever were, by their bits."""
         self.lost: set[Dot] = set()
@@ -105,7 +105,7 @@ class MultileaderCluster:
 
     def start(self, name: NodeId) -> None:
         self.starts += 1
-        disk, table = self.disks[name], MemoryTable()
+        disk, table = self.disks[name], DictTable()
         table.rows, table.operations = dict(disk.rows), dict(disk.operations)
         for index in range(disk.flushed + 1, disk.synced + 1):
             replay(table, decode_step(disk.entries[index]), self.settings.policy)
@@ -162,7 +162,7 @@ class MultileaderCluster:
 
     def wipe(self, name: NodeId) -> None:
         self.crash(name)
-        self.disks[name] = Disk()
+        self.disks[name] = LeaderDisk()
         self.disks[name].is_recovering = True
 
     def cut_off(self, *names: NodeId) -> None:
@@ -300,7 +300,7 @@ class MultileaderCluster:
         ]
         causes = self.seen(name) if changes else 0
         for change in changes:
-            write = Write(len(self.causes), change, causes)
+            write = ModelWrite(len(self.causes), change, causes)
             self.causes.append(write.dot)
             self.writes[write.dot] = write
 

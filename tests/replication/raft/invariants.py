@@ -17,7 +17,7 @@ from kvstore.replication.raft.messages import (
     VoteReply,
     VoteRequest,
 )
-from tests.raft_cluster import Node, Observer, RaftCluster
+from tests.raft_cluster import RaftCluster, RaftNode, StepObserver
 
 
 def must_wait_for_the_disk(message: Message) -> bool:
@@ -30,7 +30,7 @@ def must_wait_for_the_disk(message: Message) -> bool:
     return False
 
 
-class Invariants(Observer):
+class RaftInvariants(StepObserver):
     """Raises AssertionError, naming the invariant, at the step that breaks it."""
 
     def __init__(self) -> None:
@@ -42,7 +42,7 @@ class Invariants(Observer):
         self.history: list[tuple[int, int]] = [(0, 0)]  # (our time, committed) whenever it grew
         self.wiped = False  # then "on a majority of disks" cannot be looked up any more
 
-    def stepped(self, cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
+    def stepped(self, cluster: RaftCluster, node: RaftNode, event: Event, effects: Effects) -> None:
         for _, message in effects.send:
             assert not must_wait_for_the_disk(message), f"persist before promise: {node.name} sends {message} at once"
         self._log_matching(node, effects)
@@ -74,14 +74,14 @@ class Invariants(Observer):
         assert recorded, f"persist before promise: {voter} votes for {candidate} in {term}, its disk says {hard_state}"
         assert self.votes.setdefault((voter, term), candidate) == candidate, f"one vote a term: {voter} in term {term}"
 
-    def _log_matching(self, node: Node, effects: Effects) -> None:
+    def _log_matching(self, node: RaftNode, effects: Effects) -> None:
         log = node.alive.log
         for entry in effects.append:
             known = log.term_at(Index(entry.index - 1)), entry.payload
             same = self.entries.setdefault((entry.term, entry.index), known)
             assert same == known, f"log matching: two entries {entry.index}@{entry.term}"
 
-    def _leader(self, node: Node) -> None:
+    def _leader(self, node: RaftNode) -> None:
         """At most one a term, and it holds everything that was committed before."""
         replica = node.alive
         leader = self.leaders.get(replica.term)
@@ -94,7 +94,7 @@ class Invariants(Observer):
             has = replica.log.has(LogPosition(last.term, last.index))
             assert has, f"leader completeness: {node.name} leads term {replica.term} without {last.index}@{last.term}"
 
-    def _state_machine_safety(self, cluster: RaftCluster, node: Node, effects: Effects) -> None:
+    def _state_machine_safety(self, cluster: RaftCluster, node: RaftNode, effects: Effects) -> None:
         for entry in effects.committed:
             if entry.index <= len(self.committed):
                 known = self.committed[entry.index - 1]
@@ -108,7 +108,7 @@ class Invariants(Observer):
         if effects.committed:
             self.history.append((cluster.now, len(self.committed)))
 
-    def _readers(self, cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
+    def _readers(self, cluster: RaftCluster, node: RaftNode, event: Event, effects: Effects) -> None:
         replica = node.alive
         if isinstance(event, ReadRequested):
             self.requested_at[event.context] = len(self.committed)

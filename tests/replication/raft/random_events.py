@@ -12,8 +12,8 @@ from kvstore.replication.raft.effects import (
     VoterStatus,
 )
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Node, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, RaftNode
+from tests.replication.raft.invariants import RaftInvariants
 
 WITHOUT_FAULTS = {"deliver": 300, "sync": 60, "pass_time": 90, "propose": 25, "read": 12}
 WILD = {
@@ -53,7 +53,7 @@ class RandomRun:
             slow_disk_ms=Millis(rng.choice((200, 2_000))),
         )
         names = ("n1", "n2", "n3", "n4", "n5")[: rng.choice((3, 3, 3, 5))]
-        self.laws = Invariants()
+        self.laws = RaftInvariants()
         self.cluster = RaftCluster(names, settings=self.settings, seed=seed, preferred=rng.choice((None, "n1", "n2")))
         self.cluster.observer = self.laws
         for node in self.cluster.nodes.values():
@@ -72,7 +72,7 @@ class RandomRun:
         self.paused: dict[NodeId, int] = {}  # until when
         self.reports_liveness = rng.random() < 0.7
 
-    def _restart_clock(self, node: Node) -> None:
+    def _restart_clock(self, node: RaftNode) -> None:
         self.cluster.crash(node.name)
         self.cluster.start(node.name)
 
@@ -84,18 +84,18 @@ class RandomRun:
 
     # --- choice of nodes ---
 
-    def _nodes(self, alive: bool = True) -> list[Node]:
+    def _nodes(self, alive: bool = True) -> list[RaftNode]:
         return [
             node
             for node in self.cluster.nodes.values()
             if (node.replica is not None) == alive and self.paused.get(node.name, 0) <= self.cluster.now
         ]
 
-    def _node(self, alive: bool = True) -> Node | None:
+    def _node(self, alive: bool = True) -> RaftNode | None:
         nodes = self._nodes(alive)
         return self.rng.choice(nodes) if nodes else None
 
-    def _leader(self) -> Node | None:
+    def _leader(self) -> RaftNode | None:
         """A node that believes it leads, or any: it should refuse."""
         leaders = [node for node in self._nodes() if node.alive.is_leader]
         return self.rng.choice(leaders) if leaders and self.rng.random() < 0.9 else self._node()

@@ -37,8 +37,8 @@ from kvstore.replication.raft.messages import (
     VoteRequest,
 )
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Envelope, Node, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import Envelope, RaftCluster, RaftNode
+from tests.replication.raft.invariants import RaftInvariants
 
 
 def span(entries: list[Entry] | tuple[Entry, ...]) -> str:
@@ -101,7 +101,7 @@ def _condition(reply: AppendReply | HeartbeatReply) -> str:
     return words((reply.recovering, "recovering"), (reply.needs_snapshot is not None, "needs a snapshot"))
 
 
-class Transcript(Invariants):
+class Transcript(RaftInvariants):
     """Records what each step decided, and checks the invariants."""
 
     def __init__(self) -> None:
@@ -110,7 +110,7 @@ class Transcript(Invariants):
         self.brief = False
         self.known: dict[NodeId, str] = {}
 
-    def stepped(self, cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
+    def stepped(self, cluster: RaftCluster, node: RaftNode, event: Event, effects: Effects) -> None:
         super().stepped(cluster, node, event, effects)
         replica = node.alive
         role = f"{replica.role.value} in term {replica.term}"

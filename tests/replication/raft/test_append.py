@@ -8,14 +8,14 @@ from kvstore.replication.raft.effects import ProposalRequested, Received, Transf
 from kvstore.replication.raft.messages import AppendReply, AppendRequest
 from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def led_by_n1(count: int = 3, **settings: int) -> RaftCluster:
     names = [f"n{number}" for number in range(1, count + 1)]
-    cluster = RaftCluster(names, settings=RaftSettings(**settings), watch=Invariants())  # type: ignore[arg-type]
+    cluster = RaftCluster(names, settings=RaftSettings(**settings), watch=RaftInvariants())  # type: ignore[arg-type]
     cluster.elect("n1")
     return cluster
 
@@ -160,7 +160,7 @@ def test_a_long_divergence_is_found_with_few_probes() -> None:
 
 
 def test_a_gap_is_rejected_at_once() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     entry = Entry(Term(1), Index(5), b"x")
     request = AppendRequest(Term(1), LogPosition(Term(1), Index(4)), (entry,), Index(0), Millis(7))
     effects = cluster.step("n1", Received(N2, request))

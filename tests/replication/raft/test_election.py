@@ -14,7 +14,7 @@ from kvstore.replication.raft.messages import (
 )
 from kvstore.replication.raft.replica import Role
 from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
@@ -25,7 +25,7 @@ def receive(cluster: RaftCluster, name: str, sender: str, message: Message) -> E
 
 def candidate(count: int = 3, term: int = 1) -> RaftCluster:
     """n1 campaigns after a successful pre-vote, for the `term`-th time."""
-    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=Invariants())
+    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=RaftInvariants())
     node = cluster.nodes[N1]
     for attempt in range(1, term + 1):
         node.clock_offset += max(0, (node.alive.wake_at or Millis(0)) - cluster.clock(node))
@@ -87,7 +87,7 @@ def test_a_refusal_from_a_later_term_ends_a_campaign() -> None:
 
 def test_a_denied_request_does_not_reset_the_election_timer() -> None:
     """Otherwise a candidate that cannot win would keep the others from campaigning."""
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster.crash("n1")
     cluster.run(500)
@@ -97,7 +97,7 @@ def test_a_denied_request_does_not_reset_the_election_timer() -> None:
 
 
 def test_a_granted_vote_resets_the_election_timer() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.now += 500
     receive(cluster, "n2", "n3", VoteRequest(Term(5), LOG_START))
     wake = cluster["n2"].wake_at
@@ -105,7 +105,7 @@ def test_a_granted_vote_resets_the_election_timer() -> None:
 
 
 def test_a_pre_vote_for_the_current_term_is_refused_with_that_term() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.now += 500
     receive(cluster, "n2", "n3", VoteRequest(Term(5), LOG_START))
     effects = receive(cluster, "n2", "n1", VoteRequest(Term(5), LogPosition(Term(4), Index(9)), pre=True))
@@ -113,7 +113,7 @@ def test_a_pre_vote_for_the_current_term_is_refused_with_that_term() -> None:
 
 
 def test_a_leader_does_not_campaign() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     effects = receive(cluster, "n1", "n2", TimeoutNow(Term(1)))
     assert not effects.send_after_fsync and cluster["n1"].is_leader
@@ -135,7 +135,7 @@ def test_a_candidate_that_lost_knows_nothing_of_the_new_leaders_log() -> None:
 
 
 def test_a_handover_of_an_earlier_term_is_over() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster.crash("n1")
     cluster.elect("n2")
@@ -144,7 +144,7 @@ def test_a_handover_of_an_earlier_term_is_over() -> None:
 
 
 def test_a_candidates_own_vote_and_request_wait_for_the_disk() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     node = cluster.nodes[N1]
     node.holds_disk = True
     node.clock_offset += 1_000
@@ -162,7 +162,7 @@ def test_a_term_that_comes_with_a_refusal_does_not_end_leader_stickiness() -> No
     Its leader may hold a lease that counts on n1, so n1 grants no vote before the election timeout is over (seed
     22390).
     """
-    cluster = RaftCluster(["n1", "n2", "n3"], watch=Invariants())
+    cluster = RaftCluster(["n1", "n2", "n3"], watch=RaftInvariants())
     receive(cluster, "n1", "n2", AppendRequest(Term(1), LOG_START, (), Index(0), Millis(0)))
     receive(cluster, "n1", "n3", VoteReply(Term(2), granted=False, pre=True))
     assert cluster["n1"].term == 2

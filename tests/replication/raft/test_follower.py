@@ -4,13 +4,13 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Damaged, Received
 from kvstore.replication.raft.messages import Heartbeat
 from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 
 
 def led_by_n1() -> RaftCluster:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     return cluster
 
@@ -64,7 +64,7 @@ def test_the_preferred_leader_times_out_first() -> None:
     """Not always: its interval is the first eighth of that of the others."""
     won = 0
     for seed in range(20):
-        cluster = RaftCluster(seed=seed, preferred="n2", watch=Invariants())
+        cluster = RaftCluster(seed=seed, preferred="n2", watch=RaftInvariants())
         cluster.run(1_500)
         won += cluster["n2"].is_leader
     assert won >= 16

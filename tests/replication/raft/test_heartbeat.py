@@ -4,14 +4,14 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received, TimePassed
 from kvstore.replication.raft.messages import AppendReply, AppendRequest, Heartbeat, HeartbeatReply
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Observer, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, StepObserver
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def led_by_n1(**settings: int) -> RaftCluster:
-    cluster = RaftCluster(settings=RaftSettings(**settings), watch=Invariants())  # type: ignore[arg-type]
+    cluster = RaftCluster(settings=RaftSettings(**settings), watch=RaftInvariants())  # type: ignore[arg-type]
     cluster.elect("n1")
     return cluster
 
@@ -99,7 +99,7 @@ def test_a_restarted_follower_is_probed() -> None:
 
 def test_old_answers_do_not_make_the_leader_start_over() -> None:
     cluster = led_by_n1()
-    cluster.observer = Observer()  # the answers are made up
+    cluster.observer = StepObserver()  # the answers are made up
     cluster.propose("n1", "a", "b")
     cluster.in_flight.clear()
     now = cluster.clock(cluster.nodes[N1])

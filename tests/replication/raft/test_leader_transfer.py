@@ -6,15 +6,15 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import PeerDown, PeerUp, Received, TransferLeadership
 from kvstore.replication.raft.messages import AppendReply, TimeoutNow
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Observer, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, StepObserver
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def led_by_n1(count: int = 3, preferred: str | None = None, **settings: int) -> RaftCluster:
     names = [f"n{number}" for number in range(1, count + 1)]
-    cluster = RaftCluster(names, settings=RaftSettings(**settings), preferred=preferred, watch=Invariants())  # type: ignore[arg-type]
+    cluster = RaftCluster(names, settings=RaftSettings(**settings), preferred=preferred, watch=RaftInvariants())  # type: ignore[arg-type]
     cluster.elect("n1")
     cluster.run(200)
     return cluster
@@ -176,7 +176,7 @@ def test_a_preferred_leader_that_does_not_take_over_is_tried_once_a_term() -> No
     assert max(watch.at) - min(watch.at) < 1_000, "repeated within one handover, and never tried again"
 
 
-class Handovers(Observer):
+class Handovers(StepObserver):
     """Notes when TimeoutNow leaves."""
 
     def __init__(self) -> None:

@@ -3,14 +3,14 @@
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received, TimePassed
 from kvstore.replication.raft.messages import AppendReply, HeartbeatReply
-from tests.raft_cluster import Observer, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, StepObserver
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def led_by_n1(count: int = 3) -> RaftCluster:
-    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=Invariants())
+    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=RaftInvariants())
     cluster.elect("n1")
     return cluster
 
@@ -29,7 +29,7 @@ def beat(cluster: RaftCluster, sender: str, sent_at: int, *, recovering: bool = 
 def cut_off_with_an_entry() -> tuple[RaftCluster, Millis]:
     """n1 leads with 2@1 that no other replica has; from here on the test writes its incoming messages."""
     cluster = led_by_n1()
-    cluster.observer = Observer()
+    cluster.observer = StepObserver()
     cluster.propose("n1", "a")
     cluster.in_flight.clear()
     return cluster, cluster.clock(cluster.nodes[N1])
@@ -46,7 +46,7 @@ def test_a_recovering_replica_does_not_count_for_commits() -> None:
 
 def test_a_recovering_replica_does_not_count_when_another_reply_triggers_the_count() -> None:
     cluster = led_by_n1()
-    cluster.observer = Observer()
+    cluster.observer = StepObserver()
     cluster.nodes[N1].holds_disk = True
     cluster.propose("n1", "a")
     acknowledge(cluster, "n2", 2, cluster.clock(cluster.nodes[N1]), recovering=True)

@@ -6,14 +6,14 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import PeerDown, PeerUp, ReadRequested, Received, TimePassed, TransferLeadership
 from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply, TermQuery
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Observer, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, StepObserver
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def silent(count: int = 3) -> RaftCluster:
-    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=Invariants())
+    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=RaftInvariants())
     cluster.elect("n1")
     cluster.run(4_000)
     assert quiet(cluster) == list(cluster.names), cluster.describe()
@@ -41,7 +41,7 @@ def test_a_quiesced_leader_has_no_lease_and_confirms_reads_by_a_round() -> None:
 
 
 def test_the_lease_ends_when_the_leader_quiesces() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     while not cluster["n1"].quiesced:
         cluster.run(5)
@@ -120,7 +120,7 @@ def test_a_follower_that_comes_back_wakes_the_leader() -> None:
 
 
 def test_a_follower_that_is_down_does_not_prevent_quiescence() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster.crash("n3")
     cluster.step("n1", PeerDown(N3))
@@ -130,7 +130,7 @@ def test_a_follower_that_is_down_does_not_prevent_quiescence() -> None:
 
 
 def test_a_group_does_not_quiesce_without_a_majority_that_is_up() -> None:
-    cluster = RaftCluster(settings=RaftSettings(quiesce_after_ms=Millis(100)), watch=Invariants())
+    cluster = RaftCluster(settings=RaftSettings(quiesce_after_ms=Millis(100)), watch=RaftInvariants())
     cluster.elect("n1")
     for name in ("n2", "n3"):
         cluster.crash(name)
@@ -141,7 +141,7 @@ def test_a_group_does_not_quiesce_without_a_majority_that_is_up() -> None:
 
 def test_a_group_stays_awake_until_its_preferred_leader_leads() -> None:
     """Idle groups too: their preferred leader gets them first."""
-    cluster = RaftCluster(preferred="n2", watch=Invariants())
+    cluster = RaftCluster(preferred="n2", watch=RaftInvariants())
     cluster.elect("n1")
     cluster.run(9_000)
     assert quiet(cluster) == []
@@ -161,7 +161,7 @@ def offer(cluster: RaftCluster, commit: int = 1) -> HeartbeatReply:
 
 
 def led_by_n1() -> RaftCluster:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster.run(200)
     return cluster
@@ -193,7 +193,7 @@ def test_a_follower_refuses_if_it_would_not_be_notified_when_the_leader_goes_dow
 def falling_silent() -> tuple[RaftCluster, Millis]:
     """n1 has offered to quiesce; from here on the test writes the replies."""
     cluster = led_by_n1()
-    cluster.observer = Observer()
+    cluster.observer = StepObserver()
     cluster.run(2_600)
     while not any(isinstance(m.message, Heartbeat) and m.message.quiesce for m in cluster.in_flight):
         cluster.in_flight.clear()
@@ -231,7 +231,7 @@ def test_a_late_refusal_wakes_the_leader() -> None:
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_reads_keep_a_group_awake(count: int) -> None:
-    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=Invariants())
+    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=RaftInvariants())
     if count > 1:
         cluster.elect("n1")
     for context in range(50):
@@ -241,7 +241,7 @@ def test_reads_keep_a_group_awake(count: int) -> None:
 
 
 def test_a_single_node_quiesces_and_still_serves_reads() -> None:
-    cluster = RaftCluster(["n1"], watch=Invariants())
+    cluster = RaftCluster(["n1"], watch=RaftInvariants())
     cluster.run(4_000)
     assert quiet(cluster) == ["n1"]
     cluster.read("n1", 1)

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from kvstore.replication.raft.effects import Effects, Event
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Node, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, RaftNode
+from tests.replication.raft.invariants import RaftInvariants
 from tests.replication.raft.random_events import RandomRun
 
 SEEDS, STEPS = 200, 4_000
@@ -50,7 +50,7 @@ def test_frequent_changes_of_the_leader(first: int) -> None:
 
 
 def revolution(rng: Random) -> None:
-    cluster = RaftCluster(settings=RaftSettings(append_bytes_max=1), watch=Invariants())
+    cluster = RaftCluster(settings=RaftSettings(append_bytes_max=1), watch=RaftInvariants())
     for _ in range(20):
         for name in cluster.names:
             if cluster.nodes[name].replica is None and rng.random() < 0.6:
@@ -126,7 +126,7 @@ def trace_of(seed: int, steps: int) -> str:
     lines: list[str] = []
     watch = run.laws.stepped
 
-    def stepped(cluster: RaftCluster, node: Node, event: Event, effects: Effects) -> None:
+    def stepped(cluster: RaftCluster, node: RaftNode, event: Event, effects: Effects) -> None:
         lines.append(f"{cluster.now} {node.name} {event} {effects}")
         watch(cluster, node, event, effects)
 

@@ -4,14 +4,14 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received
 from kvstore.replication.raft.messages import HeartbeatReply
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Observer, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, StepObserver
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def led_by_n1(count: int = 3, settings: RaftSettings | None = None) -> RaftCluster:
-    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], settings=settings, watch=Invariants())
+    cluster = RaftCluster([f"n{i + 1}" for i in range(count)], settings=settings, watch=RaftInvariants())
     cluster.elect("n1")
     return cluster
 
@@ -99,7 +99,7 @@ def test_a_lease_needs_a_majority() -> None:
     cluster.cut(["n1"], ["n2", "n3", "n4", "n5"])
     cluster.run(600)
     cluster.observer = (
-        Observer()
+        StepObserver()
     )  # the others have elected another leader meanwhile: the test writes their replies from here on
     now = cluster.clock(cluster.nodes[N1])
     answer(cluster, "n2", 0, sent_at=now)
@@ -113,7 +113,7 @@ def test_a_lease_counts_from_when_the_heartbeat_left() -> None:
     cluster = led_by_n1()
     cluster.cut(["n1"], ["n2", "n3"])
     cluster.run(600)
-    cluster.observer = Observer()
+    cluster.observer = StepObserver()
     now = cluster.clock(cluster.nodes[N1])
     answer(cluster, "n2", 0, sent_at=now - 300)
     assert cluster["n1"].lease_until == now - 300 + cluster.settings.lease_ms

@@ -18,14 +18,14 @@ from kvstore.replication.raft.messages import (
 )
 from kvstore.replication.raft.recovery import VOTE_USED
 from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def wiped(count: int = 3) -> RaftCluster:
     """n3 has just come back without its disk; n1 leads term 1 with two entries."""
-    laws = Invariants()
+    laws = RaftInvariants()
     cluster = RaftCluster([f"n{i + 1}" for i in range(count)], watch=laws)
     cluster.elect("n1")
     cluster.propose("n1", "a")
@@ -70,7 +70,7 @@ def test_a_wiped_replica_recovers_with_a_snapshot() -> None:
 
 
 def test_a_wiped_replica_recovers_while_the_group_is_quiesced() -> None:
-    laws = Invariants()
+    laws = RaftInvariants()
     cluster = RaftCluster(watch=laws)
     cluster.elect("n1")
     cluster.run(4_000)
@@ -84,7 +84,7 @@ def test_a_wiped_replica_recovers_while_the_group_is_quiesced() -> None:
 
 def test_two_of_five_come_back_together() -> None:
     cluster = wiped(5)
-    assert isinstance(cluster.observer, Invariants)
+    assert isinstance(cluster.observer, RaftInvariants)
     cluster.observer.disk_lost(NodeId("n4"))
     cluster.wipe("n4")
     cluster.start("n4")
@@ -274,7 +274,7 @@ def test_replies_as_a_voter_wait_until_the_voter_status_is_on_disk() -> None:
 
 
 def test_a_single_voter_recovers_without_queries() -> None:
-    laws = Invariants()
+    laws = RaftInvariants()
     cluster = RaftCluster(["n1"], watch=laws)
     laws.disk_lost(N1)
     cluster.wipe("n1")

@@ -12,7 +12,7 @@ from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, Persiste
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
@@ -69,7 +69,7 @@ def test_unknown_nodes_are_ignored() -> None:
 
 
 def test_properties_that_only_a_leader_has() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster.cut(["n1", "n2"], ["n3"])
     cluster.propose("n1", "a")
@@ -82,7 +82,7 @@ def test_properties_that_only_a_leader_has() -> None:
 
 
 def test_a_role_is_reported_when_it_changes_and_only_then() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     beat = Heartbeat(Term(1), Index(1), Index(1), Millis(1))
     assert not cluster.step("n2", Received(N1, beat)).role_changed
@@ -142,7 +142,7 @@ def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
 
 
 def test_an_unsolicited_reply_is_ignored() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     effects = cluster.step("n2", Received(N1, RecoveryReply(Term(1), 0, Index(1))))
     assert effects == Effects(wake_at=cluster["n2"].wake_at)

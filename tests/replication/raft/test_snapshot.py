@@ -23,15 +23,15 @@ from kvstore.replication.raft.messages import (
     VoteReply,
 )
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import Observer, RaftCluster
-from tests.replication.raft.invariants import Invariants
+from tests.raft_cluster import RaftCluster, StepObserver
+from tests.replication.raft.invariants import RaftInvariants
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
 def behind(entries: int = 5, **settings: int) -> RaftCluster:
     """n1 leads and has compacted what n3 missed; n3 has just come back, and its snapshot is in flight."""
-    cluster = RaftCluster(settings=RaftSettings(**settings), watch=Invariants())  # type: ignore[arg-type]
+    cluster = RaftCluster(settings=RaftSettings(**settings), watch=RaftInvariants())  # type: ignore[arg-type]
     cluster.elect("n1")
     cluster.crash("n3")
     cluster.propose("n1", *[f"value {i}" for i in range(entries)])
@@ -117,7 +117,7 @@ def test_a_transfer_resumes_where_it_was_cut() -> None:
     assert watch.cursors[0] == b"4" and cluster["n3"].log_start.index == 10
 
 
-class Chunks(Observer):
+class Chunks(StepObserver):
     """Notes which parts are sent."""
 
     def __init__(self) -> None:
@@ -286,7 +286,7 @@ def test_a_snapshot_waits_for_the_own_disk() -> None:
 
 
 def test_a_damaged_follower_is_repaired_even_if_its_group_is_quiesced() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster.propose("n1", "a")
     cluster.run(4_500)
@@ -297,7 +297,7 @@ def test_a_damaged_follower_is_repaired_even_if_its_group_is_quiesced() -> None:
 
 
 def test_a_damaged_follower_repeats_a_lost_request() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster.propose("n1", "a")
     cluster.run(4_500)
@@ -308,7 +308,7 @@ def test_a_damaged_follower_repeats_a_lost_request() -> None:
 
 
 def test_a_damaged_leader_without_followers_steps_down() -> None:
-    cluster = RaftCluster(watch=Invariants())
+    cluster = RaftCluster(watch=RaftInvariants())
     cluster.elect("n1")
     cluster["n1"].down |= {N2, N3}
     assert cluster.step("n1", Damaged()).role_changed and not cluster["n1"].is_leader

@@ -14,7 +14,7 @@ from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.node import config
 from kvstore.server.fault_injection import disk as failpoints
-from kvstore.server.fault_injection.injector import FILE, FaultInjector
+from kvstore.server.fault_injection.injector import FILE, NodeFaultInjector
 from kvstore.v1 import testing_pb2 as pb
 from kvstore.v1 import testing_pb2_grpc
 from tests.server.real_nodes import (
@@ -146,7 +146,7 @@ async def test_unary_calls_have_the_same_faults(cluster: InProcessCluster) -> No
     assert (await hurt(cluster, "n1"))["messages delayed"] == 2
 
 
-def _injector(cluster: InProcessCluster, name: str) -> FaultInjector:
+def _injector(cluster: InProcessCluster, name: str) -> NodeFaultInjector:
     injector = cluster.listeners[name].fault_injector
     assert injector is not None
     return injector

@@ -10,7 +10,7 @@ from kvstore.replication import table_scans
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless.effects import Refused, TombstoneKept, WhyNotGcRequested
 from kvstore.replication.leaderless.messages import Collect, Fetch, Fetched, Message, Propose, Store, Voted
-from tests.replication.leaderless.cluster import WALL, LeaderlessCluster, MemoryTable
+from tests.replication.leaderless.cluster import WALL, DictTable, LeaderlessCluster
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
 KEY = b"k"
@@ -77,7 +77,7 @@ def test_the_collector_finds_tombstones_from_before_its_start() -> None:
 def test_many_values_that_expire_late_do_not_keep_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are more than the collector keeps in memory; in the end it finds them all."""
     monkeypatch.setattr(table_scans, "TOMBSTONES_MAX", 8)
-    late, table = WALL + 100_000, MemoryTable()
+    late, table = WALL + 100_000, DictTable()
     found = table_scans.Tombstones(table, Millis(0))
     for number in range(50):
         expires = late + number if number < 40 else 0
