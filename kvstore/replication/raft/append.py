@@ -116,6 +116,19 @@ def on_append_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: 
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
     if progress.next <= replica.log.last.index or progress.pace is ProgressState.PROBE:
         send_more(replica, now, leadership, progress, out)
+    if out.committed and sum([len(entry.payload) for entry in out.committed]) >= replica.settings.announce_bytes_min:
+        _announce_commit(replica, now, leadership, out)
+
+
+def _announce_commit(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
+    """Send the commit index to the followers that were sent no later entry, in an append without entries.
+
+    They apply the entries while the clients prepare their next writes. Otherwise the next append would bring the index,
+    and its acknowledgement would wait until they are applied.
+    """
+    for progress in leadership.followers:
+        if progress.pace is ProgressState.STREAM and progress.next - 1 == replica.commit == replica.log.last.index:
+            _send(replica, now, leadership, progress, out)
 
 
 def on_match(replica: "RaftReplica", now: Millis, progress: Progress, match: Index, out: Effects) -> None:

@@ -88,6 +88,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     inflight_appends_max: int = 128
     inflight_bytes_max: int = 8 << 20
     """Limits of unacknowledged appends to one follower."""
+    announce_bytes_min: int = 4 << 10
+    """A commit of this many payload bytes is sent to the followers at once: applying them costs more than a message."""
     uncommitted_bytes_max: int = 32 << 20
     """Above this the leader refuses proposals as overloaded."""
 

@@ -44,6 +44,7 @@ class RandomRun:
         restless = rng.random() < 0.25  # leaders change before their entries have reached all replicas
         self.settings = RaftSettings(
             append_bytes_max=1 if restless else rng.choice((1, 40, 1 << 20)),
+            announce_bytes_min=1 if restless else 20,
             inflight_appends_max=rng.choice((1, 3, 64)),
             uncommitted_bytes_max=rng.choice((200, 1 << 20)),
             snapshot_retry_ms=Millis(300),

@@ -34,6 +34,14 @@ def test_messages_are_limited_in_bytes() -> None:
     assert [len(request.entries) for request in appends(cluster, "n2")] == [2, 1, 1]
 
 
+@pytest.mark.parametrize(("size", "is_announced"), [(9, False), (10, True)])
+def test_followers_get_a_large_commit_without_a_heartbeat(size: int, is_announced: bool) -> None:
+    cluster = led_by_n1(announce_bytes_min=10)
+    cluster.propose("n1", "a" * size)
+    cluster.settle()
+    assert [cluster[name].commit == cluster["n1"].commit for name in ("n2", "n3")] == [is_announced] * 2
+
+
 def test_bytes_in_flight_are_limited() -> None:
     cluster = led_by_n1(append_bytes_max=1, inflight_bytes_max=8)
     cluster.propose("n1", *["aaaa"] * 5)
