@@ -7,7 +7,7 @@ from kvstore.core.ids import Index, Millis
 from kvstore.node import liveness, node
 from kvstore.node.liveness import Identity
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
-from kvstore.replication.raft import election, lease, recovery
+from kvstore.replication.raft import election, lease, recovery, snapshot
 from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 
@@ -46,6 +46,10 @@ def _always_voter(self: ReplicaLifecycle, notified_up_to: Index | None) -> Voter
     return VoterStatus.VOTER
 
 
+def _accept_older_snapshots(replica: RaftReplica) -> Index | None:
+    return replica.log.start.index if replica.damaged else None
+
+
 RULES = (
     Rule(
         "wiped-is-noticed",
@@ -81,5 +85,10 @@ RULES = (
         "recovery-floor",
         "A group that a node learns of while it catches up after a loss may have existed before the loss.",
         replace_with(ReplicaLifecycle, "_initial_voter_status", _always_voter),
+    ),
+    Rule(
+        "metadata-never-goes-back",
+        "The snapshot that replaces damaged metadata is not older than that metadata.",
+        replace_with(snapshot, "snapshot_needed", _accept_older_snapshots),
     ),
 )

@@ -42,10 +42,18 @@ def _write_only_rows(write: Function) -> Function:
     return lambda self, rows, groups: write(self, rows, groups) if rows else None
 
 
-def _open_without_later_entries(self: RaftGroup, out: StepOutput) -> None:
-    self._open_state()
+def _skip_later_entries(self: RaftGroup, out: StepOutput) -> None:
     assert self.state is not None, "the state was just opened"
     self.compaction.restart(self.state.applied.index)
+
+
+def _ignore_unopened(on_first_message: Function) -> Function:
+    def broken(self: HintStores, *args: Any) -> None:
+        unopened, self.unopened = self.unopened, {}
+        on_first_message(self, *args)
+        self.unopened = unopened
+
+    return broken
 
 
 def _commit_while_installing(follow_leader_commit: Function) -> Function:
@@ -109,7 +117,7 @@ RULES: Final = (
         "snapshots-catch-up",
         "Entries that were committed while a snapshot was written are applied to it.",
         combine(
-            replace_with(RaftGroup, "_open_snapshot", _open_without_later_entries),
+            replace_with(RaftGroup, "_apply_after_snapshot", _skip_later_entries),
             wrap_with(commitment, "follow_leader_commit", _commit_while_installing),
         ),
     ),
@@ -127,6 +135,12 @@ RULES: Final = (
         "hint-stores-begin-empty",
         "A hint store that is opened again begins without the rows of the one before.",
         wrap_with(HintStores, "_open", _open_with_old_rows),
+        mode="leaderless",
+    ),
+    Rule(
+        "unopened-hints-do-not-vote",
+        "A node does not agree to the removal of tombstones while it has hints on disk that it has not opened.",
+        wrap_with(HintStores, "on_first_message", _ignore_unopened),
         mode="leaderless",
     ),
     # errors of the checks themselves, which reported correct behaviour

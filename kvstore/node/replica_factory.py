@@ -105,6 +105,7 @@ class ReplicaFactory:
             rng=self._rng,
             partition_limits=self._config.limits,
             on_change=on_change,
+            now=now.monotonic,
         )
 
     def create_partition(

@@ -56,6 +56,8 @@ class ReplicaLifecycle:
         self._floor: Index | None = None
         self._kept: dict[GroupId, GroupMetadata] = {}
         """Data of replicas from an older disk, kept until they have recovered (`storage/rollback.py`)."""
+        self._unopened: dict[GroupId, GroupMetadata] | None = None
+        """The replicas on the disk, while the metadata that describes them is damaged."""
         self._reclaimed = 0
 
     # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -63,10 +65,11 @@ class ReplicaLifecycle:
     def open(self, now: Instant, *, wiped: bool, batch: DiskBatch) -> None:
         """Open group 0 and every partition on the disk. Necessary changes of the disk go into the batch.
 
-        Raises Corruption if group 0 cannot be read, ConfigError if the cluster was founded with other nodes.
+        If the metadata is damaged, the partitions are opened when a peer has sent it. Raises Corruption if there is no
+        peer, ConfigError if the cluster was founded with other nodes.
         """
         found = dict(load_all_metadata(self._engine))
-        hint_stores = {
+        self._replicas.hint_stores.unopened = {
             group: found.pop(group)
             for group, group_metadata in list(found.items())
             if int(group_metadata.voter_status) == HINTS_ONLY
@@ -89,23 +92,33 @@ class ReplicaLifecycle:
             found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
         host = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
         self._replicas.add(host, host.raft.voters)
-        if host.metadata.epoch:
+        if host.damage:
+            self._unopened = found
+        elif host.metadata.epoch:
             check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
-            self._replicas.ring = ring = host.metadata.ring()
-            wanted = self._groups_here(host.metadata, ring.keyspaces.with_own_replicas)
-            for group in [group for group in found if group not in wanted and group < host.metadata.next_group]:
-                if self._was_emptied(host.metadata, group):
-                    self._sealed_rows.add_emptied(batch, group, found[group], is_complete=True)
-                elif group != METADATA_GROUP:
-                    self._remove_rows(batch, group, found[group])
-            for group, replicas in wanted.items():
-                if group not in found:  # crashed after a snapshot that has the group, before the group's own rows
-                    found[group] = self._factory.create_metadata(batch, group, self._initial_voter_status(None))
-                self._create(batch, group, found[group], replicas, now, ring)
-            self._notify_groups(host.metadata)
-        self._replicas.hint_stores.open(batch, hint_stores, self._replicas.ring)
-        for hint_store in self._replicas.hint_stores:
-            self._replicas.touch_hint_store(hint_store.group)
+            self._open_found(batch, found, host.metadata, now)
+
+    def _open_found(
+        self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], metadata: Metadata, now: Instant
+    ) -> None:
+        """Open the replicas that the metadata on disk assigns to this node, and delete those that it has dropped."""
+        self._replicas.ring = ring = metadata.ring()
+        wanted = self._groups_here(metadata, ring.keyspaces.with_own_replicas)
+        for group in [group for group in found if group not in wanted and group < metadata.next_group]:
+            if self._was_emptied(metadata, group):
+                self._sealed_rows.add_emptied(batch, group, found[group], is_complete=True)
+            elif group != METADATA_GROUP:
+                self._remove_rows(batch, group, found[group])
+        for group, replicas in wanted.items():
+            if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
+                found[group] = self._factory.create_metadata(batch, group, self._initial_voter_status(None))
+            self._create(batch, group, found[group], replicas, now, ring)
+        self._notify_groups(metadata)
+        self._open_hint_stores(batch, ring, metadata.next_group)
+
+    def _open_hint_stores(self, batch: DiskBatch, ring: Ring, next_group: int) -> None:
+        for group in self._replicas.hint_stores.open(batch, ring, next_group):
+            self._replicas.touch_hint_store(group)
 
     def _groups_here(self, metadata: Metadata, keyspaces: Iterable[Keyspace]) -> dict[GroupId, tuple[NodeId, ...]]:
         """Return the shared groups on this node, and its own replicas of these keyspaces, with all their nodes."""
@@ -156,7 +169,11 @@ class ReplicaLifecycle:
     def _follow_ring(self, out: StepOutput, notified_up_to: Index) -> None:
         """Open the partitions that came to this node, and drop those that were removed, by changes after that index."""
         metadata = self._replicas.metadata
+        found, self._unopened = self._unopened, None
         if metadata.epoch == 0:
+            return
+        if found is not None:
+            self._open_found(out.batch, found, metadata, out.now)
             return
         older = self._replicas.ring
         changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
@@ -178,6 +195,7 @@ class ReplicaLifecycle:
                 if after is None or after.partitions[number].carrier != partition.carrier:
                     self._remove_partition(out, partition, NoLeader(MOVED) if after else UnknownKeyspace(DROPPED))
         self._notify_groups(metadata)
+        self._open_hint_stores(out.batch, ring, metadata.next_group)
         self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
 
     def _remove_partition(self, out: StepOutput, partition: Partition, error: KvError) -> None:

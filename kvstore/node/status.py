@@ -471,6 +471,8 @@ def recovers_from_older_disk(node: "Node") -> bool:
 def problems_of(node: "Node") -> list[str]:
     """Return what keeps a node from being healthy."""
     problems = [*node.damage, *node.refused_peers.values()]
+    if node.identity.founded and node.groups.metadata_group.damage:
+        problems.append(node.groups.metadata_group.damage)
     if not node.identity.founded:
         missing = [name for name, peer in node.liveness.peers.items() if not peer.up]
         problems.append(

@@ -220,6 +220,9 @@ class RaftGroup:
     def _open_snapshot(self, out: StepOutput) -> None:
         """Open the snapshot as the state, and apply the entries that were committed while it was written."""
         self._open_state()
+        self._apply_after_snapshot(out)
+
+    def _apply_after_snapshot(self, out: StepOutput) -> None:
         state = self.state
         assert state is not None, "the state was just opened"
         self.compaction.restart(state.applied.index)

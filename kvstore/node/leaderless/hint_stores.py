@@ -91,6 +91,8 @@ class HintStores:
         """Limits of space, shared by all stores."""
         self._throttle, self._settings_of, self._is_up = throttle, settings_of, is_up
         self._hosts: dict[GroupId, HintStoreHost] = {}
+        self.unopened: dict[GroupId, GroupMetadata] = {}
+        """Stores on disk whose partitions the node does not know yet: after a start its metadata may be older."""
 
     def __iter__(self) -> Iterator[HintStoreHost]:
         return iter(self._hosts.values())
@@ -104,10 +106,13 @@ class HintStores:
 
     # ── opening and closing ──────────────────────────────────────────────────────────────────────────────────────
 
-    def open(self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], ring: Ring | None) -> None:
-        """Open the stores that are on disk at a start, except those of dropped keyspaces."""
-        for group, group_metadata in found.items():
-            where = ring.place_of(group) if ring is not None else None
+    def open(self, batch: DiskBatch, ring: Ring, next_group: int) -> list[GroupId]:
+        """Open the stores on disk of groups below `next_group`, and delete those of dropped keyspaces. Return their
+        groups.
+        """
+        known = [group for group in self.unopened if group < next_group]
+        for group in known:
+            group_metadata, where = self.unopened.pop(group), ring.place_of(group)
             try:
                 if where is None:
                     raise Corruption("the keyspace of these hints was dropped")
@@ -115,6 +120,7 @@ class HintStores:
             except Corruption:  # acknowledged hints are lost, as with a lost disk: anti-entropy repairs their keys
                 entry_log.reset(batch, group)
                 delete_metadata(batch, group)
+        return known
 
     def _open(
         self, group: GroupId, group_metadata: GroupMetadata, where: Place, *, is_new: bool = False
@@ -155,10 +161,11 @@ class HintStores:
     ) -> None:
         """Handle a message for a group without a replica or a store here.
 
-        The first hint creates a store. A vote about the removal of tombstones gets no objections. Other messages were
-        for an earlier incarnation of this node, and are ignored.
+        The first hint creates a store. A vote about the removal of tombstones gets no objections, unless a store is
+        on disk: its hints may have the deleted values. Other messages were for an earlier incarnation of this node, and
+        are ignored.
         """
-        if isinstance(message, Propose):
+        if isinstance(message, Propose) and group not in self.unopened:
             out.send_after_fsync(group, sender, Voted(message.id, message.round, []))
             return
         if not isinstance(message, Store) or not message.owner:

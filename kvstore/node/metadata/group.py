@@ -14,6 +14,10 @@ The state machine of group 0 applies changes to the metadata, and keeps it in ro
 
 At format level 1 the first row has everything. From level 2 on each keyspace has a row, and a flush writes only those
 that have changed. A flush is one slice, so the rows on disk are always those of one index.
+
+A damaged row is written again from memory. If it is found while the state is opened, the replica requests a snapshot,
+and the node opens no other replica until it has one. That snapshot must not be older than the damaged rows: the node
+may have deleted groups that older metadata still lists, and would create them again without their votes.
 """
 
 from collections.abc import Callable, Mapping
@@ -27,7 +31,7 @@ from msgspec.structs import replace
 from kvstore.core import format_levels
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
-from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, NodeId, Term, TimelineId
+from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.log_retention import LogLimits
@@ -68,7 +72,7 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.replication.raft.effects import Effects, ProposalRequested, ReadRequested, Received
+from kvstore.replication.raft.effects import Damaged, Effects, ProposalRequested, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch, Engine, Reader
@@ -76,6 +80,8 @@ from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.storage.keys import FLOOR, META, VALUE, meta_key, table_range, value_prefix
 
 _POSITION = Struct(">QQ")
+_WAITS_FOR_COPY = "this node waits for a copy from another one. If the metadata is damaged on all, restore a backup"
+_HAS_NO_COPY = "no other node has a copy of the metadata: restore a backup of the data directory"
 
 
 def _decode_table(_: type, keyspaces: Any) -> KeyspaceTable:
@@ -214,7 +220,9 @@ class MetadataGroup(RaftGroup):
         rng: Random,
         partition_limits: LimitsConfig,
         on_change: Callable[[StepOutput, Index], None],
+        now: Millis,
     ) -> None:
+        """Raises Corruption if a row is damaged and there is no other node."""
         super().__init__(METADATA_GROUP, raft, group_metadata, snapshots, limits)
         self._me, self._engine, self._rng, self._partition_limits = me, engine, rng, partition_limits
         self._cluster, self._founders, self._on_change = cluster, founders, on_change
@@ -223,7 +231,15 @@ class MetadataGroup(RaftGroup):
         self._proposed: dict[Index, tuple[Term, int, Change]] = {}
         self.is_level_blocked = False
         """Whether something prevents that the level rises (`level_raise.py`)."""
-        self._open_state()
+        self.damage = ""
+        """Why the state could not be opened; empty once a snapshot has replaced it."""
+        try:
+            self._open_state()
+        except Corruption as error:
+            if not raft.peers:
+                raise Corruption(f"{error}; {_HAS_NO_COPY}", **error.facts) from error
+            self.damage = f"{error}; {_WAITS_FOR_COPY}"
+            raft.step(now, Damaged(needs_whole_log=True))  # has no effects, since no leader is known yet
         self._notified = self._latest
         """The metadata at the last call of `on_change`, or as read from disk."""
         self._notified_up_to = Index(0) if self._state is None else self._state.applied.index
@@ -249,8 +265,17 @@ class MetadataGroup(RaftGroup):
     def _drop_state(self) -> None:
         self._state = None
 
-    def on_snapshot_stored(self, out: StepOutput) -> None:
-        super().on_snapshot_stored(out)
+    def _open_snapshot(self, out: StepOutput) -> None:
+        try:
+            self._open_state()
+        except Corruption as error:
+            self.damage = f"{error}; {_WAITS_FOR_COPY}"
+            self.step_replica(out, Damaged(needs_whole_log=True))
+            return
+        if self.damage:  # as at a start, the node opens its replicas by the metadata that is on its disk
+            self.damage = ""
+            self._notify_if_changed(out)
+        self._apply_after_snapshot(out)
         self._notify_if_changed(out)
 
     def _notify_if_changed(self, out: StepOutput) -> None:

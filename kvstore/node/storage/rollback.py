@@ -126,7 +126,10 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     batch = DiskBatch(urgent=True)
     all_metadata = dict(load_all_metadata(engine))
     zero = all_metadata.get(METADATA_GROUP)
-    ring = MetadataState(engine, zero.data).now.ring() if zero is not None else None
+    try:
+        ring = MetadataState(engine, zero.data).now.ring() if zero is not None else None
+    except Corruption:  # the node will get the metadata from a peer
+        ring = None
     data = next_data_id(engine)
     for group, group_metadata in all_metadata.items():
         if group_metadata.voter_status in (HINTS_ONLY, KEPT, EMPTIED):

@@ -107,6 +107,9 @@ class Damaged(msgspec.Struct, frozen=True, gc=False):
     instead.)
     """
 
+    needs_whole_log: bool = False
+    """Whether the snapshot must contain every committed entry of the present log, so that the state never goes back."""
+
 
 Event = (
     TimePassed

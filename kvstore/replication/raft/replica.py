@@ -149,6 +149,7 @@ class RaftReplica:
         "campaign",
         "commit",
         "damaged",
+        "damaged_up_to",
         "down",
         "follower_state",
         "group",
@@ -214,6 +215,7 @@ class RaftReplica:
         self.installing: LogPosition | None = None  # the mark of a snapshot that is being written to disk
         self.recovery = Recovery(rng.getrandbits(62), now) if voter_status is VoterStatus.RECOVERING else None
         self.damaged = False
+        self.damaged_up_to = Index(0)  # the snapshot for the damaged state must reach this index, while the log does
         self.quiesced = False
         self.down: set[NodeId] = set()  # peers whose node cannot be reached
         self.wake_at: Millis | None = now
@@ -336,7 +338,7 @@ class RaftReplica:
             case PeerDown():
                 quiesce.on_peer_down(self, now, event, out)
             case Damaged():
-                self._on_damaged(now, out)
+                self._on_damaged(now, event, out)
             case _:
                 assert_never(event)
         out.wake_at = self.wake_at
@@ -427,11 +429,12 @@ class RaftReplica:
         """Compact the log, but never beyond what is committed and on disk."""
         self.log.compact(min(upto, self.commit, self.log.persisted))
 
-    def _on_damaged(self, now: Millis, out: Effects) -> None:
+    def _on_damaged(self, now: Millis, event: Damaged, out: Effects) -> None:
         """Handle damaged state: another replica must lead and send a snapshot."""
         if self.damaged:
             return
         self.damaged = True
+        self.damaged_up_to = self.log.last.index if event.needs_whole_log else Index(0)
         if self.leader_state is None:
             quiesce.wake(self, now, out)
             follower.reset_election_timer(self, now)

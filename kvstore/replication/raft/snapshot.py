@@ -155,7 +155,9 @@ def snapshot_needed(replica: "RaftReplica") -> Index | None:
     """Return the least index of a snapshot that would repair the state: it must reach this log, or acknowledged
     entries would be lost.
     """
-    return replica.log.start.index if replica.damaged else None
+    if not replica.damaged:
+        return None
+    return max(replica.log.start.index, min(replica.damaged_up_to, replica.log.last.index))
 
 
 def report_damage(replica: "RaftReplica", now: Millis, out: Effects) -> None:
@@ -184,7 +186,8 @@ def on_snapshot_chunk(replica: "RaftReplica", now: Millis, sender: NodeId, chunk
         _reply(replica, now, sender, chunk, b"", True, out)
         return
     log = replica.log
-    if chunk.mark.index < log.start.index or (log.has(chunk.mark) and log.persisted < chunk.mark.index):
+    at_least = snapshot_needed(replica) or log.start.index
+    if chunk.mark.index < at_least or (log.has(chunk.mark) and log.persisted < chunk.mark.index):
         return  # too old; or this disk is behind, and its report about the mark could mean this log's own entry there
     staging = replica.incoming_snapshot
     if staging is None or staging.mark != chunk.mark or staging.term != chunk.term:

@@ -7,9 +7,11 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.leaderless.hint_stores import HintStoreHost
-from kvstore.node.requests import AdminResult, DropKeyspaceRequest, Failure, Sloppy, Written
+from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Sloppy, Written
 from kvstore.node.status import hints_status
-from kvstore.replication.leaderless.messages import NotStored, Store
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspaces import Settings
+from kvstore.replication.leaderless.messages import NotStored, Propose, Store
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
@@ -139,6 +141,34 @@ def test_a_fallback_node_keeps_its_hints_across_a_restart() -> None:
     five.run(3_000)
     assert all(five.records(five.c, b"k%d" % number) for number in range(20))
     assert five.kept(five.c) == 0 and five.kept(five.b) == 20
+
+
+def test_a_fallback_node_keeps_hints_of_a_keyspace_that_its_metadata_on_disk_lacks() -> None:
+    five = CartsOnFiveNodes(sloppy=True)
+    five.lose(five.c)
+    made = Settings("young", "leaderless", 3, 8, sloppy=True)
+    assert isinstance(five.answer(five.a, CreateKeyspaceRequest(made)), AdminResult)
+    five.run(10)
+    name = five.others[0]
+    partitions = five.nodes[name].ring.keyspace("young").partitions
+    group = next(each.group for each in partitions if five.c in each.replicas and name not in each.replicas)
+    sender = next(each for each in five.nodes[name].groups.place_of(group).partition.replicas if each != five.c)
+    hint = Store(1, [(b"k", RECORD)], owner=five.c)
+    five.step(
+        name, [FrameArrived(sender, five.incarnations[sender], [(group, hint)], five.nodes[sender].identity.boot)]
+    )
+    five.settle()
+    assert five.nodes[name].groups.hint_stores.hints() == {five.c: 1}
+    five.crash(name)
+    five.start(name)
+    stores = five.nodes[name].groups.hint_stores
+    assert five.nodes[name].ring.keyspaces.get("young") is None
+
+    out = StepOutput(five.instant())
+    stores.on_first_message(out, group, sender, Propose(1, 1, [b"k"], [b"digest"]), None)
+    assert not out.messages_after_fsync, "its hint may have the value that the tombstone replaced"
+    five.run(1_000)
+    assert stores.hints() == {five.c: 1}
 
 
 def test_a_coordinator_that_starts_while_replicas_are_down_uses_fallback_nodes() -> None:
