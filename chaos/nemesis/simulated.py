@@ -22,7 +22,7 @@ from chaos.schedules import Conditions, counterpart
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.run_config import SIMULATED_FAULTS, RunConfig, clock_rate_bounds
 from chaos.simulation.step_events import StepEvent
-from chaos.simulation.traffic import Traffic
+from chaos.simulation.traffic import Traffic, tolerates_repeats
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.sim.faults import (
     BitRot,
@@ -105,7 +105,7 @@ class SimNemesis(Nemesis):
         kinds = [kind for kind in config.fault_kinds if kind not in SIMULATED_FAULTS]
         choices = (*parse_choices(kinds), *((kind,) for kind in config.fault_kinds if kind in SIMULATED_FAULTS))
         super().__init__(
-            RecordingInjector(testbed, recorder=self.recorder, repeats_requests=config.tolerates_repeats),
+            RecordingInjector(testbed, recorder=self.recorder, repeats_requests=tolerates_repeats(config)),
             choices,
             self._cluster.streams.stream("faults"),
             self._find_leaders,
@@ -226,8 +226,8 @@ class SimNemesis(Nemesis):
         if not self._limits.may_flip_bits(node):
             return
         tables = b"v" if self._config.is_leaderless else self.rng.choice(BIT_ROT_TABLES)
-        for _ in range(self.rng.choice((1, 1, 5))):  # only runs with a leader replace a disk that does not start
-            self.recorder.inject(BitRot(node, tables, spares_metadata=self._config.is_leaderless))
+        for _ in range(self.rng.choice((1, 1, 5))):
+            self.recorder.inject(BitRot(node, tables))
 
     def _roll_back(self, state: ClusterState) -> None:
         """Copy a machine's disk; the next time, let it go back to the copy. Then no other fault begins until the node

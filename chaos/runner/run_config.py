@@ -107,7 +107,7 @@ class RunPlan:
     async def inject_faults(self, run: Run) -> None:
         """Inject faults, scheduled or drawn, for the duration of the run."""
         run.calls.repeats_requests = self.schedule is not None or self.repeats_requests
-        run.injector.repeats_requests = run.workload.tolerates_repeats
+        run.injector.repeats_requests = run.workload.tolerates_repeats(self.mode)
         if self.schedule is not None:
             await follow_schedule(run.injector, self.schedule)
             return

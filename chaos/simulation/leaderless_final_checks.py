@@ -96,7 +96,8 @@ class LeaderlessConvergence(FinalChecks):
         outside = {name: machine for name, machine in self._cluster.offline_leaders.items() if machine.keyspace}
         for name in (*replicas_of(self._cluster, group), *outside):
             node = (outside.get(name) or self._cluster.machines[name]).node
-            host = node.groups.causal_partition(group) if node is not None else None
+            own = outside[name].own_group(self._traffic.groups.index(group)) if name in outside else group
+            host = node.groups.causal_partition(own) if node is not None and own is not None else None
             if host is None:
                 found[name] = ((b"no replica is here", name.encode()),)
                 continue

@@ -7,7 +7,7 @@ returns on that of its leader. The metadata group is checked as in mode leader.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
@@ -55,10 +55,11 @@ class KnownCommit:
 class Leader:
     """What was observed of one leader since its node started."""
 
-    __slots__ = ("applied", "checked_upto", "host")
+    __slots__ = ("applied", "checked_upto", "group", "host")
 
-    def __init__(self, host: MultileaderPartition, applied: int) -> None:
-        self.host, self.applied = host, applied
+    def __init__(self, host: MultileaderPartition, group: GroupId, applied: int) -> None:
+        """`group` is the cluster's number of the partition. An offline leader has numbers of its own."""
+        self.host, self.group, self.applied = host, group, applied
         self.checked_upto = host.replica.persisted
 
 
@@ -125,30 +126,33 @@ class MultileaderInvariants(Invariants):
         self.check_leaders(machine)
         super().stepped(machine, effects)
 
-    def check_leaders(self, machine: Machine) -> None:
-        """Check everything that the machine's leaders have logged since the last call."""
+    def check_leaders(self, machine: Machine, in_cluster: Callable[[GroupId], GroupId] | None = None) -> None:
+        """Check everything that the machine's leaders have logged since the last call. `in_cluster` translates the
+        group numbers of an offline leader.
+        """
         assert machine.node is not None, "a machine without a node does not step"
         for host in machine.node.groups.multileader_partitions():
-            leader = self._open_leaders.get((machine.name, host.group))
+            group = host.group if in_cluster is None else in_cluster(host.group)
+            leader = self._open_leaders.get((machine.name, group))
             if leader is None or leader.host is not host:
-                leader = self._observe_leader(machine, host)
+                leader = self._observe_leader(machine, host, group)
             log = host.replica.log
             if log.last > leader.checked_upto:
                 for index, step in log.after(leader.checked_upto, STEPS):
                     self._check_step(machine, leader, index, step)
                 leader.checked_upto = log.last
 
-    def _observe_leader(self, machine: Machine, host: MultileaderPartition) -> Leader:
+    def _observe_leader(self, machine: Machine, host: MultileaderPartition, group: GroupId) -> Leader:
         """Start to observe a leader that was opened from its disk, and check its rows."""
-        commits = self._commits.setdefault(host.group, CommitIndex())
+        commits = self._commits.setdefault(group, CommitIndex())
         replica = host.replica
         vector, actor = replica.log.at(replica.persisted).vector, replica.actor
         for origin, last in [key for key in commits.commits if key[0] == actor and vector.get(actor, 0) < key[1]]:
             lost = commits.commits[origin, last]
             applied_by = [
                 name
-                for (name, group), other in self._open_leaders.items()
-                if group == host.group and name != machine.name and other.applied & lost.bit
+                for (name, _), other in self._open_leaders.items()
+                if other.group == group and name != machine.name and other.applied & lost.bit
             ]
             if applied_by and machine.wipes:
                 continue  # an older disk was restored: it gets what it lost from other leaders
@@ -156,17 +160,18 @@ class MultileaderInvariants(Invariants):
             if applied_by:
                 raise Violation(
                     "only durable commits are replicated",
-                    f"group {host.group}: {applied_by[0]} has commit {origin:x}:{last}, "
+                    f"group {group}: {applied_by[0]} has commit {origin:x}:{last}, "
                     f"which {machine.name} lost in a crash",
                 )
-        leader = self._open_leaders[machine.name, host.group] = Leader(host, commits.covered(vector))
+        leader = self._open_leaders[machine.name, group] = Leader(host, group, commits.covered(vector))
         if not replica.is_recovering and replica.persisted == replica.log.last:
-            self._check_rows(machine, host, commits, leader.applied)
+            self._check_rows(machine, leader)
         return leader
 
-    def _check_rows(self, machine: Machine, host: MultileaderPartition, commits: CommitIndex, applied: int) -> None:
+    def _check_rows(self, machine: Machine, leader: Leader) -> None:
         """Check that the rows are the result of the commits that count as applied."""
-        expected = commits.records_after(applied, host.replica.settings.policy)
+        host, group = leader.host, leader.group
+        expected = self._commits[group].records_after(leader.applied, host.replica.settings.policy)
         found: dict[bytes, bytes] = {}
         start, more = b"", True
         while more:
@@ -177,12 +182,12 @@ class MultileaderInvariants(Invariants):
         if keys:
             raise Violation(
                 "restored state matches applied commits",
-                f"group {host.group}: {machine.name} has other versions of {sorted(keys)[:3]} than it has applied",
+                f"group {group}: {machine.name} has other versions of {sorted(keys)[:3]} than it has applied",
             )
 
     def _check_step(self, machine: Machine, leader: Leader, index: Index, step: LoggedStep) -> None:
-        host = leader.host
-        commits = self._commits[host.group]
+        host, group = leader.host, leader.group
+        commits = self._commits[group]
         if step.whole_from == index:  # it received the state of another leader, and then these commits
             mine = (commits.commits.get((logged.origin, logged.last)) for logged in step.commits)
             leader.applied |= commits.covered(step.vector) & ~sum(known.bit for known in mine if known is not None)
@@ -193,14 +198,14 @@ class MultileaderInvariants(Invariants):
                 if any(not includes(step.vector, change.context) for change in known.changes):
                     raise Violation(
                         "writes follow reads",
-                        f"group {host.group}: {machine.name} accepts a write whose context it does not have",
+                        f"group {group}: {machine.name} accepts a write whose context it does not have",
                     )
             if known is None:
                 raise Violation(
                     "only what was written is applied",
-                    f"group {host.group}: {machine.name} applies {logged.origin:x}:{logged.last}",
+                    f"group {group}: {machine.name} applies {logged.origin:x}:{logged.last}",
                 )
-            what = f"group {host.group}: {machine.name} applies {logged.origin:x}:{logged.last} in entry {index}"
+            what = f"group {group}: {machine.name} applies {logged.origin:x}:{logged.last} in entry {index}"
             if known.bit & leader.applied:
                 raise Violation("exactly once", f"{what}, which it has applied already")
             if known.causes & ~leader.applied and not host.replica.is_recovering:

@@ -11,7 +11,7 @@ from chaos.runner.sim_cluster import PinnedTransport
 from chaos.simulation.multileader_invariants import MultileaderInvariants
 from chaos.simulation.run_config import KEYSPACE
 from chaos.workloads.causal_register import CausalRegisters
-from kvstore.core.ids import NodeId
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import Effects
 from kvstore.sim.machine import Machine, NodeFailed, NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
@@ -26,14 +26,20 @@ NAME: Final = "laptop"
 class OfflineLeaderInvariants(NullObserver):
     """Checks the offline leader's partitions like others. Its metadata group is separate, and not checked."""
 
-    def __init__(self, invariants: MultileaderInvariants) -> None:
-        self._invariants = invariants
+    def __init__(self, invariants: MultileaderInvariants, groups: list[GroupId]) -> None:
+        """`groups` are the cluster's numbers of the keyspace's partitions, in their order."""
+        self._invariants, self._groups = invariants, groups
 
     def started(self, machine: Machine) -> None:
-        self._invariants.check_leaders(machine)
+        self._check(machine)
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
-        self._invariants.check_leaders(machine)
+        self._check(machine)
+
+    def _check(self, machine: Machine) -> None:
+        node = machine.node
+        assert node is not None, "a machine without a node does not step"
+        self._invariants.check_leaders(machine, lambda group: self._groups[node.groups.place_of(group).number])
 
     def failed(self, machine: Machine, reason: str) -> None:
         raise NodeFailed(machine.name, reason)
@@ -46,7 +52,7 @@ class OfflineLeaderDriver:
         self._traffic, self._rng = traffic, traffic.cluster.streams.stream(NAME)
         invariants = traffic.cluster.observer
         assert isinstance(invariants, MultileaderInvariants), "only multi-leader keyspaces have offline leaders"
-        self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(invariants))
+        self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(invariants, traffic.groups))
 
     async def run(self) -> None:
         """Use the offline leader until the run is closed; then connect it."""
@@ -71,16 +77,13 @@ class OfflineLeaderDriver:
         await asyncio.sleep(self._rng.randint(1, 200) / 1000)
 
     async def _join(self) -> bool:
-        """Join when the groups get the same numbers there as in the cluster, by which the invariants know them."""
+        """Join as soon as both sides are up. Return False if the run ends first."""
         while not self._traffic.closed:
             await self._pause()
             node, ring = self._machine.node, self._traffic.cluster.ring
-            keyspaces = ring.keyspaces if ring is not None else ()
-            first = next((each.partitions[0].group for each in keyspaces if each.name == KEYSPACE), None)
-            if node is not None and node.is_ready and first is not None:
-                if node.groups.metadata.next_group == first:
-                    self._machine.join(KEYSPACE)
-                return node.groups.metadata.next_group == first
+            if node is not None and node.is_ready and ring is not None and ring.keyspaces.get(KEYSPACE) is not None:
+                self._machine.join(KEYSPACE)
+                return True
         return False
 
     async def _take_turn(self, workload: CausalRegisters, me: "RecordingClient") -> None:

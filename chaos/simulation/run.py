@@ -28,7 +28,7 @@ from chaos.simulation.run_config import (
     with_suspensions,
     with_watchers,
 )
-from chaos.simulation.traffic import Traffic
+from chaos.simulation.traffic import Traffic, tolerates_repeats
 from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.core import format_levels
 from kvstore.sim.cluster import Simulator
@@ -178,7 +178,7 @@ merged values, by type or by a function; `transactions` is mode leader with tran
 def config_of(seed: int, mode: str) -> RunConfig:
     """Return the complete configuration of a seed: sessions, watchers, device faults, suspensions and rollbacks."""
     config = with_device_faults(with_watchers(with_sessions(DRAW_FUNCTIONS[mode](seed))))
-    if not config.tolerates_repeats:
+    if not tolerates_repeats(config):
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
     return with_level(with_rollbacks(with_suspensions(config)))

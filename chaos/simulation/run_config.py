@@ -179,11 +179,6 @@ class RunConfig:
         """Whether any replica takes writes: in modes leaderless and multileader."""
         return self.keyspace.mode != "leader"
 
-    @property
-    def tolerates_repeats(self) -> bool:
-        """Whether messages of clients may be repeated, see `Workload.tolerates_repeats`."""
-        return self.keyspace.mode != "multileader" and not self.keyspace.merges
-
     def __str__(self) -> str:
         cluster, raft, load, keyspace = self.cluster, self.cluster.raft, self.load, self.keyspace
         sloppy = " sloppy" if keyspace.sloppy else ""
@@ -450,8 +445,6 @@ def with_level(config: "RunConfig") -> "RunConfig":
     if rng.choice((format_levels.FIRST_LEVEL, GROUPS_LEVEL)) == format_levels.FIRST_LEVEL:
         return replace(config, newest_level=format_levels.FIRST_LEVEL)
     upgrade_ms = rng.choice((0, 0, rng.randrange(1, 10_000)))
-    if config.has_offline_leader:  # an upgrade while it joins would give its groups other numbers than the cluster's
-        upgrade_ms = 0
     pause_ms = rng.choice((0, 100, 500, 2_000)) if config.keyspace.mode == "leader" else 0
     if config.keyspace.mode == "leader" and config.keyspace.partitions > 1 and config.load.mix and rng.random() < 0.7:
         config = replace(config, load=replace(config.load, mix=(*config.load.mix, ("many", 12))))

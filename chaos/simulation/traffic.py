@@ -57,6 +57,11 @@ def workloads_of(config: RunConfig) -> tuple[type[Workload], ...]:
     return (Registers if config.keyspace.mode == LEADER else CausalRegisters,)
 
 
+def tolerates_repeats(config: RunConfig) -> bool:
+    """Return whether the network may repeat the messages of this run's clients."""
+    return all(kind.tolerates_repeats(config.keyspace.mode) for kind in workloads_of(config))
+
+
 class Traffic:
     """All clients of a run."""
 

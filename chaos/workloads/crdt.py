@@ -114,12 +114,12 @@ class Counters(MergedValues):
     name = "counter"
     about = "adds to counters: each counts exactly once"
 
-    @property
-    def tolerates_repeats(self) -> bool:
+    @classmethod
+    def tolerates_repeats(cls, mode: str) -> bool:
         """Only with a leader. Otherwise the client takes a refused add to another replica, and the first replica would
         count a late copy of it, too.
         """
-        return self.config.mode == LEADER
+        return mode == LEADER
 
     def all_keys(self) -> Iterable[str]:
         return (f"count{number}" for number in range(self.key_count))

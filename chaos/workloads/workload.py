@@ -139,13 +139,13 @@ class Workload(ABC):
         quorums = {"read_quorum": config.read_quorum, "write_quorum": config.write_quorum}
         return settings | quorums if config.mode == LEADERLESS else settings
 
-    @property
-    def tolerates_repeats(self) -> bool:
+    @classmethod
+    def tolerates_repeats(cls, mode: str) -> bool:
         """Whether its guarantees hold if the network delivers a request twice, which TCP does not do.
 
         Not with several leaders: two of them may execute a copy each, and the client cannot report that as a retry.
         """
-        return self.config.mode != MULTILEADER
+        return mode != MULTILEADER
 
     async def begin(self, me: RecordingClient) -> None:  # noqa: B027  # most need nothing
         """Write the data that must exist before the first fault."""

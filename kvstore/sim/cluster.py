@@ -223,8 +223,8 @@ class Simulator:
                 self.machines[node].copy_disk()
             case RestoreDisk(node=node):
                 self.machines[node].restore_disk()
-            case BitRot(node=node, tables=tables, spares_metadata=spares_metadata):
-                self.machines[node].flip_bit(tables, spares_metadata=spares_metadata)
+            case BitRot(node=node, tables=tables):
+                self.machines[node].flip_bit(tables)
             case LeaderTransfer():
                 self._transfer(fault)
             case Heal():

@@ -227,8 +227,6 @@ class BitRot:
 
     node: NodeId
     tables: bytes
-    spares_metadata: bool = False
-    """In the simulator: leave out the rows of keyspaces. A node does not start if one of them is damaged."""
 
 
 @dataclass(frozen=True, slots=True)

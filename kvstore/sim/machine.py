@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol
 
 from kvstore.core.errors import Corruption, NotConnected
 from kvstore.core.format_levels import FIRST_LEVEL
-from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis, NodeId
+from kvstore.core.ids import Incarnation, Millis, NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import (
     Addressed,
@@ -40,8 +40,6 @@ from kvstore.sim.network import Network
 from kvstore.sim.recorded_environment import Failpoint, RecordedEnvironment, find_failpoint
 from kvstore.sim.scheduler import MILLI, SECOND, Micros, RandomStreams, Scheduler, SimClock
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import load_metadata
-from kvstore.storage.keys import value_prefix
 from kvstore.storage.memory_engine import MemoryEngine
 
 INBOX_MAX = 5_000
@@ -234,11 +232,9 @@ class Machine:
             self._network.reset(self.name, NodeId(peer.id))
         self._log("ends")
 
-    def flip_bit(self, tables: bytes, *, spares_metadata: bool = False) -> None:
+    def flip_bit(self, tables: bytes) -> None:
         """Flip one bit of one row in these tables, if there is any."""
-        stored = load_metadata(self.disk.engine, METADATA_GROUP) if spares_metadata else None
-        spared = () if stored is None else (value_prefix(stored.data),)
-        key = self.disk.engine.flip_bit(self._rng, [bytes([table]) for table in tables], spared)
+        key = self.disk.engine.flip_bit(self._rng, [bytes([table]) for table in tables])
         self.has_bit_rot |= key is not None
         self._log(f"has a flipped bit in row {key!r}")
 

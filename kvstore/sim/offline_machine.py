@@ -111,6 +111,11 @@ class OfflineMachine(Machine):
             bool(self.keyspace) and self._shared_keyspace(self.node.ring if self.node is not None else None) is not None
         )
 
+    def own_group(self, number: int) -> GroupId | None:
+        """Return its group for the keyspace's partition with this number; None while it is down or has not joined."""
+        keyspace = self._shared_keyspace(self.node.ring if self.node is not None else None)
+        return None if keyspace is None else keyspace.partitions[number].group
+
     def _shared_keyspace(self, ring: Ring | None) -> Keyspace | None:
         """Return the keyspace in one side's ring, if that side has a record of the other."""
         for keyspace in ring.keyspaces if ring is not None else ():

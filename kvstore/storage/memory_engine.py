@@ -97,12 +97,12 @@ class MemoryEngine:
             survivors += surviving
         return survivors
 
-    def flip_bit(self, rng: Random, tables: Iterable[bytes], spared: tuple[bytes, ...] = ()) -> bytes | None:
+    def flip_bit(self, rng: Random, tables: Iterable[bytes]) -> bytes | None:
         """Simulate bit rot: flip one bit of one value in these tables (first bytes of keys). Return the key; None if
-        there is no value. Keys that begin with one of `spared` are left out.
+        there is no value.
         """
         keys = [key for table in tables for key in self._rows.between(table, bytes([table[0] + 1]))]
-        keys = [key for key in keys if self._rows.values[key] and not key.startswith(spared)]
+        keys = [key for key in keys if self._rows.values[key]]
         if not keys:
             return None
         key = rng.choice(keys)
