@@ -31,12 +31,11 @@ Method, so that the figures can be compared:
     histogram.py                 percentiles of latencies
     processes.py                 start and stop processes by pid, CPU seconds and memory from /proc
     report.py                    tables, JSON, ratios, facts about the machine
-    store.py                     the interface of a measured store, and its errors
+    store.py                     the interface of a measured store; base class for the servers of other stores
     hpack.py                     HTTP/2 header blocks without a dynamic table
     http2.py                     one HTTP/2 connection for unary gRPC calls; owns no socket
     etcd_messages.py             the few etcd messages that the load needs, encoded by hand
     etcd_load.py                 the load generator for etcd; a separate process
-    peer_servers.py              base class for the servers of other stores
     etcd_peer.py                 three etcd members on this machine
     valkey_load.py               the load generator for Valkey; a separate process
     valkey_peer.py               a Valkey primary and two replicas on this machine
@@ -63,5 +62,4 @@ Method, so that the figures can be compared:
     soak.py                      `bench soak`
     baseline.py                  `bench floor`
     baseline_echo.py             the echo servers for `floor`; a separate process
-    baseline_frames.py           length-prefixed frames over TCP, without any overhead
 """

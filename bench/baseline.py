@@ -20,8 +20,7 @@ from pathlib import Path
 
 import click
 
-from bench.baseline_echo import STREAM, UNARY
-from bench.baseline_frames import FramedProtocol
+from bench.baseline_echo import STREAM, UNARY, FramedProtocol
 from bench.histogram import Latencies
 from bench.load import folder_option, output_option, print_figures
 from bench.processes import cpu_seconds

@@ -9,9 +9,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from bench.peer_servers import PeerServers, request_json
 from bench.processes import free_ports, last_lines, spawn, stop
-from bench.store import StoreAbsent, StoreFailed
+from bench.store import PeerServers, StoreAbsent, StoreFailed, request_json
 
 MEMBERS = 3
 START_S_MAX = 30.0

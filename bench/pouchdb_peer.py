@@ -13,10 +13,9 @@ from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from pathlib import Path
 
-from bench.peer_servers import PeerServers, request_json
 from bench.processes import free_ports, last_lines, spawn
 from bench.replication_lag import between_databases
-from bench.store import Sampler, StoreAbsent, StoreFailed
+from bench.store import PeerServers, Sampler, StoreAbsent, StoreFailed, request_json
 
 PACKAGE, VERSION = "pouchdb-server", "4.2.0"
 DATABASE = "bench"

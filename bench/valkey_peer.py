@@ -10,9 +10,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from bench.peer_servers import PeerServers
 from bench.processes import free_ports, last_lines, spawn
-from bench.store import StoreAbsent, StoreFailed
+from bench.store import PeerServers, StoreAbsent, StoreFailed
 
 REPLICAS = 2
 START_S_MAX = 30.0

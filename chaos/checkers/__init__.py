@@ -15,11 +15,11 @@ Leaderless keys are checked by what each write's client had read (`chaos.models.
 `siblings`               the siblings of a read are concurrent, and were written
 `leaderless_durability`  the final state holds every acknowledged write or its replacement; deleted values do not return
 `regular`                strict quorum reads with R + W > N are fresh and monotonic
-`crdt`                   CRDTs hold every acknowledged update exactly once; `counter_bounds` has the rules for counters
+`crdt`                   CRDTs hold every acknowledged update exactly once
 
 `linearizable` uses `model` (the specification of an object), `timeline` (a history cut at its returns),
-`reachable_states`, `pruning` and `zones` (contradictions found without a search), `search`, and `counterexample` (why a
-history is invalid). `verdict` has the result of all checkers; `command` is `python -m chaos check`.
+`reachable_states`, `pruning` and `zones` (contradictions found without a search), and `search`. `verdict` has the
+result of all checkers; `command` is `python -m chaos check`.
 
 A verdict is `valid`, `invalid` or `unknown`. A checker that cannot finish within its budget returns unknown with the
 reason. It never guesses; above all, it never calls a correct history invalid.

@@ -4,18 +4,92 @@ Linearizability is local (Herlihy and Wing, 1990): a history is linearizable exa
 So each key is searched alone. The search is exponential at worst. `steps_max` bounds memory (about half a kilobyte a
 step), and `out_of_time` lets the caller bound the time, since this module reads no clock. Beyond a bound the verdict is
 unknown.
+
+A counterexample is the shortest prefix of a history that is not linearizable.
+The search prunes, so it may reject a history long before it reaches the call that does not fit. The counterexample is
+therefore found by searching prefixes of the history: everything that had returned by some moment must have happened,
+everything then open may have. If a prefix is not linearizable, no longer one is.
 """
 
 from collections.abc import Callable, Hashable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from chaos.checkers.counterexample import find_counterexample
 from chaos.checkers.model import Model
 from chaos.checkers.pruning import SearchPruner
 from chaos.checkers.search import Search
 from chaos.checkers.timeline import Timeline
-from chaos.checkers.verdict import Answer, Verdict
+from chaos.checkers.verdict import Answer, Counterexample, Verdict
 from chaos.history import Operation
+
+_STEPS_MAX = 20_000  # for one prefix
+_STEPS_ALL_MAX = 100_000  # for all prefixes together: a few seconds
+
+
+def find_counterexample(
+    key: Hashable, model: Model, timeline: Timeline, works: int, impossible_at: int | None
+) -> Counterexample:
+    """Return the counterexample of an invalid history.
+
+    works: a number of returns that some order is known to satisfy; impossible_at: the first return known to be
+    impossible, if any. Where the steps run out, a prefix counts as linearizable. The operation named may then be a
+    later one than necessary, but it is still proven that there is no order up to its return.
+    """
+    fails = len(timeline.moments) if impossible_at is None else impossible_at + 1
+    works = min(works, fails - 1)
+    stride, steps = 1, 0
+    while fails - works > 1 and steps < _STEPS_ALL_MAX:
+        # Start at the end that is better known and double the stride; after overshooting, bisect.
+        probe = max(works + 1, fails - stride) if impossible_at is not None else min(works + stride, fails - 1)
+        search = _search_prefix(model, timeline, probe)
+        fails_here = search.run(_is_budget_spent) is False
+        steps += search.steps
+        overshot = fails_here == (impossible_at is None)
+        if fails_here:
+            fails = probe
+        else:
+            works = probe
+        stride = max(1, (fails - works) // 2) if overshot else 2 * stride
+    return _build(key, model, timeline, fails - 1)
+
+
+def _search_prefix(model: Model, timeline: Timeline, returns: int, *, keep_states: bool = False) -> Search:
+    """Return a search in the prefix of the history in which `returns` calls have returned."""
+    calls = [
+        call if timeline.last_moment.get(index, returns) < returns else replace(call, must=False)
+        for index, call in enumerate(timeline.calls)
+        if timeline.first_moment[index] <= returns
+    ]
+    beginning = Timeline(model, calls, keep_states=keep_states)
+    return Search(beginning, SearchPruner(beginning))
+
+
+def _build(key: Hashable, model: Model, timeline: Timeline, stuck_at: int) -> Counterexample:
+    ending = _search_prefix(model, timeline, stuck_at, keep_states=True)
+    if not ending.run(_is_budget_spent, every_end=True):
+        ending = _search_prefix(model, timeline, stuck_at)
+        ending.run(_is_budget_spent)
+    stuck = timeline.moments[stuck_at].returning
+    placed = ending.order()
+    placed_ids = {id(operation) for operation in placed}
+    concurrent = [
+        call.operation
+        for index, call in enumerate(timeline.calls)
+        if index != stuck
+        and timeline.first_moment[index] <= stuck_at <= timeline.last_moment.get(index, stuck_at)
+        and not (not call.must and (index not in timeline.pool_of or id(call.operation) in placed_ids))
+    ]
+    return Counterexample(
+        key=key,
+        placed=tuple(placed),
+        states=tuple(ending.final_values()),
+        stuck=timeline.calls[stuck].operation,
+        concurrent=tuple(concurrent),
+    )
+
+
+def _is_budget_spent(steps: int) -> bool:
+    return steps > _STEPS_MAX
+
 
 STEPS_MAX = 2_000_000  # about a minute, and up to a gigabyte
 

@@ -1,10 +1,8 @@
 """Network faults below TCP: each real node runs in a network namespace of its own, and faults are applied to packets.
 
-    namespaces.py       network namespaces, which end with this process
     layout.py           addresses and links between the namespaces
     traffic_control.py  translates faults to rules of `ip` and queues of `tc`
-    network.py          the network of one run: created, cut and healed
-    cluster.py          the cluster of `python -m chaos live --below-tcp`
+    network.py          the namespaces of one run, and the cluster of `python -m chaos live --below-tcp`
 
 A node whose messages are dropped by fault injection (`kvstore/server/fault_injection`) detects the cut at once, and its
 connections stay intact. Below TCP packets vanish: connections hang, and neither end is notified.

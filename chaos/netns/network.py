@@ -1,21 +1,74 @@
-"""The network of one run: made of namespaces, cut and healed by packet rules. It ends with this process."""
+"""The network of one run, made of namespaces, cut and healed by packet rules; and the cluster that runs in it.
 
+The namespaces have no names. One exists as long as a process is in it, and its first process ends with this one.
+So nothing has to be removed, however a run ends. Needs root, `unshare` and `nsenter` of util-linux, and `ip` of
+iproute2.
+"""
+
+import asyncio
+import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from copy import deepcopy
 from random import Random
+from subprocess import PIPE
 from types import TracebackType
 from typing import Final, Self
 
 from chaos.netns.layout import ADDRESS_RANGE, CLIENTS, SUBNETS, NetworkLayout
-from chaos.netns.namespaces import Namespace, run
 from chaos.netns.traffic_control import cut_links, queue_commands, remaining_faults, rule_commands
+from chaos.runner.live_cluster import LiveTestbed
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
-from kvstore.local.cluster import NodeLocation
+from kvstore.local.cluster import NodeLocation, ProcessCluster
+from kvstore.local.cluster_files import Topology
 from kvstore.local.injected_faults import InjectedFaults
-from kvstore.local.topology import Topology
 from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, NetworkPartition, Weather
+
+# The process prints a line when the namespace exists, and then waits for the end of its stdin, a pipe held only by us.
+_HOLD_COMMAND = ("unshare", "--net", "sh", "-c", "echo there && exec cat")
+
+
+class Namespace:
+    """An empty network namespace. Raises ConfigError if this machine does not allow one."""
+
+    def __init__(self) -> None:
+        try:  # in a session of its own, so that Ctrl-C does not end it
+            self._holder = subprocess.Popen(_HOLD_COMMAND, stdin=PIPE, stdout=PIPE, stderr=PIPE, start_new_session=True)
+        except FileNotFoundError as error:
+            raise ConfigError(f"there is no program {error.filename} here") from error
+        assert self._holder.stdout is not None and self._holder.stderr is not None, "both are pipes"
+        if not self._holder.stdout.readline():
+            why = self._holder.stderr.read().decode(errors="replace").strip()
+            self.close()
+            raise ConfigError(why)
+        self.pid = self._holder.pid
+        self.enter_command: Sequence[str] = ("nsenter", f"--net=/proc/{self.pid}/ns/net")
+        """Prefix of a command that is to run in the namespace."""
+
+    def close(self) -> None:
+        """End the holding process. The namespace ends with the last process in it."""
+        self._holder.communicate()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+
+def run(command: Sequence[str], lines: Sequence[str] = ()) -> str:
+    """Run a command with these lines as input, and return its output. Raise ConfigError with its error message."""
+    try:
+        done = subprocess.run(command, input="\n".join(lines), capture_output=True, text=True, check=True)
+    except FileNotFoundError as error:
+        raise ConfigError(f"there is no program {error.filename} here") from error
+    except subprocess.CalledProcessError as error:
+        raise ConfigError(f"{' '.join(command)}: {error.stderr.strip()}") from error
+    return done.stdout
+
 
 _FORWARD: Final = ("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
 _UNAVAILABLE: Final = """this machine does not allow network namespaces: {}
@@ -109,3 +162,22 @@ def _unused_subnet() -> str:
     """Return a free address range: other runs may be active at the same time."""
     routes = run(["ip", "-4", "route", "show", "root", ADDRESS_RANGE])
     return Random().choice([net for net in SUBNETS if f"{net}.0/24" not in routes])
+
+
+CUTS = "the network was cut below TCP: packets vanished, connections hung"
+WITH_NETEM = "delay, loss and limited bandwidth were simulated there, too"
+WITHOUT_NETEM = "delay and loss were simulated by the nodes, message by message: this kernel has no netem"
+
+
+class NetnsCluster(LiveTestbed):
+    """A running cluster and its network."""
+
+    def __init__(self, cluster: ProcessCluster, network: NamespaceNetwork) -> None:
+        super().__init__(cluster)
+        self._network = network
+        self.notes = (f"{CUTS}; {WITH_NETEM if network.has_netem else WITHOUT_NETEM}",)
+
+    async def inject(self, fault: Fault) -> None:
+        left = await asyncio.to_thread(self._network.inject, fault)
+        if left is not None:
+            await super().inject(left)

@@ -6,7 +6,7 @@
 `sessions`     transactions without times, from isolation checkers: PolySI's text, dbcop's and Cobra's binary forms
 `json_lines`   our own recordings (the format is described in `chaos.history`)
 
-`edn` and `json_stream` parse values, `detection` finds the reader, and `reading` has the result of all readers.
+`edn` parses values, `detection` finds the reader, and `reading` has the result of all readers.
 
 Sources disagree about the meaning of a result: a failed compare-and-set may be an observation, or mean that nothing
 happened. Each reader applies the rules of its source, so that the resulting operations mean the same wherever they came

@@ -7,7 +7,7 @@ from collections.abc import Hashable
 
 from chaos.readers.edn import hashable
 from chaos.readers.edn_events import add_event, interpret
-from chaos.readers.json_stream import documents
+from chaos.readers.json_lines import documents
 from chaos.readers.reading import MalformedHistory, Pairing, Reading
 
 

@@ -6,12 +6,38 @@ Other facts of a run (`chaos.recording_files`) may stand between them, and are s
 """
 
 import json
-from collections.abc import Hashable
+import re
+from collections.abc import Hashable, Iterator
 from dataclasses import replace
 
 from chaos.history import Instant, Operation, Outcome, decoded
-from chaos.readers.json_stream import documents
 from chaos.readers.reading import MalformedHistory, Reading
+
+_BETWEEN = re.compile(r"[\s,\[\]]*")
+
+
+def documents(text: str) -> Iterator[tuple[int, object]]:
+    """Each value, and the line where it begins. Raises MalformedHistory where the text is no JSON, or is cut."""
+    decoder = json.JSONDecoder()
+    line, counted = 1, 0
+    offset = _after_space(text, 0)
+    while offset < len(text):
+        line, counted = line + text.count("\n", counted, offset), offset
+        try:
+            value, end = decoder.raw_decode(text, offset)
+        except json.JSONDecodeError as error:
+            raise MalformedHistory(line, f"not JSON: {error.msg}") from error
+        yield line, value
+        offset = _after_space(text, end)
+    if text.lstrip().startswith("[") and not text.rstrip().endswith("]"):
+        raise MalformedHistory(text.count("\n") + 1, "the array is never closed: the file is cut short")
+
+
+def _after_space(text: str, offset: int) -> int:
+    between = _BETWEEN.match(text, offset)
+    assert between is not None, "it matches nothing, too"
+    return between.end()
+
 
 _OPERATION_FIELDS = {"process", "kind", "key", "input", "output", "invoked_at", "returned_at", "outcome"}
 _INVOKE_FIELDS = {"event", "id", "process", "kind", "key", "input", "at"}

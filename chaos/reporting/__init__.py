@@ -4,7 +4,7 @@ Everything is computed from a `Recording` by pure functions:
 
 `statistics`       counts, intervals of time, latencies
 `violations`       selects the few operations that explain a violation
-`charts`           throughput and latency, below the faults of each node (`fault_timeline`), on one time `axis`
+`charts`           throughput and latency, below the faults of each node, on one time `axis`
 `operation_chart`  the operations around a violation, client by client
 `sections`         the parts of the page: the verdict first, then its causes, then everything else
 `html`             the self-contained page

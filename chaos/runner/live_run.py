@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 
 from chaos.mixed_versions.processes import mixed_cluster
 from chaos.mutations.node import command_without
-from chaos.netns.cluster import NetnsCluster
-from chaos.netns.network import NamespaceNetwork
+from chaos.netns.network import NamespaceNetwork, NetnsCluster
 from chaos.recording import Recording
 from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.live_cluster import LiveTestbed
@@ -20,8 +19,8 @@ from chaos.runner.run import Run, RunResult
 from chaos.runner.run_config import SETTINGS, RunPlan
 from kvstore.core.errors import KvError
 from kvstore.local.cluster import NODE_COMMAND, NodeLocation, ProcessCluster
+from kvstore.local.cluster_files import Topology
 from kvstore.local.clusters import attach
-from kvstore.local.topology import Topology
 
 if TYPE_CHECKING:
     from rich.console import Console

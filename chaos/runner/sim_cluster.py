@@ -13,7 +13,7 @@ from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import Fault
 from kvstore.sim.scheduler import SECOND, Micros
-from kvstore.testing.sim_clients import AsyncSimClient
+from kvstore.testing.sim_cluster import AsyncSimClient
 from kvstore.testing.sim_transport import SimTransport
 from kvstore.testing.virtual_loop import VirtualLoop
 from kvstore.v1 import kv_pb2 as pb

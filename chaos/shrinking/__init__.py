@@ -5,7 +5,6 @@ are recorded (`chaos/nemesis/recorder.py`) and repeated at the same times, with 
 and simpler clients, as long as the same check fails.
 
     case.py             a run that can be repeated exactly, and its file
-    delta_debugging.py  the smallest subset that still fails (Zeller & Hildebrandt, TSE 2002)
     shrink.py           the reductions, and their order
     summary.py          the summary of the result
     command.py          python -m chaos shrink

@@ -2,17 +2,45 @@
 
 A run without some of its faults is another run: messages have other delays, and other nodes lead. So a smaller case may
 pass because a relevant fault is missing, or by chance. It is therefore also tried with other random numbers.
+
+`minimize` is a simplified delta debugging (Zeller & Hildebrandt, TSE 2002).
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, TypeVar
 
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.shrinking.case import Case
-from chaos.shrinking.delta_debugging import minimize
 from chaos.simulation.run import SimulationRun
 from kvstore.sim.scheduler import SECOND
+
+T = TypeVar("T")
+
+
+def minimize(items: Sequence[T], still_does_it: Callable[[Sequence[T]], bool]) -> Sequence[T]:
+    """Remove halves, quarters, and so on down to single items, as long as `still_does_it(the rest)` is true.
+
+    No single item of the result can be removed. The last items are tried first, since later ones cause less.
+
+    >>> minimize(range(100), lambda rest: {7, 31} <= set(rest))
+    [7, 31]
+    """
+    kept = list(items)
+    size = max(1, len(kept) // 2)
+    while kept:
+        removed = False
+        end = len(kept)
+        while end > 0:
+            rest = kept[: max(0, end - size)] + kept[end:]
+            if still_does_it(rest):
+                kept, removed = rest, True
+            end -= size
+        if size == 1 and not removed:
+            break
+        size = max(1, size // 2)
+    return kept
+
 
 RANDOM_STREAMS = 3
 """Number of random streams with which a smaller case is tried before it is rejected."""

@@ -4,6 +4,6 @@
 `knossos`    EDN events of one register, or of a lock
 `elle`       EDN events of transactions
 
-`events` puts invocations and completions into one order for all of them; `registers` converts values to numbers;
-`edn_text` writes EDN; `command` is `python -m chaos export`. `chaos.readers` can read the result.
+`events` puts invocations and completions into one order for all of them, converts values to numbers and writes
+EDN; `command` is `python -m chaos export`. `chaos.readers` can read the result.
 """

@@ -15,7 +15,7 @@ from chaos.checkers.linearizable import by_key
 from chaos.history import Operation
 from chaos.readers import MalformedHistory, read_history
 from chaos.writers import elle, knossos, porcupine
-from chaos.writers.registers import NotExpressible
+from chaos.writers.events import NotExpressible
 
 Lines = Callable[[Sequence[Operation], Hashable], Iterator[str]]
 """Formats operations, given the initial value of registers."""

@@ -4,9 +4,7 @@ from collections.abc import Hashable, Iterator, Sequence
 
 from chaos.checkers.isolation.transactions import APPEND, WRITE, parts_of
 from chaos.history import Operation, Outcome
-from chaos.writers.edn_text import to_edn
-from chaos.writers.events import CallEvent, to_events
-from chaos.writers.registers import NotExpressible
+from chaos.writers.events import CallEvent, NotExpressible, to_edn, to_events
 
 
 def lines(operations: Sequence[Operation], start: Hashable = None) -> Iterator[str]:

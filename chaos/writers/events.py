@@ -1,16 +1,24 @@
-"""Converts operations to a sequence of events, the only notion of time in the formats of other checkers.
+"""What the formats of other checkers share: a sequence of events, registers with small numbers, and EDN text.
 
+A sequence of events is their only notion of time.
 In our histories two operations that touch at one instant are concurrent, so invocations at an instant come before
 returns. A process that returns and calls again at the same instant would then have two open calls. The first such
 process at an instant may do both between the other invocations and returns, which changes nothing. Any further one
 continues under a new number, and so does a process whose call never returned.
+
+Writes values as EDN text. `chaos.readers.edn` reads them.
+
+Some checkers know only small numbers as values of registers, and neither deletes nor absent keys.
+Values are numbered in the order in which they appear. 0 is the initial value of the register, which also stands for an
+absent key.
 """
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
-from chaos.history import Instant, Operation
+from chaos.history import Instant, Operation, Outcome
+from chaos.models.register import is_write, written_value
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,3 +95,60 @@ class _Processes:
         number = self._called_by.pop(index)
         del self._open[number]
         return CallEvent(number, self._history[index], is_return=True)
+
+
+_ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "\t": "\\t", "\r": "\\r"})
+
+
+def to_edn(value: Hashable) -> str:
+    """Return a scalar, or a tuple of scalars as a vector. Bytes are written as hexadecimal strings. Raise TypeError.
+
+    >>> to_edn(("k", 1, None, (True, b"x")))
+    '["k" 1 nil [true "78"]]'
+    """
+    match value:
+        case None:
+            return "nil"
+        case bool():
+            return str(value).lower()
+        case int() | float():
+            return repr(value)
+        case str():
+            return f'"{value.translate(_ESCAPES)}"'
+        case bytes():
+            return f'"{value.hex()}"'
+        case tuple():
+            return f"[{' '.join(map(to_edn, value))}]"
+    raise TypeError(f"only scalars and tuples can be written as EDN, not {type(value).__name__}")
+
+
+START = 0
+
+
+class NotExpressible(ValueError):
+    """The format cannot express this history. The message says what to do."""
+
+
+def plain_registers(operations: Iterable[Operation], start: Hashable = None) -> Iterator[Operation]:
+    """Yield reads, writes and compare-and-sets of numbers; `start` becomes 0. Raise NotExpressible.
+
+    Operations without information are left out: reads without a result, and operations that did not happen.
+    """
+    given: dict[Hashable, int] = {start: START}
+
+    def number_of(value: Hashable) -> int:
+        return given.setdefault(value, len(given))
+
+    for operation in operations:
+        if operation.outcome is Outcome.FAILED:
+            continue
+        if operation.kind in ("get", "read"):
+            if operation.outcome is Outcome.OK:
+                yield replace(operation, kind="read", output=number_of(operation.output))
+        elif operation.kind == "cas" and isinstance(operation.input, tuple):
+            expected, new = operation.input
+            yield replace(operation, input=(number_of(expected), number_of(new)))
+        elif is_write(operation):
+            yield replace(operation, kind="write", input=number_of(written_value(operation)))
+        else:
+            raise NotExpressible(f"a register supports get, put, delete and cas, not {operation.kind!r}: {operation}")

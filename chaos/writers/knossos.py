@@ -6,9 +6,7 @@ There a compare-and-set that found another value counts as failed, so its observ
 from collections.abc import Hashable, Iterator, Sequence
 
 from chaos.history import Operation, Outcome
-from chaos.writers.edn_text import to_edn
-from chaos.writers.events import CallEvent, to_events
-from chaos.writers.registers import plain_registers
+from chaos.writers.events import CallEvent, plain_registers, to_edn, to_events
 
 _LOCK_KINDS = ("acquire", "release")
 

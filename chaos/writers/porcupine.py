@@ -7,9 +7,7 @@ initial value. Strings start as "" in both.
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 
 from chaos.history import Operation, Outcome
-from chaos.writers.edn_text import to_edn
-from chaos.writers.events import CallEvent, to_events
-from chaos.writers.registers import START, NotExpressible, plain_registers
+from chaos.writers.events import START, CallEvent, NotExpressible, plain_registers, to_edn, to_events
 
 _STRING_KINDS = ("get", "put", "append")
 

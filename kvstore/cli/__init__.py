@@ -2,7 +2,6 @@
 
     entry_point.py         runs the command line: parses it, executes the command, returns the exit code
     registry.py            definition of a command, its arguments and options; entry_point.py lists all commands
-    other_commands.py      aliases and hints for commands of Redis and of system shells
     verbs/                 the commands of the command line and the shell
     shell/                 the interactive shell, its backslash commands and scripts
     commandline.py         the registry as a click program; the shell uses the same parser
@@ -13,11 +12,10 @@
     execute.py             executes one command, prints its result or its error
     results.py             the types of results that commands return
     rendering.py           writes results as a table, raw text, JSON or CSV; formats.py: single cells; tables.py: layout
-    sibling_output.py      output of keys with several values
     error_messages.py      error messages and what to do about each error
-    help.py                help pages of commands and topics
+    help.py                help pages; aliases and hints for commands of Redis and of system shells
     completion.py          completion for the shell and for bash, zsh and fish
-    terminal.py            standard streams, colours, line folding; progress.py: the progress bar of imports
+    terminal.py            standard streams, colours, line folding, the progress bar
     cluster_view.py        combines the status reports of all nodes
     file_formats/          the files that import reads and export writes
     programs.py            runs programs of the user; supervisor.py is their parent process and ends them with kvstore

@@ -12,8 +12,8 @@ from kvstore.cli import completion
 from kvstore.cli import help as helping
 from kvstore.cli.completion import PROGRAM
 from kvstore.cli.global_options import convert
+from kvstore.cli.help import OPTIONS, hint_for, hint_for_set
 from kvstore.cli.lexer import Word
-from kvstore.cli.other_commands import OPTIONS, hint_for, hint_for_set
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Option, Parsed, Registry
 
 _NEGATIVE_NUMBER = re.compile(r"-\.?\d")

@@ -22,7 +22,7 @@ from kvstore.cli.connection import connect as connect_now
 from kvstore.cli.context import Connect, Context
 from kvstore.cli.execute import FAILED, INTERRUPTED, execute
 from kvstore.cli.global_options import GLOBAL_OPTIONS, GlobalOptions
-from kvstore.cli.other_commands import ALIASES
+from kvstore.cli.help import ALIASES
 from kvstore.cli.registry import Availability, CliCommand, Parsed, Registry
 from kvstore.cli.shell import backslash
 from kvstore.cli.terminal import Terminal
@@ -31,7 +31,6 @@ from kvstore.cli.verbs import (
     crdt,
     data,
     export_keys,
-    format_level,
     history,
     import_keys,
     inspect,
@@ -39,11 +38,8 @@ from kvstore.cli.verbs import (
     local,
     lock,
     maintenance,
-    merge_functions,
     meta,
     nodes,
-    offline_leaders,
-    siblings,
     top,
     transactions,
     watch,
@@ -56,7 +52,6 @@ COMMANDS = (
     *data.COMMANDS,
     *watch.COMMANDS,
     *history.COMMANDS,
-    *siblings.COMMANDS,
     *conflicts.COMMANDS,
     *crdt.COMMANDS,
     *transactions.COMMANDS,
@@ -65,11 +60,8 @@ COMMANDS = (
     *export_keys.COMMANDS,
     *inspect.COMMANDS,
     *top.COMMANDS,
-    *offline_leaders.COMMANDS,
     *maintenance.COMMANDS,
-    *format_level.COMMANDS,
     *keyspaces.COMMANDS,
-    *merge_functions.COMMANDS,
     *nodes.COMMANDS,
     *local.COMMANDS,
     *backslash.COMMANDS,

@@ -1,11 +1,11 @@
-"""Standard streams of a command: results as bytes on standard output, notes and errors on standard error, colours."""
+"""Standard streams of a command: results as bytes on standard output; notes, errors and progress on standard error."""
 
 import os
 import re
 import shutil
 import sys
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import BinaryIO
 
@@ -176,3 +176,30 @@ def fold_line(line: str, width: int) -> list[str]:
             lines.append(now.rstrip())
         now = indent + word
     return [*lines, now] if now.strip() else lines or [""]
+
+
+ShowProgress = Callable[[int, int], None]
+"""Arguments: bytes of the file read so far, keys written so far."""
+
+
+@contextmanager
+def progress_bar(size: int | None) -> Iterator[ShowProgress]:
+    """Show a bar over `size` bytes, or a spinner if the size is unknown. It is drawn on standard error."""
+    from rich.console import Console  # 30 ms
+    from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn, TimeRemainingColumn
+
+    columns = (
+        SpinnerColumn() if size is None else BarColumn(bar_width=30),
+        TextColumn("{task.fields[keys]:,} keys"),
+        TextColumn("{task.fields[rate]:,} keys/s"),
+        *(() if size is None else (TimeRemainingColumn(compact=True),)),
+    )
+    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+        task = progress.add_task("import", total=size, keys=0, rate=0)
+
+        def show(read: int, written: int) -> None:
+            spent = progress.tasks[0].elapsed or 0.0
+            rate = round(written / spent) if spent > 0.1 else 0
+            progress.update(task, completed=read, keys=written, rate=rate)
+
+        yield show

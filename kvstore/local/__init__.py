@@ -4,14 +4,12 @@ Start reading at `cluster.py`.
 
     cluster.py          ProcessCluster: one cluster and its nodes
     clusters.py         named clusters: up, attach, list_clusters, status
-    topology.py         parses and checks cluster files
-    cluster_files.py    stored state, configuration files of nodes, free ports, registration for clients
+    cluster_files.py    the cluster file, stored state, configuration of nodes, free ports, registration for clients
     process.py          one process: start, identification, signals, health checks
     parent_watchdog.py  a process that ends a cluster when the process that created it is gone
     fault_injector.py   applies the faults of kvstore/sim/faults.py
     injected_faults.py  the active faults that nodes apply to themselves
-    fault_store.py      stores them and sends them to nodes with node_rpc.py
-    node_rpc.py         gRPC requests to several nodes at once
+    fault_store.py      stores them and sends them to nodes
     embedded.py         a node in this process, without ports; it may be an offline leader of a cluster
 
 Signals are only sent to processes that were started and recorded here. A process is identified by its id together with

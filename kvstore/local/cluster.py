@@ -26,6 +26,7 @@ from kvstore.local.cluster_files import (
     HOST,
     ClusterRecord,
     NodeRecord,
+    Topology,
     config_file,
     created_files,
     data_folder,
@@ -44,7 +45,6 @@ from kvstore.local.process import (
     status_of,
     wait_until,
 )
-from kvstore.local.topology import Topology
 from kvstore.node.config_schema import split_address
 from kvstore.server.logs import BYTES_MAX
 

@@ -46,7 +46,7 @@ from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.main import open_runtime
-from kvstore.server.offline_sync.client import HomeClusterClient
+from kvstore.server.offline_sync import HomeClusterClient
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb

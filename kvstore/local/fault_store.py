@@ -24,7 +24,7 @@ def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[Inject
     new ones.
     """
     from kvstore.local import injected_faults as conditions
-    from kvstore.local.node_rpc import set_faults
+    from kvstore.local.fault_injector import set_faults
 
     names = [node.id for node in record.nodes]
     before, now = (conditions.load(folder / FAULTS, names) for _ in range(2))
@@ -71,7 +71,7 @@ def on_resume(folder: Path, record: ClusterRecord, node: str) -> None:
     """Send the current faults to a node that was paused, as it may have missed changes."""
     if (folder / FAULTS).exists():
         from kvstore.local import injected_faults as conditions
-        from kvstore.local.node_rpc import set_faults
+        from kvstore.local.fault_injector import set_faults
 
         faults = {node: conditions.load(folder / FAULTS, ()).message_for(NodeId(node))}
         set_faults(faults, [each for each in record.nodes if each.id == node])

@@ -7,9 +7,9 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     sessions/            sessions of the Python client, and their framed TCP endpoint
     grpc_api/            gRPC services for clients and administration
     http_server.py       health checks, metrics and status over HTTP
-    offline_sync/        streams between a cluster and offline leaders
+    offline_sync.py      streams between a cluster and offline leaders
     storage/             data directory, journal and disk writer
-    metrics/             Prometheus metrics
+    metrics.py           Prometheus metrics
     merge_functions.py   finds, tries and admits merge functions
     clock.py             wall clock and monotonic clock
     cpu_load.py          used and idle cores

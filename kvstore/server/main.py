@@ -21,21 +21,20 @@ from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
-from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
-from kvstore.server.grpc_api.health import HealthService
+from kvstore.server.grpc_api.health import HealthService, RunningCalls, close_connections
 from kvstore.server.grpc_api.kv_service import KvService
 from kvstore.server.http_server import HttpServer
 from kvstore.server.logs import reopen_logs, set_up_logs
 from kvstore.server.merge_functions import admit
-from kvstore.server.offline_sync.service import SyncService
+from kvstore.server.offline_sync import SyncService
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
-from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
+from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 if TYPE_CHECKING:
     from kvstore.server.fault_injection.injector import NodeFaultInjector

@@ -20,7 +20,7 @@ from kvstore.core.ids import Incarnation, NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.config_schema import split_address
 from kvstore.node.effects import Addressed, FrameArrived, LinkLost, PeerRefused
-from kvstore.server.metrics.node_metrics import Metrics
+from kvstore.server.metrics import Metrics
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import (
     GREETING_BYTES_MAX,

@@ -40,8 +40,8 @@ from kvstore.node.storage.rollback import recover_if_older
 from kvstore.server.clock import Clock
 from kvstore.server.cpu_load import CpuMeter
 from kvstore.server.event_log import ClusterEventLog
-from kvstore.server.metrics.node_metrics import Metrics
-from kvstore.server.offline_sync.service import SyncStreams
+from kvstore.server.metrics import Metrics
+from kvstore.server.offline_sync import SyncStreams
 from kvstore.server.peer_connections import PeerConnections
 from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.server.storage.disk_writer import DiskWriter

@@ -17,9 +17,8 @@ client is the one that applications use; only its transport, clock and random nu
 
     cluster.py              Cluster: the interface of both clusters, so that a test can use either
     virtual_loop.py         an asyncio event loop whose clock is the simulator's
-    sim_clients.py          the clients on it; a synchronous one runs the loop until its call is done
-    sim_transport.py        their transport, with network faults, and the node's side of it
-    sim_cluster.py          SimCluster
+    sim_transport.py        the transport of clients, with network faults, and the node's side of it
+    sim_cluster.py          SimCluster and its clients; a synchronous one runs the loop until its call is done
     local_cluster.py        LocalCluster: real processes
     plugin.py               fixtures for pytest
 

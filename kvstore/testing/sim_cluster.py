@@ -1,28 +1,35 @@
-"""SimCluster: a whole simulated cluster in this process, in virtual time, for the tests of applications."""
+"""SimCluster: a whole simulated cluster in this process, in virtual time, for the tests of applications.
+
+Its clients are the real ones, with the clock, random numbers and transport of the simulation.
+"""
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from math import inf
 from random import Random
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar, get_type_hints
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import parse_url
+from kvstore.client.config import Target, parse_url
 from kvstore.client.deadlines import clocks, seconds_of
 from kvstore.client.options import ReplicationMode
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, NotReady
-from kvstore.core.ids import Instant, NodeId
+from kvstore.core.ids import ClientId, Instant, NodeId
 from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
-from kvstore.local.topology import Topology
+from kvstore.local.cluster_files import Topology
 from kvstore.node.config import NodeConfig
 from kvstore.node.config_schema import as_table, build, check_known
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node as RunningNode
 from kvstore.sim import cluster as simulator
+from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import (
     ClientWeather,
     Crash,
@@ -42,10 +49,62 @@ from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Trace
 from kvstore.storage.engine import Engine
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node
-from kvstore.testing.sim_clients import AsyncSimClient, SimClient
+from kvstore.testing.sim_transport import SimTransport
 from kvstore.testing.virtual_loop import VirtualLoop
 
 T = TypeVar("T")
+
+
+class AsyncSimClient(AsyncClient):
+    """An `AsyncClient` on the event loop of the simulation. Created by `SimCluster.async_client`."""
+
+    def __init__(
+        self,
+        cluster: Simulator,
+        loop: VirtualLoop,
+        name: str,
+        home: NodeId,
+        target: Target,
+        transport: type[SimTransport] = SimTransport,
+        **options: Any,
+    ) -> None:
+        self._loop, self._rng, self._name = loop, cluster.streams.stream(name), name
+        super().__init__(target, link=partial(transport, cluster, loop, self._rng, name, home), **options)
+
+    def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
+        client, rng = ClientId(self._rng.getrandbits(63)), Random(self._rng.getrandbits(64))
+        runtime = ClientRuntime(endpoints, link, client=client, rng=rng, clock=self._loop.time)
+        runtime.describe_process = lambda: self._name
+        return runtime
+
+
+class SimClient(Client):
+    """A `Client` whose calls run the simulation until they are done. Created by `SimCluster.client`."""
+
+    def __init__(self, inner: AsyncSimClient, loop: VirtualLoop) -> None:
+        self._begin(inner, InlineLoop(loop, inner.close))
+
+
+class InlineLoop:
+    """Runs coroutines on the caller's thread. No time passes between two calls."""
+
+    def __init__(self, loop: VirtualLoop, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self._loop, self._last = loop, last
+        self._is_stopped = False
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        return self._loop.run(work)
+
+    def post(self, work: Callable[[], None]) -> None:
+        if not self._loop.is_closed():
+            self._loop.call_soon(work)
+
+    def stop(self) -> None:
+        if not self._is_stopped and not self._loop.is_closed():
+            self._is_stopped = True
+            self._loop.run(self._last())
+
+
 SETTINGS: Final = ("raft", "storage", "leaderless", "multileader", "limits")
 POLL_INTERVAL_S: Final = 0.01
 """Interval between checks while waiting for nodes."""
@@ -79,7 +138,7 @@ class SimCluster(Cluster):
         on_line: Callable[[str], None] | None = None,
         **keyspace: Any,
     ) -> None:
-        self._cluster = simulator.Simulator(_settings(nodes, seed, settings or {}), trace=Trace(on_line))
+        self._cluster = Simulator(_settings(nodes, seed, settings or {}), trace=Trace(on_line))
         self._loop = VirtualLoop(self._cluster.scheduler)
         self._clients: list[SimClient | AsyncSimClient] = []
         self._partition: NetworkPartition | None = None

@@ -123,7 +123,7 @@ class SimSession:
 
 
 class SimHost:
-    """The machine for admin requests; see `kvstore.server.grpc_api.node_handle.NodeHandle`. While the ring is watched,
+    """The machine for admin requests; see `kvstore.server.grpc_api.maintenance.NodeHandle`. While the ring is watched,
     the machine notifies it as a client connection.
     """
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from bench.__main__ import main
 from bench.baseline import Meter, cells_of, measure_all
-from bench.baseline_frames import FramedProtocol
+from bench.baseline_echo import FramedProtocol
 
 ITEMS = ["fdatasync", "lmdb commit 1", "lmdb commit 32", "tcp echo", "grpc unary", "grpc stream"]
 

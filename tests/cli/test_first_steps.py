@@ -48,7 +48,7 @@ def test_a_hint_names_the_full_command(words: list[str], hint: str) -> None:
 
 def test_hints_name_commands_that_exist() -> None:
     from kvstore.cli.entry_point import make_registry
-    from kvstore.cli.other_commands import ALIASES, EQUIVALENTS
+    from kvstore.cli.help import ALIASES, EQUIVALENTS
     from kvstore.cli.registry import Availability
 
     registry = make_registry()

@@ -1,22 +1,29 @@
-"""Every kind of fault is injected into real processes under load, and then healed."""
+"""Every kind of fault is injected into real processes under load, and then healed.
 
+Calls to the nodes of a local cluster go straight to them.
+"""
+
+import socket
 import time
 from collections.abc import Callable, Iterator
-from typing import get_args
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, get_args
 from urllib.request import urlopen
 
+import grpc
 import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, KvError
-from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import config_file
+from kvstore.local.cluster_files import NodeRecord, Topology, config_file
+from kvstore.local.fault_injector import set_faults, transfer_leader
 from kvstore.local.process import status_of, wait_until
-from kvstore.local.topology import Topology
 from kvstore.server.storage.verify import verify_directory
 from kvstore.sim import faults as words
 from kvstore.sim.faults import Fault, NetworkFaults
+from kvstore.v1 import admin_pb2, admin_pb2_grpc, testing_pb2, testing_pb2_grpc
 
 pytestmark = pytest.mark.cluster
 
@@ -294,3 +301,38 @@ def test_a_fault_is_injected_observed_and_healed(trial: Trial, scenario: Scenari
     assert {trial.cluster.state(node) for node in NODES} == {"up"}
     trial.client.put("last", scenario.__name__.encode())
     assert trial.client.get("last") == scenario.__name__.encode()
+
+
+class Admin(admin_pb2_grpc.AdminServicer):
+    def TransferLeader(self, request: Any, context: Any) -> admin_pb2.TransferLeaderReply:
+        return admin_pb2.TransferLeaderReply()
+
+
+class Testing(testing_pb2_grpc.TestingServicer):
+    def SetFaults(self, request: Any, context: Any) -> testing_pb2.FaultsSet:
+        return testing_pb2.FaultsSet()
+
+
+@pytest.fixture
+def node() -> Iterator[NodeRecord]:
+    with ThreadPoolExecutor(1) as pool:
+        server = grpc.server(pool)
+        admin_pb2_grpc.add_AdminServicer_to_server(Admin(), server)
+        testing_pb2_grpc.add_TestingServicer_to_server(Testing(), server)
+        port = server.add_insecure_port("127.0.0.1:0")
+        server.start()
+        yield NodeRecord("n1", "z1", f"127.0.0.1:{port}", "", "")
+        server.stop(None).wait()
+
+
+def test_a_proxy_is_not_used(node: NodeRecord, monkeypatch: pytest.MonkeyPatch) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        for name in ("http_proxy", "https_proxy", "grpc_proxy"):
+            monkeypatch.setenv(name, f"http://127.0.0.1:{proxy.getsockname()[1]}")
+        for name in ("no_proxy", "no_grpc_proxy"):
+            monkeypatch.delenv(name, raising=False)
+        transfer_leader([node], GroupId(1), "n1")
+        assert set(set_faults({"n1": testing_pb2.Faults()}, [node])) == {"n1"}
+        proxy.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            proxy.accept()

@@ -22,9 +22,9 @@ from kvstore.core.errors import (
     OutsidePrefix,
 )
 from kvstore.local.cluster import ProcessCluster
+from kvstore.local.cluster_files import Topology
 from kvstore.local.process import wait_until
-from kvstore.local.topology import Topology
-from kvstore.server.offline_sync import client as home_links
+from kvstore.server import offline_sync
 
 pytestmark = pytest.mark.cluster
 
@@ -159,7 +159,7 @@ def test_a_transient_error_does_not_end_the_sync(
     folder = tmp_path / "laptop"
     with kvstore.open(folder, join=cluster.url, keyspace="notes") as laptop:
         laptop.sync(timeout=TIMEOUT_S)
-    decide, go_on = home_links.commit_change, home_links.SyncStream.run
+    decide, go_on = offline_sync.commit_change, offline_sync.SyncStream.run
     troubles: list[Exception] = [DeadlineExceeded("no answer before the deadline"), InvalidStateError("it is over")]
 
     async def decides_later(*requested: Any) -> None:
@@ -172,8 +172,8 @@ def test_a_transient_error_does_not_end_the_sync(
             raise troubles.pop(0)
         await go_on(*requested)
 
-    monkeypatch.setattr(home_links, "commit_change", decides_later)
-    monkeypatch.setattr(home_links.SyncStream, "run", goes_on_later)
+    monkeypatch.setattr(offline_sync, "commit_change", decides_later)
+    monkeypatch.setattr(offline_sync.SyncStream, "run", goes_on_later)
     with kvstore.open(folder, keyspace="notes") as laptop:
         laptop.put("mine", b"after all")
         laptop.sync(timeout=TIMEOUT_S)

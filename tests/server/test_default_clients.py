@@ -11,8 +11,8 @@ import pytest
 
 from kvstore import AsyncClient, errors
 from kvstore.node.feeds import watchers
+from kvstore.server.grpc_api import cross_partition
 from kvstore.server.grpc_api import errors as deadlines
-from kvstore.server.grpc_api import scan as scanning
 from kvstore.server.grpc_api import watch as watching
 from kvstore.v1 import admin_pb2, kv_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
@@ -81,7 +81,7 @@ async def test_a_client_that_does_not_read_takes_little_memory_of_the_node(
         return call
 
     monkeypatch.setattr(watching.WatchCall, "_reply", counted("watch", watching.WatchCall._reply))
-    monkeypatch.setattr(scanning.Scan, "_fetch_page", counted("scan", scanning.Scan._fetch_page))
+    monkeypatch.setattr(cross_partition.Scan, "_fetch_page", counted("scan", cross_partition.Scan._fetch_page))
     await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="one", partitions=1))
     watch = kv.Watch(pb.WatchRequest(keyspace="one"))
     await watch.read()

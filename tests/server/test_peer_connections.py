@@ -17,7 +17,7 @@ from kvstore.node.config_schema import split_address
 from kvstore.node.effects import NODE_LEVEL, LinkLost, NodeHeartbeat
 from kvstore.replication.raft.messages import TimeoutNow, VoteRequest
 from kvstore.server import peer_connections
-from kvstore.server.metrics.node_metrics import Metrics
+from kvstore.server.metrics import Metrics
 from kvstore.server.peer_connections import OutgoingPeerConnection
 from kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.v1 import peer_pb2 as pb

@@ -1,19 +1,25 @@
-"""Data requests and answers round-trip; empty calls and replies are malformed."""
+"""Data requests and answers round-trip; empty calls and replies are malformed.
+
+Frames of sessions, however the bytes are split.
+"""
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvstore.core.errors import MalformedFrame, NotLeader
+from kvstore.core.errors import MalformedFrame, NotLeader, RequestTooLarge
 from kvstore.node.requests import AdminResult, Answer, DataRequest, Failure
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import (
+    TOKEN_BYTES,
+    SessionFrameReader,
     decode_answer,
     decode_failure,
     decode_request,
     encode_call,
     encode_failure,
     encode_reply,
+    encode_session_frame,
 )
 from tests.wire.messages import DATA_ANSWERS, DATA_REQUESTS, U32, U64
 
@@ -65,3 +71,26 @@ def test_a_failure_keeps_its_facts() -> None:
     failure = Failure.of(NotLeader("n2 leads", leader="n2"))
     error = decode_failure(encode_failure(failure)).error()
     assert isinstance(error, NotLeader) and error.leader == "n2" and error.definite
+
+
+MESSAGES = [pb.SessionRequest(calls=[pb.Call(id=1)]), pb.SessionRequest(), pb.SessionRequest(moves=True)]
+
+
+@pytest.mark.parametrize("step", [1, 3, 17, 100])
+def test_token_and_messages_arrive_whole(step: int) -> None:
+    data = b"t" * TOKEN_BYTES + b"".join(map(encode_session_frame, MESSAGES))
+    reader, token, messages = SessionFrameReader(pb.SessionRequest, 100), None, []
+    for at in range(0, len(data), step):
+        reader.buffer += data[at : at + step]
+        token = token or reader.take_token()
+        while token and (message := reader.take_message()) is not None:
+            messages.append(message)
+    assert (token, messages, reader.buffer) == (b"t" * TOKEN_BYTES, MESSAGES, b"")
+
+
+@pytest.mark.parametrize(("data", "error"), [(b"\0\0\0\x65", RequestTooLarge), (b"\0\0\0\1\xff", MalformedFrame)])
+def test_invalid_frames_are_refused(data: bytes, error: type[Exception]) -> None:
+    reader = SessionFrameReader(pb.SessionRequest, 100)
+    reader.buffer += data
+    with pytest.raises(error):
+        reader.take_message()

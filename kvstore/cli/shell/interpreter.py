@@ -17,6 +17,7 @@ from kvstore.cli import error_messages
 from kvstore.cli.commandline import HelpRequested, parse_words, unknown_command_message, usage_error_lines
 from kvstore.cli.context import CommandRefused, Context, Place, read_file
 from kvstore.cli.execute import INTERRUPTED, execute
+from kvstore.cli.help import hint_for
 from kvstore.cli.lexer import (
     BLANKS,
     BYTE_ORDER_MARK,
@@ -28,7 +29,6 @@ from kvstore.cli.lexer import (
     lines_of,
     split,
 )
-from kvstore.cli.other_commands import hint_for
 from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Parsed
 from kvstore.cli.verbs.transactions import CONTINUE_CODES, as_transaction_verb
 from kvstore.core.errors import InvalidRequest

@@ -31,7 +31,7 @@ from kvstore.cli.formats import (
 )
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import BytesResult, CliResult, DoneResult
-from kvstore.cli.sibling_output import UNRESOLVED
+from kvstore.cli.verbs.data import UNRESOLVED
 from kvstore.cli.verbs.history import AS_OF, read_view
 from kvstore.core.errors import KvError
 

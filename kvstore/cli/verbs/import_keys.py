@@ -20,6 +20,7 @@ from kvstore.cli.file_formats.pairs import FORMATS, REFUSED, BadLine, Note, Pair
 from kvstore.cli.formats import format_count, millis
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, DoneResult
+from kvstore.cli.terminal import progress_bar
 from kvstore.core.errors import ConfigError, InvalidRequest, KvError, Unavailable, UnknownKeyspace, ValueTooLarge
 from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX
 
@@ -447,9 +448,7 @@ def _progress(context: Context, file: "Counted") -> Iterator[Callable[[int], Non
     if not context.terminal.stderr_is_terminal or context.settings.quiet:
         yield lambda written: None
         return
-    from kvstore.cli.progress import bar
-
-    with bar(file.size) as show:
+    with progress_bar(file.size) as show:
         yield lambda written: show(file.consumed, written)
 
 

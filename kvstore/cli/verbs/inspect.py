@@ -12,9 +12,8 @@ from kvstore.cli.formats import format_count, format_time_left, iso_time, json_b
 from kvstore.cli.lexer import printable
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
-from kvstore.cli.sibling_output import sibling_document, sibling_table
-from kvstore.cli.verbs.data import read_info
-from kvstore.cli.verbs.offline_leaders import offline_leaders_document, offline_leaders_table
+from kvstore.cli.verbs.data import read_info, sibling_document, sibling_table
+from kvstore.cli.verbs.maintenance import offline_leaders_document, offline_leaders_table
 from kvstore.core.errors import NotFound
 
 NOT_HEALTHY = 5

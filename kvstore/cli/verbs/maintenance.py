@@ -1,13 +1,16 @@
-"""Maintenance of leaderless keyspaces on demand: repair, scrub, hints, and the collection of tombstones."""
+"""Maintenance of a cluster on demand: repair, scrub, hints, tombstones, the format level, and offline leaders.
+
+An offline leader is an embedded database outside the cluster that is a leader of a multileader keyspace.
+"""
 
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.cluster_view import natural_order
+from kvstore.cli.cluster_view import ClusterView, natural_order
 from kvstore.cli.context import Context
-from kvstore.cli.formats import format_count
+from kvstore.cli.formats import format_count, local_time
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
-from kvstore.cli.results import CliResult, Column, ReportResult, Shape, StyledLine, TableResult
+from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
 
 if TYPE_CHECKING:
     from kvstore.client.results import RepairResult, ScrubResult
@@ -190,7 +193,105 @@ def _timeout_option(context: Context) -> dict[str, Any]:
     return {} if context.settings.timeout is None else {"timeout": context.settings.timeout}
 
 
+OFFLINE_LEADER_COLUMNS = (
+    Column("name", title="offline leader"),
+    Column("state"),
+    Column("keyspace"),
+    Column("prefix"),
+    Column("lag", Shape.NUMBER),
+    Column("heard"),
+)
+
+
+def offline_leaders_table(view: ClusterView) -> TableResult:
+    """Return a table of the offline leaders with their replication lag and last contact."""
+    rows = [
+        (
+            leader.name,
+            "connected" if leader.connected else "away",
+            leader.keyspace,
+            leader.prefix or None,
+            leader.lag,
+            local_time(leader.heard_ms) if leader.heard_ms else None,
+        )
+        for leader in view.offline_leaders
+    ]
+    return TableResult(columns=OFFLINE_LEADER_COLUMNS, rows=rows, one="offline leader", many="offline leaders")
+
+
+def offline_leaders_document(view: ClusterView) -> list[dict[str, Any]]:
+    """Return the offline leaders as JSON."""
+    return [{name: getattr(leader, name) for name in leader.__slots__} for leader in view.offline_leaders]
+
+
+def forget(context: Context, parsed: Parsed) -> CliResult:
+    name = str(parsed.word("name"))
+    context.client.forget_leader(name)
+    return DoneResult(message=f"OK  offline leader {name} was removed", facts={"forgotten": name})
+
+
+HOLD, RELEASE = "hold", "release"
+LEVEL_COLUMNS = (
+    Column("node"),
+    Column("level", Shape.NUMBER),
+    Column("newest", Shape.NUMBER, title="reads up to"),
+    Column("held"),
+)
+
+
+def level(context: Context, parsed: Parsed) -> CliResult:
+    action = parsed.text("action")
+    silent = context.client.hold_level(action == HOLD) if action else []
+    reports = sorted(context.client.status().nodes, key=lambda report: natural_order(report["node"]))
+    rows = [_level_row(report) for report in reports]
+    waits_for = sorted({why for report in reports for why in report.get("format_level", {}).get("waits_for", ())})
+    blocks: list[StyledLine | TableResult] = [TableResult(columns=LEVEL_COLUMNS, rows=rows, one="node", many="nodes")]
+    if waits_for:
+        blocks += [StyledLine(), StyledLine("the cluster does not rise to the newest level yet:")]
+        blocks += [StyledLine(f"  {why}") for why in waits_for]
+    known = [report["format_level"] for report in reports if "format_level" in report]
+    single_groups = max((each.get("single_groups", 0) for each in known), default=0)
+    hand_over = next((each["hand_over"] for each in known if each.get("hand_over")), "")
+    if single_groups:
+        blocks += [
+            StyledLine(),
+            StyledLine(f"partitions of level 1 that still have a Raft group of their own: {single_groups}"),
+        ]
+    if hand_over:
+        blocks.append(StyledLine(f"handing over {hand_over}"))
+    if silent:
+        effect = "the hold of the other nodes is enough" if action == HOLD else "they may still hold the level back"
+        blocks += [StyledLine(), StyledLine(f"no answer from {', '.join(silent)}: {effect}", "warn")]
+    document = {
+        "nodes": [dict(zip((column.name for column in LEVEL_COLUMNS), row, strict=True)) for row in rows],
+        "waits_for": waits_for,
+        "single_groups": single_groups,
+        "hand_over": hand_over,
+        "silent": silent,
+    }
+    return ReportResult(blocks=blocks, document=document, exit_code=NOT_ALL if silent else 0)
+
+
+def _level_row(report: Mapping[str, Any]) -> tuple[Any, ...]:
+    """Return the row of a node. Nodes that are down or of an older version do not report a level."""
+    found = report.get("format_level")
+    return (report["node"], None, None, None) if found is None else (
+        report["node"], found["level"], found["newest"], "yes" if found["held"] else "no"
+    )  # fmt: skip
+
+
 COMMANDS = (
+    CliCommand(
+        ("cluster", "forget"),
+        "remove an offline leader that will not return",
+        forget,
+        section="inspection and repair",
+        arguments=(Argument("name", metavar="NAME", help="its name, as shown by status"),),
+        examples=(Example("cluster forget laptop-3f9a1c"),),
+        about="An offline leader is an embedded database that has joined a multileader keyspace:\n"
+        "kvstore.open(join=...). The cluster then stops keeping changes and tombstones for it. If it connects\n"
+        "again, it is refused and keeps its data; with rejoin=True it joins under a new name.",
+    ),
     CliCommand(
         ("why-not-gc",),
         "show why the tombstone of a deleted key is kept, or remove it",
@@ -246,5 +347,18 @@ COMMANDS = (
         "compared: pulled counts the keys that the first one received, pushed those that the second one\n"
         "received. The time limit is 60 s, or --timeout.\n"
         "Exit code 0: all replicas are equal now; 1: --check found differences; 5: some could not be compared.",
+    ),
+    CliCommand(
+        ("cluster", "level"),
+        "show the format level of the cluster, hold it back or release it",
+        level,
+        section="inspection and repair",
+        arguments=(Argument("action", ArgumentType.CHOICE, required=False, choices=(HOLD, RELEASE)),),
+        examples=(Example("cluster level"), Example("cluster level hold"), Example("cluster level release")),
+        about="A new version of kvstore may store data in a format that older versions cannot read. It does so only\n"
+        "after the format level of the cluster has risen: when all nodes are up and run the new version. From\n"
+        "then on no node can go back to the older version. Hold the level before an upgrade that you may want\n"
+        "to take back, and release it afterwards.\n"
+        "Exit code 5: some nodes did not answer.",
     ),
 )

@@ -1,4 +1,4 @@
-"""kvstore node: runs a node in this process, checks configurations and stored data."""
+"""kvstore node and kvstore merge: run a node in this process, and check its configuration, functions and data."""
 
 import os
 from collections.abc import Iterator, Mapping
@@ -12,7 +12,7 @@ from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import with_plain_keys
 from kvstore.cli.formats import format_count, size
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
-from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine, TableResult
+from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
 
 DAMAGED = 1
 INLINE_COLUMNS_MAX = 100
@@ -149,7 +149,101 @@ def accept_older(context: Context, parsed: Parsed) -> CliResult:
     )
 
 
+BROKEN = 1
+FUNCTION_COLUMNS = (
+    Column("function"),
+    Column("form"),
+    Column("from"),
+    Column("reference", is_optional=True),
+    Column("problem"),
+)
+
+
+def list_functions(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.server.merge_functions import find_all
+
+    rows = [
+        (None, None, each.origin, each.reference, each.error)
+        if each.function is None
+        else (str(each.function), each.function.form.value, each.origin, each.reference, None)
+        for each in find_all(_configured(parsed))
+    ]
+    return TableResult(columns=FUNCTION_COLUMNS, rows=rows, one="function", many="functions")
+
+
+def check_functions(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.server.merge_functions import find_by_name, run_trials
+
+    found = find_by_name(str(parsed.word("name")), _configured(parsed))
+    context.note(f"testing {found.function} with its samples and similar values ...")
+    trial = run_trials(found.reference)
+    tried = f"{trial.merges:,} merges" + (f", {trial.refused:,} of them refused" if trial.refused else "")
+    document: dict[str, Any] = {
+        "function": str(found.function),
+        "reference": found.reference,
+        "from": found.origin,
+        "lawful": trial.broken is None,
+        "merges": trial.merges,
+        "refused": trial.refused,
+    }
+    if trial.broken is None:
+        laws = "commutative, associative, idempotent, deterministic and bounded"
+        return ReportResult(
+            blocks=[StyledLine(f"OK  {found.function} is {laws} in all tests: {tried}", "good")], document=document
+        )
+    shown = trial.broken.shown
+    width = max(map(len, shown), default=0)
+    lines = [StyledLine(f"    {name.ljust(width)}  {text}") for name, text in shown.items()]
+    document |= {"law": trial.broken.law, "counterexample": shown}
+    message = StyledLine(f"a node would reject {found.function}: {trial.broken.law}", "bad")
+    return ReportResult(blocks=[message, *lines], document=document, exit_code=BROKEN)
+
+
+def _configured(parsed: Parsed) -> tuple[str, ...]:
+    """Return the functions that a node's configuration names. Raises ConfigError."""
+    from kvstore.server.config_file import read_config
+
+    file = parsed.text("config")
+    return () if file is None else read_config(file).merge.functions
+
+
+_FUNCTIONS_CONFIG = Option(
+    "config", kind=ArgumentType.FILE, metavar="FILE", help="also include the functions of this node configuration"
+)
+_FUNCTIONS_ADVICE = {
+    "ConfigError": "kvstore merge list shows all merge functions, and errors of those that cannot be used"
+}
+
+
 COMMANDS = (
+    CliCommand(
+        ("merge", "list"),
+        "list the merge functions installed on this machine",
+        list_functions,
+        section="keyspaces",
+        options=(_FUNCTIONS_CONFIG,),
+        about=(
+            "In a keyspace created with --conflicts merge:NAME@VERSION, reads return the result of this function\n"
+            "for values that were written concurrently. Every node needs the function: either as an entry point\n"
+            "kvstore.merge_functions of an installed package, or as MODULE:NAME in merge.functions of its\n"
+            "configuration."
+        ),
+    ),
+    CliCommand(
+        ("merge", "check"),
+        "test a merge function as a node does before using it",
+        check_functions,
+        section="keyspaces",
+        advice=_FUNCTIONS_ADVICE,
+        arguments=(Argument("name", metavar="NAME", help="NAME, NAME@VERSION or MODULE:NAME"),),
+        options=(_FUNCTIONS_CONFIG,),
+        examples=(Example("merge check json-union"), Example("merge check shop.merging:cart")),
+        about=(
+            "The function must be commutative, associative, idempotent, deterministic and bounded. It is tested\n"
+            "with its own samples and similar values.\n"
+            "Exit code 0: all tests passed; 1: a test failed, and the smallest counterexample found is printed."
+        ),
+    ),
     CliCommand(
         ("node", "run"),
         "run a node in this process until SIGTERM or Ctrl-C",

@@ -14,7 +14,7 @@ from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
+from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
 
 CONNECT_S_MAX: Final = 5.0
 """Seconds for the framed endpoint to accept the connection and send its greeting."""

@@ -21,7 +21,7 @@ from kvstore.core.errors import (
 )
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
+from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 T = TypeVar("T")
 WELCOME_TIMEOUT_S: Final = 2.0

@@ -2,12 +2,10 @@
 
 Start reading at `kv_service.py`. Clients of this project use its Session stream, which carries
 many calls per message. Clients in other languages use the unary and streaming calls: the node retries for them
-(`retry.py`), merges partitions (`scan.py`, `watch.py`, `transact.py`) and encodes results (`record_encoding.py`).
+(`retry.py`), merges partitions (`cross_partition.py`, `watch.py`) and encodes results (`record_encoding.py`).
 
-    admin.py                      administration
-    maintenance.py, conflicts.py  administration requests for which several nodes are queried
-    health.py                     health checks
-    errors.py                     gRPC statuses, error details and deadlines
-    draining.py                   shutdown without failed calls
-    node_handle.py                what these services need from the node
+    admin.py        administration
+    maintenance.py  administration requests for which several nodes are queried
+    health.py       health checks, and shutdown without failed calls
+    errors.py       gRPC statuses, error details and deadlines
 """

@@ -37,10 +37,16 @@ from kvstore.node.requests import (
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
-from kvstore.server.grpc_api.conflicts import count_conflicts, list_conflicts
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
-from kvstore.server.grpc_api.maintenance import hold_level, repair, scrub, why_not_gc
-from kvstore.server.grpc_api.node_handle import NodeHandle
+from kvstore.server.grpc_api.maintenance import (
+    NodeHandle,
+    count_conflicts,
+    hold_level,
+    list_conflicts,
+    repair,
+    scrub,
+    why_not_gc,
+)
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import admin_pb2_grpc, ring_pb2
 from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring

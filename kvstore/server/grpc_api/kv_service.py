@@ -43,11 +43,10 @@ from kvstore.node.requests import (
 )
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.ring import Ring
+from kvstore.server.grpc_api.cross_partition import Scan, TransactCall
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms, write_error
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
 from kvstore.server.grpc_api.retry import first_known, retry
-from kvstore.server.grpc_api.scan import Scan
-from kvstore.server.grpc_api.transact import TransactCall
 from kvstore.server.grpc_api.watch import Access, WatchCall
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession, SessionStream

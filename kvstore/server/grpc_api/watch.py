@@ -34,9 +34,9 @@ from kvstore.core.ids import GroupId
 from kvstore.core.ranges import range_after
 from kvstore.node.requests import Answer, Failure, FeedFound, FeedRequest
 from kvstore.placement.keyspaces import Partition
+from kvstore.server.grpc_api.cross_partition import RequestPage, Row, Scan
 from kvstore.server.grpc_api.record_encoding import PART_BYTES, WHOLE_BYTES_MAX, RecordEncoder, split_messages
 from kvstore.server.grpc_api.retry import retry
-from kvstore.server.grpc_api.scan import RequestPage, Row, Scan
 from kvstore.v1 import kv_pb2 as pb
 
 WAIT_MS: Final = 30_000

@@ -12,7 +12,7 @@ from typing import Final, cast
 from kvstore.core.errors import KvError
 from kvstore.server.sessions.session import ServerSession
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
+from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
 
 TICKET_S_MAX: Final = 20.0
 """Seconds after which a connection without a ticket is closed."""

@@ -7,15 +7,14 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner
 
-from chaos.netns import namespaces
 from chaos.netns.network import NamespaceNetwork
 from chaos.runner.command import live
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import NodeId
 from kvstore.local.cluster import ProcessCluster
+from kvstore.local.cluster_files import Topology
 from kvstore.local.process import status_of, wait_until
-from kvstore.local.topology import Topology
 from kvstore.sim.faults import Mend, isolated
 
 pytestmark = pytest.mark.cluster
@@ -83,7 +82,7 @@ def interfaces() -> str:
 def test_the_error_explains_why_namespaces_are_unavailable(
     monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...], why: str
 ) -> None:
-    monkeypatch.setattr(namespaces, "_HOLD_COMMAND", command)
+    monkeypatch.setattr("chaos.netns.network._HOLD_COMMAND", command)
     result = CliRunner().invoke(live, ["--below-tcp", "--nodes", "1"])
     assert result.exit_code == 3
     assert why in result.output and "Without --below-tcp the run works" in result.output

@@ -1,12 +1,17 @@
-"""A failing seed is shrunk to a few faults, and to a file that reproduces it."""
+"""A failing seed is shrunk to a few faults, and to a file that reproduces it.
+
+Delta debugging returns a sufficient and minimal subset.
+"""
 
 from pathlib import Path
+from random import Random
 
+import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.shrinking.case import Case, read, to_toml
-from chaos.shrinking.shrink import Shrinker
+from chaos.shrinking.shrink import Shrinker, minimize
 from chaos.shrinking.summary import summarize
 from chaos.simulation.run import config_of
 
@@ -39,3 +44,33 @@ def test_a_passing_seed_is_not_shrunk() -> None:
     result = CliRunner().invoke(main, ["shrink", "--seed", "1000", "--seconds", "1"])
     assert result.exit_code == 0, result.output
     assert result.output.startswith("valid")
+
+
+@pytest.mark.parametrize("needed", [set(), {0}, {99}, {7, 31}, {0, 1, 2, 50, 98, 99}])
+def test_exactly_the_needed_items_are_left(needed: set[int]) -> None:
+    assert set(minimize(range(100), lambda rest: needed <= set(rest))) == needed
+
+
+def test_the_result_is_minimal() -> None:
+    rng = Random(5)
+    for _ in range(50):
+        sets = [set(rng.sample(range(30), rng.randint(1, 5))) for _ in range(4)]
+
+        def does_it(rest: list[int], sets: list[set[int]] = sets) -> bool:
+            return any(each <= set(rest) for each in sets)
+
+        left = list(minimize(range(30), does_it))
+        assert does_it(left)
+        assert not any(does_it([other for other in left if other != each]) for each in left)
+
+
+def test_few_needed_items_take_few_tries() -> None:
+    tries = 0
+
+    def does_it(rest: list[int]) -> bool:
+        nonlocal tries
+        tries += 1
+        return 500 in rest
+
+    assert minimize(range(1000), does_it) == [500]
+    assert tries < 40

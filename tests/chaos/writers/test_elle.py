@@ -8,7 +8,7 @@ from chaos.checkers.isolation.check import check_lists, check_registers
 from chaos.history import Operation, Outcome
 from chaos.readers import read_history
 from chaos.writers import elle
-from chaos.writers.registers import NotExpressible
+from chaos.writers.events import NotExpressible
 
 
 def history(rng: Random, writing: str) -> list[Operation]:

@@ -1,4 +1,7 @@
-"""Maintenance over gRPC on real disks: a scrub finds a flipped bit in the data file, and other replicas repair it."""
+"""Maintenance over gRPC on real disks: a scrub finds a flipped bit in the data file, and other replicas repair it.
+
+Lost values over gRPC: the ledgers of all nodes as one, on real disks; and the merging of their pages.
+"""
 
 import asyncio
 from pathlib import Path
@@ -6,11 +9,18 @@ from pathlib import Path
 import grpc
 
 from kvstore.core import errors
+from kvstore.core.causality import Sibling
+from kvstore.core.dropped_values import DroppedValue, Reason
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.conflict_ledger import LedgerEntry, LedgerPage
+from kvstore.replication.leaderless.settings import SIBLINGS_MAX
+from kvstore.server.grpc_api.maintenance import merge_pages
 from kvstore.storage.keys import value_prefix
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import kv_pb2
 from tests.server.real_nodes import InProcessCluster, refused, running_cluster, until
 from tests.server.test_failures import rot
+from tests.server.test_http_server import fetch
 
 
 def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
@@ -75,3 +85,72 @@ async def test_why_a_tombstone_is_kept_and_that_it_is_collected_by_all(tmp_path:
         await until(lambda: not any(replica(cluster, name)[1] for name in ("n1", "n2", "n3")), "somebody kept it")
         async with refused(errors.WrongMode, grpc.StatusCode.INVALID_ARGUMENT):
             await cluster.admin("n1").WhyNotGc(pb.WhyNotGcRequest(keyspace="default", key=b"key"))
+
+
+N1, N2 = NodeId("n1"), NodeId("n2")
+
+
+def noted(stamp: int, number: int, reason: Reason = Reason.LAST_WRITER_WINS) -> LedgerEntry:
+    return LedgerEntry(stamp, GroupId(7), DroppedValue(b"k", reason, Sibling(1, number, 0, b"v", 77, number)))
+
+
+def found(pages: dict[NodeId, LedgerPage], limit: int = 0) -> tuple[list[tuple[str, int]], int]:
+    values, upto = merge_pages(pages, limit)
+    return [(value.node, value.noted.lost.loser.sequence) for value in values], upto
+
+
+def test_each_value_is_listed_once_with_the_node_that_dropped_it_last() -> None:
+    pages = {N1: LedgerPage([noted(9, 1), noted(5, 2)], 0), N2: LedgerPage([noted(8, 2), noted(7, 1)], 0)}
+    assert found(pages) == ([(N1, 1), (N2, 2)], 0)
+
+
+def test_nothing_is_listed_beyond_the_reach_of_a_page() -> None:
+    pages = {N1: LedgerPage([noted(9, 1), noted(5, 2)], 5), N2: LedgerPage([noted(8, 3), noted(4, 4)], 0)}
+    assert found(pages) == ([(N1, 1), (N2, 3), (N1, 2)], 5)
+    assert found({N1: LedgerPage([], 6), N2: LedgerPage([noted(4, 4)], 0)}) == ([], 6)
+
+
+def test_a_page_does_not_end_between_equal_stamps() -> None:
+    pages = {N1: LedgerPage([noted(9, 1), noted(5, 2)], 0), N2: LedgerPage([noted(9, 3), noted(4, 4)], 0)}
+    assert found(pages, limit=1) == ([(N1, 1), (N2, 3)], 9)
+    assert found(pages, limit=4) == ([(N1, 1), (N2, 3), (N1, 2), (N2, 4)], 0)
+
+
+def test_a_refused_value_that_was_later_lost_is_no_refusal() -> None:
+    pages = {N1: LedgerPage([noted(9, 1, Reason.CLOCK_AHEAD)], 0), N2: LedgerPage([noted(9, 1)], 0)}
+    assert found(pages) == ([(N2, 1)], 0)
+
+
+async def test_refused_values_are_listed_from_any_node_and_after_a_restart(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, 3) as cluster:
+        await cluster.admin("n1").CreateKeyspace(
+            pb.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=2)
+        )
+        values = [b"%d" % number for number in range(SIBLINGS_MAX + 3)]
+        for value in values:
+            put = kv_pb2.PutRequest(keyspace="carts", key=b"key", value=value, write_quorum=3)
+            try:
+                await cluster.kv("n1").Put(put)
+            except grpc.aio.AioRpcError as error:
+                assert error.code() is grpc.StatusCode.FAILED_PRECONDITION
+        _, text = await fetch(cluster, "n1", "/metrics")
+        assert 'kvstore_conflicts_total{reason="siblings"} 3.0' in text and "kvstore_conflicts_kept 3.0" in text
+        await cluster.stop("n1")
+        listed = pb.ListConflictsRequest(keyspace="carts")
+        silent = await cluster.admin("n2").ListConflicts(listed)
+        assert (list(silent.values), list(silent.silent)) == ([], ["n1"])
+        assert (await cluster.admin("n2").CountConflicts(pb.CountConflictsRequest(keyspace="carts"))).silent == ["n1"]
+        await cluster.start("n1")
+        await cluster.ready()
+        async with asyncio.timeout(20):
+            while silent.silent:
+                silent = await cluster.admin("n2").ListConflicts(listed)
+        assert [lost.loser.value for lost in silent.values] == values[: SIBLINGS_MAX - 1 : -1]
+        (lost,) = (await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="carts", limit=1))).values
+        assert (lost.reason, lost.node, lost.HasField("winner")) == ("siblings", "n1", False)
+        counted = await cluster.admin("n3").CountConflicts(pb.CountConflictsRequest(keyspace="carts", prefix=b"k"))
+        assert dict(counted.reasons) == {"siblings": 3}
+        async with refused(errors.UnknownKeyspace, grpc.StatusCode.NOT_FOUND):
+            await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="nothing"))
+        async with refused(errors.InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
+            await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="carts", operation="nonsense"))

@@ -6,7 +6,7 @@ from itertools import chain, combinations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers import counter_bounds
+from chaos.checkers import crdt
 from chaos.history import Operation, Outcome
 from chaos.models.crdt import KeyHistory
 
@@ -45,12 +45,12 @@ def explained(read: Operation, adds: list[Operation]) -> bool:
 
 @given(st.lists(counts(), max_size=7), st.lists(reads(), max_size=5))
 def test_one_pass_finds_what_trying_every_choice_finds(adds: list[Operation], result: list[Operation]) -> None:
-    wrong = list(counter_bounds.impossible_reads(KeyHistory("k", counts=adds, reads=result), N))
+    wrong = list(crdt.impossible_reads(KeyHistory("k", counts=adds, reads=result), N))
     expected = [read for read in result if not explained(read, adds)]
     assert len(wrong) == len(expected)
     assert all(any(line.startswith(f"{read}: ") for line in wrong) for read in expected)
 
 
 def test_examples_in_docstrings_are_true() -> None:
-    failed, tried = doctest.testmod(counter_bounds)
+    failed, tried = doctest.testmod(crdt)
     assert tried and not failed

@@ -1,7 +1,12 @@
-"""Connects an embedded database to the home clusters of the keyspaces that it leads.
+"""Streams between a cluster and offline leaders, over the gRPC service Sync (proto/kvstore/v1/sync.proto).
 
-It keeps dialling every node that holds replicas, and local writes never wait for a connection: they are sent when there
-is one. A cluster that refuses the database permanently is not dialled again until the database is reopened.
+`SyncService` is the cluster's side, which admits offline leaders to a keyspace. After the handshake both sides use the
+same message streams. The queue of a stream is bounded: messages that find it full are dropped, and the leaders send
+them again.
+
+`HomeClusterClient` is the side of the embedded database. It keeps dialling every node that holds replicas, and local
+writes never wait for a connection: they are sent when there is one. A cluster that refuses the database permanently is
+not dialled again until the database is reopened.
 """
 
 import asyncio
@@ -9,31 +14,229 @@ import contextlib
 import logging
 import random
 import secrets
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 import msgspec
 
 from kvstore.core.causality import Context, descends
-from kvstore.core.errors import ClonedLeader, InvalidRequest, KvError, NotConnected
+from kvstore.core.errors import (
+    ClonedLeader,
+    InvalidRequest,
+    KvError,
+    MalformedFrame,
+    NotConnected,
+    NotReady,
+    WrongCluster,
+    WrongTimeline,
+)
+from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
-from kvstore.node.effects import OfflineLeaderConnected, PeerRefused
-from kvstore.node.requests import ChangeHomeRequest
+from kvstore.node.effects import (
+    Addressed,
+    OfflineLeaderConnected,
+    OfflineLeaderDisconnected,
+    OfflineLeaderMessages,
+    PeerRefused,
+)
+from kvstore.node.requests import AdmitRequest, ChangeHomeRequest, Failure
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster, OfflineLeader
+from kvstore.placement.ring import Ring
 from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.grpc_api.retry import commit_change
-from kvstore.server.offline_sync.service import SyncStream
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.v1 import sync_pb2_grpc
-from kvstore.wire.client_messages import decode_failure
+from kvstore.wire.client_messages import decode_failure, encode_failure
+from kvstore.wire.multileader_messages import decode_sync, encode_sync
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
 
 log = logging.getLogger("kvstore.server.sync")
+
+_ADMIT_MS_MAX = 5_000
+"""Milliseconds for the cluster to commit a session."""
+
+
+class SyncService(sync_pb2_grpc.SyncServicer):
+    """Implements proto/kvstore/v1/sync.proto."""
+
+    def __init__(self, runtime: "NodeRuntime") -> None:
+        self._runtime = runtime
+
+    async def Lead(self, request_iterator: Any, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+        try:
+            first = await context.read()
+            if first is grpc.aio.EOF or not first.HasField("hello"):
+                raise MalformedFrame("the first message of an offline leader must be a hello")
+            await self._admit(first.hello)
+            await context.write(pb.SyncMessage(welcome=True))
+            await self._exchange(first.hello, context)
+        except KvError as error:
+            log.warning("an offline leader is refused: %s", error)
+            await context.write(pb.SyncMessage(refused=encode_failure(Failure.of(error))))
+
+    async def _admit(self, hello: pb.SyncHello) -> None:
+        """Commit the session to the cluster metadata and wait until this node has applied it. Raises KvError."""
+        runtime, ring = self._runtime, self._ring()
+        if hello.cluster != ring.cluster:
+            raise WrongCluster(f"this is cluster {ring.cluster!r}; {hello.name} leads a keyspace of {hello.cluster!r}")
+        if hello.timeline != ring.timeline:
+            raise WrongTimeline(
+                f"the cluster is on timeline {ring.timeline:08x}, {hello.name} comes from {hello.timeline:08x}: it was "
+                "recreated or restored since. Join it from an empty folder, and write the missing data again"
+            )
+        now = runtime.now().wall
+        runtime.node.clock.check(now, Stamp(hello.stamp))
+        if self._is_current(ring, hello):
+            return
+        leader = OfflineLeader(NodeId(hello.name), hello.session, hello.prefix, joined_ms=now, seen_ms=now)
+        await commit_change(runtime, AdmitRequest(hello.keyspace, leader, tuple(hello.before)), _ADMIT_MS_MAX)
+        await AdminApi(runtime).wait_for_ring(lambda ring: self._is_current(ring, hello), _ADMIT_MS_MAX)
+
+    async def _exchange(self, hello: pb.SyncHello, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+        """Exchange messages until the leader disconnects or its session is no longer the current one."""
+        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace)
+
+        def check_session() -> None:
+            if not self._is_current(self._ring(), hello):
+                stream.end()  # it reconnects, and is then refused with a reason
+
+        self._runtime.watch_ring(check_session)
+        check_session()  # the ring may have changed since `_admit`
+        try:
+            await stream.run(context.read, context.write)
+        finally:
+            self._runtime.unwatch_ring(check_session)
+
+    def _ring(self) -> Ring:
+        ring = self._runtime.node.ring
+        if ring is None:
+            raise NotReady("the node does not know the ring yet")
+        return ring
+
+    @staticmethod
+    def _is_current(ring: Ring, hello: pb.SyncHello) -> bool:
+        """Return whether the session is the last one that the cluster accepted for this leader."""
+        leaders = [
+            leader
+            for keyspace in ring.keyspaces
+            if keyspace.name == hello.keyspace
+            for leader in keyspace.offline_leaders
+        ]
+        return any((leader.name, leader.session) == (hello.name, hello.session) for leader in leaders)
+
+
+# ── message streams ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+_LAST_WRITE_S_MAX = 1.0
+"""Seconds for the message that is being written to leave when a stream ends."""
+
+
+class SyncStream:
+    """A stream with one leader."""
+
+    def __init__(self, runtime: "NodeRuntime", peer: NodeId, keyspace: str) -> None:
+        self.peer, self._keyspace, self._runtime = peer, keyspace, runtime
+        self._waiting: deque[pb.SyncMessage] = deque()
+        self._waiting_bytes = 0
+        self._has_output = asyncio.Event()
+        self._has_ended = asyncio.Event()
+
+    def end(self) -> None:
+        """End the stream."""
+        self._has_ended.set()
+        self._has_output.set()
+
+    def send(self, messages: list[Addressed]) -> None:
+        """Queue the messages of a step, or drop them if the queue is full."""
+        if self._waiting_bytes > self._runtime.config.limits.peer_queue_bytes_max:
+            self._runtime.metrics.frames_dropped.inc()
+            return
+        ring = self._runtime.node.ring
+        assert ring is not None, "a replica sent messages, so there is a ring"
+        for message in encode_sync(ring.keyspace(self._keyspace), messages):
+            self._waiting.append(message)
+            self._waiting_bytes += message.ByteSize()
+        self._has_output.set()
+
+    async def run(self, read: Callable[[], Awaitable[Any]], write: Callable[[pb.SyncMessage], Awaitable[Any]]) -> None:
+        """Exchange messages until one side ends the stream. Raises what `read` and `write` raise, and
+        MalformedFrame.
+        """
+        self._runtime.sync_streams.begin(self)
+        tasks = [asyncio.ensure_future(task) for task in (self._read(read), self._write(write), self._has_ended.wait())]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in done:
+                task.result()
+        finally:
+            self._runtime.sync_streams.remove(self)
+            self.end()
+            _, writing, _ = tasks  # a stream that is being written to cannot send the reason of its end
+            await asyncio.wait([writing], timeout=_LAST_WRITE_S_MAX)
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _read(self, read: Callable[[], Awaitable[Any]]) -> None:
+        while (message := await read()) is not grpc.aio.EOF:
+            ring = self._runtime.node.ring
+            assert ring is not None, "the handshake requires a ring"
+            self._runtime.submit(OfflineLeaderMessages(self.peer, decode_sync(ring.keyspace(self._keyspace), message)))
+
+    async def _write(self, write: Callable[[pb.SyncMessage], Awaitable[Any]]) -> None:
+        while not self._has_ended.is_set():
+            await self._has_output.wait()
+            self._has_output.clear()
+            while self._waiting and not self._has_ended.is_set():
+                message = self._waiting.popleft()
+                self._waiting_bytes -= message.ByteSize()
+                await write(message)
+
+
+class SyncStreams:
+    """All streams of one node, by the node's name for the other leader."""
+
+    def __init__(self, runtime: "NodeRuntime") -> None:
+        self._runtime = runtime
+        self._streams: dict[NodeId, SyncStream] = {}
+
+    def __contains__(self, peer: NodeId) -> bool:
+        return peer in self._streams
+
+    def send(self, peer: NodeId, messages: list[Addressed]) -> None:
+        """Send messages to a connected leader."""
+        self._streams[peer].send(messages)
+
+    def begin(self, stream: SyncStream) -> None:
+        """Use this stream for its leader from now on. An earlier stream is ended, even if its connection still seems
+        alive.
+        """
+        earlier = self._streams.get(stream.peer)
+        if earlier is not None:
+            earlier.end()
+            self._runtime.submit(OfflineLeaderDisconnected(stream.peer))
+        self._streams[stream.peer] = stream
+        log.info("%s is connected", stream.peer)
+        self._runtime.submit(OfflineLeaderConnected(stream.peer))
+
+    def remove(self, stream: SyncStream) -> None:
+        """Remove a stream that has ended."""
+        if self._streams.get(stream.peer) is stream:
+            del self._streams[stream.peer]
+            log.info("%s is disconnected", stream.peer)
+            self._runtime.submit(OfflineLeaderDisconnected(stream.peer))
+
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime
+
 
 REDIAL_S_MIN, REDIAL_S_MAX = 0.2, 30.0
 WELCOME_S_MAX = 10.0

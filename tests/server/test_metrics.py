@@ -2,7 +2,7 @@
 
 from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
 
-from kvstore.server.metrics.node_metrics import BOUNDS_S, Count, Durations
+from kvstore.server.metrics import BOUNDS_S, Count, Durations
 
 
 def lines_of(registry: CollectorRegistry) -> list[bytes]:
