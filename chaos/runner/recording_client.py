@@ -13,7 +13,10 @@ from kvstore.client.records import Receipt
 from kvstore.core.errors import KvError, NotFound, PreconditionFailed, TransactionConflict
 
 T = TypeVar("T")
-_REFUSALS = (NotFound, PreconditionFailed, TransactionConflict)
+_RESULTS = (NotFound, PreconditionFailed)
+"""Errors that are always results of an executed operation: a late copy of the request gets the same one."""
+_REFUSALS = (*_RESULTS, TransactionConflict)
+"""A leader may also refuse a transaction because of a lock, without a log entry. That error names the operation."""
 
 
 class CallResult(NamedTuple):
@@ -98,8 +101,8 @@ class RecordingClient:
             return end
         calls.errors[type(end).__name__] += 1
         calls.on_error(end)
-        is_open = end.maybe_applied or (calls.repeats_requests and not isinstance(end, _REFUSALS))
-        if is_open and "operation" in end.facts:  # otherwise a read failed, before the write was sent
+        is_open = end.maybe_applied or (calls.repeats_requests and not isinstance(end, _RESULTS))
+        if is_open and "operation" in end.facts:  # otherwise a read failed, or the log has the conflict
             calls.history.unknown(handle, calls.now())
             calls.unknown_writes[handle] = end
             calls.on_end(Outcome.UNKNOWN, type(end).__name__)

@@ -123,7 +123,7 @@ class Appends(Transactions):
 
     def looked_up_output(self, operation: Operation, written: bool) -> Hashable:
         """Return the writes of a transaction that was looked up afterwards. What it read is unknown."""
-        parts = operation.input if isinstance(operation.input, tuple) else ()
+        parts = operation.input if written and isinstance(operation.input, tuple) else ()
         return tuple(part for part in parts if isinstance(part, tuple) and part[0] != READ)
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
