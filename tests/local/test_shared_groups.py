@@ -1,10 +1,13 @@
 """Real nodes: one group carries a keyspace, through kills and restarts."""
 
+import re
 import subprocess
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
@@ -82,3 +85,49 @@ def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: Proces
         assert wait_until(lambda: not any(report["healthy"] for report in db.status().nodes), TIMEOUT_S)
         with pytest.raises(Unavailable, match=f"{down} is down"):
             db.hand_over(first.group, first.replicas[1], timeout=3)
+
+
+NODE_WITH_IDLE_CORES = """
+import sys
+from kvstore.cli import main
+from kvstore.placement import spreading
+from kvstore.server import runtime
+
+take = spreading.UsageCounter.take
+spreading.UsageCounter.take = lambda self, ms, used, idle: take(self, ms, 1.0 if self.operations else 0.1, 3.0)
+spreading.WINDOW_MS, runtime.PERIODIC_WORK_S = 1_000, 0.25
+sys.exit(main(["node", "run", "--config", sys.argv[1]]))
+"""
+"""A node that reports a busy core while it serves keys, and three idle ones. Its trials measure for a second."""
+
+
+def trials(cluster: ProcessCluster) -> dict[str, float]:
+    with urlopen(f"http://{cluster.node('n1').http}/metrics") as response:
+        found = re.findall(r'kvstore_spreads_total\{result="(\w+)"\} (\S+)', response.read().decode())
+    return {result: float(count) for result, count in found if float(count)}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="nodes measure their CPU only on Linux")
+@pytest.mark.parametrize(("spread_keys", "result", "shares"), [(500, "kept", [2, 3, 3]), (1, "undone", [8])])
+def test_a_busy_keyspace_spreads_and_goes_back_if_that_is_slower(tmp_path: Path, spread_keys, result, shares) -> None:
+    """The client writes 20 keys a round while one node leads all partitions, otherwise `spread_keys`."""
+    command = (sys.executable, "-P", "-c", NODE_WITH_IDLE_CORES)
+    with (
+        ProcessCluster.create(Topology.plain(3, name="spread"), folder=tmp_path / "spread", command=command) as cluster,
+        Client(cluster.url, timeout=TIMEOUT_S) as db,
+    ):
+
+        def led() -> list[int]:
+            return sorted(Counter(partition.replicas[0] for partition in db.partitions()).values())
+
+        written: dict[bytes, bytes] = {}
+        end = time.monotonic() + TIMEOUT_S
+        while not trials(cluster) and time.monotonic() < end:
+            count = 20 if led() == [8] else spread_keys
+            rows = {b"key:%d" % number: b"v" for number in range(len(written), len(written) + count)}
+            db.put_many(rows)
+            written |= rows
+            time.sleep(0.05)
+        assert trials(cluster) == {result: 1}
+        assert wait_until(lambda: led() == shares, TIMEOUT_S)
+        assert dict(db.scan("key:")) == written
