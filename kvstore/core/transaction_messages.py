@@ -133,7 +133,7 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     def check(self, value_bytes_max: int) -> None:
         """Raises EmptyKey, KeyTooLarge, ValueTooLarge or InvalidRequest."""
         checks, commands = self.checks, self.commands
-        check_size(len(checks) + len(self.ranges) + len(commands))
+        check_size(self.operations)
         for command in commands:
             check_command(command, value_bytes_max)
             if command.condition:
@@ -231,7 +231,7 @@ class CommitBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=8)
                 if share.anchor or share.participants or share.prepared_at:
                     raise InvalidRequest("only nodes may set the coordinator of a transaction")
                 share.check(value_bytes_max)
-                operations += len(share.checks) + len(share.ranges) + len(share.commands)
+                operations += share.operations
             check_size(max(operations, len(shares)))
 
 

@@ -123,7 +123,7 @@ class CrdtLocation(NamedTuple):
         weight = len(stored) + OPERATION_BYTES + route.value_bytes
         for tries in count(1):
             await acquire_capacity(view._runtime, route, 1, weight, deadline)
-            row, receipt = await reads.add_in_full(stored, deadline, weight)  # its stamp is the leader's present time
+            row, receipt = await reads.add(stored, deadline, weight)  # its stamp is the leader's present time
             assert not isinstance(row, Versions), "there is a leader"
             now_ms = wall_of(Stamp(receipt.stamp))
             expires = row.expires // EXPIRY_STEP_MS * EXPIRY_STEP_MS if row is not None else 0

@@ -45,7 +45,7 @@ class AsyncLock:
     """
 
     def __init__(self, view: "AsyncSpace[Any]", name: Key, ttl: Ttl, timeout: float | str | None) -> None:
-        options = Options(timeout_s=view._timeout_s, acks=Acks.MAJORITY)
+        options = Options(timeout_s=view._options.timeout_s, acks=Acks.MAJORITY)
         self._keys = view._raw_space(options)
         self._runtime = view._runtime
         self._clock, self._rng = view._runtime.clock, view._runtime.rng

@@ -144,7 +144,7 @@ class AsyncSpace(KeyspaceView[V]):
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
         with `outcome(error)`.
         """
-        data, encoded = self._stored_key(key), self._encode(value)
+        data, encoded = self._stored_key(key), self._codec.encode(value)
         deadline = self._deadline(timeout)
         batcher, options = self._default_write_batcher, self._options
         if acks is not None or write is not None or sloppy is not None:
@@ -160,7 +160,7 @@ class AsyncSpace(KeyspaceView[V]):
         elif context is not None:
             seen = context_of(batcher.route, data, context)
         weight = len(data) + len(encoded) + OPERATION_BYTES
-        if not self._in_flight_limit.try_acquire(1, weight):
+        if not self._runtime.in_flight_limit.try_acquire(1, weight):
             await wait_for_capacity(self._runtime, batcher.route, 1, weight, deadline)
         try:
             version = await batcher.add(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
@@ -338,7 +338,7 @@ class AsyncSpace(KeyspaceView[V]):
         batcher = await self._write_batcher(deadline, options, full=True)
         await acquire_capacity(self._runtime, batcher.route, 1, len(data) + len(encoded) + OPERATION_BYTES, deadline)
         try:
-            written = await batcher.add_in_full(
+            written: Written = await batcher.add(
                 kind, data, encoded, terms.condition, terms.stamp, deadline, terms.context, terms.ttl_ms
             )
         except PreconditionFailed as error:
@@ -349,7 +349,7 @@ class AsyncSpace(KeyspaceView[V]):
         """Add the current record to a failed condition. The node returns only its version, so the value must be
         read.
         """
-        left_s = deadline - self._clock()
+        left_s = deadline - self._runtime.clock()
         try:
             if left_s > 0:
                 error.facts["current"] = await self.read(key, consistency="linearizable", timeout=left_s)
@@ -435,7 +435,7 @@ class AsyncSpace(KeyspaceView[V]):
         if batcher is None or not batcher.route.is_valid:
             batcher = await self._read_batcher(deadline, options)
         weight = len(data) + OPERATION_BYTES + batcher.route.value_bytes
-        if not self._in_flight_limit.try_acquire(1, weight):
+        if not self._runtime.in_flight_limit.try_acquire(1, weight):
             await wait_for_capacity(self._runtime, batcher.route, 1, weight, deadline)
         row = await batcher.add(data, deadline, weight)
         if row is None:
@@ -598,7 +598,7 @@ class AsyncSpace(KeyspaceView[V]):
         try:
             async for some in in_slices(self._runtime, given, deadline):
                 keys = [self._stored_key(key) for key in some]
-                values = [self._encode(wanted[key]) for key in some]
+                values = [self._codec.encode(wanted[key]) for key in some]
                 if max(map(len, values)) > route.info.value_bytes_max:
                     for stored, value in zip(keys, values, strict=True):
                         check_size(route, stored, value)
@@ -802,14 +802,14 @@ class AsyncSpace(KeyspaceView[V]):
         """
         started = 0
         for tries in count():
-            tx: AsyncTransaction[V] = self.begin_transaction(strategy_after(tries, strategy), level, timeout, started)
+            tx: AsyncTransaction[V] = self.begin_transaction(strategy, level, timeout, started)
             try:
                 async with tx:
                     return await work(tx, *arguments)
             except TransactionConflict:
                 if tries >= retries:
                     raise
-            started = tx.started
+            started, strategy = tx.started, strategy_after(tries + 1, strategy)
             await sleep(retry_delay_s(tries, self._runtime.rng))
         raise AssertionError("it returns or raises")
 

@@ -50,7 +50,7 @@ class AsyncTransactionSpace(KeyspaceView[V]):
 
     def _known_route(self) -> Route | None:
         """Return the route of the keyspace if the client has used it before; otherwise `_route` finds it."""
-        return None if self._runtime.closed else self._runtime.cluster_map.used_route(self._keyspace)
+        return None if self._runtime.closed else self._runtime.cluster_map.used_routes.get(self._keyspace)
 
     @overload
     async def get(self, key: Key, default: None = None, *, timeout: float | str | None = None) -> V | None: ...
@@ -261,7 +261,7 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
 
         print(tx.remaining().operations)
         """
-        return self._attempt.read_write_set.remaining(self._attempt.expires_at - self._clock())
+        return self._attempt.read_write_set.remaining(self._attempt.expires_at - self._runtime.clock())
 
     async def commit(self, *, timeout: float | str | None = None) -> None:
         """Write all changes atomically.

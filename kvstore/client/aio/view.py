@@ -3,7 +3,7 @@ batches and watches.
 """
 
 from asyncio import Future, get_running_loop
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from math import inf
 from threading import Lock
@@ -161,20 +161,17 @@ class KeyspaceView(Generic[V]):
 
     def __init__(self, runtime: ClientRuntime, keyspace: str, prefix: bytes, codec: Codec[V], options: Options) -> None:
         self._runtime, self._keyspace, self._prefix, self._codec = runtime, keyspace, prefix, codec
-        self._options, self._timeout_s = options, options.timeout_s
-        self._key_bytes_max = KEY_BYTES_MAX - len(prefix)
-        self._encode, self._decode = codec.encode, _decoder_of(codec)
-        self._in_flight_limit, self._clock = runtime.in_flight_limit, runtime.clock
-        self._default_read_batcher: ReadBatcher | None = None
-        self._default_write_batcher: WriteBatcher | None = None
+        self._options = options
+        self._default_read_batcher: ReadBatcher[Row | None] | None = None
+        self._default_write_batcher: WriteBatcher[Version | None] | None = None
 
     def _deadline(self, timeout: float | str | None) -> float:
         """Return the deadline of a call that begins now. Raises DeadlineExceeded if that of a surrounding block has
         passed, and RuntimeError in another event loop.
         """
         self._runtime.check_loop()
-        now = self._clock()
-        deadline, of_block = now + (self._timeout_s if timeout is None else seconds_of(timeout)), block_deadline.get()
+        now, of_block = self._runtime.clock(), block_deadline.get()
+        deadline = now + (self._options.timeout_s if timeout is None else seconds_of(timeout))
         if of_block < deadline:
             deadline = of_block
         if deadline <= now:
@@ -195,14 +192,14 @@ class KeyspaceView(Generic[V]):
             self._options.session.check(route.timeline)
         return route
 
-    async def _read_batcher(self, deadline: float, options: Options, full: bool = False) -> ReadBatcher:
+    async def _read_batcher(self, deadline: float, options: Options, full: bool = False) -> ReadBatcher[Any]:
         route = await self._route(deadline)
         batcher = self._runtime.batchers.reads(route, options.read_mode(route.info, route.timeline), full)
         if options is self._options and not full:
             self._default_read_batcher = batcher
         return batcher
 
-    async def _write_batcher(self, deadline: float, options: Options, full: bool = False) -> WriteBatcher:
+    async def _write_batcher(self, deadline: float, options: Options, full: bool = False) -> WriteBatcher[Any]:
         route = await self._route(deadline)
         batcher = self._runtime.batchers.writes(route, options.write_mode(route.info), full)
         if options is self._options and not full:
@@ -237,11 +234,11 @@ class KeyspaceView(Generic[V]):
         node, batcher = self._runtime.direct_node, self._default_write_batcher
         if node is None or batcher is None or not batcher.is_plain or not batcher.route.is_valid:
             return None
-        stored, encoded = self._stored_key(key), self._encode(value)
-        now, until = self._clock(), block_deadline.get()
+        stored, encoded = self._stored_key(key), self._codec.encode(value)
+        now, until = self._runtime.clock(), block_deadline.get()
         if len(encoded) > batcher.value_bytes_max or until <= now:
             return None
-        deadline = min(now + self._timeout_s, until)
+        deadline = min(now + self._options.timeout_s, until)
         return DirectPut(self._runtime, node, batcher.route, batcher.mode, stored, encoded, deadline)
 
     # --- reads --------------------------------------------------------------------------------------------------------
@@ -253,7 +250,7 @@ class KeyspaceView(Generic[V]):
         batcher = await self._read_batcher(deadline, options, full=True)
         weight = len(stored) + OPERATION_BYTES + batcher.route.value_bytes
         await acquire_capacity(self._runtime, batcher.route, 1, weight, deadline)
-        row, receipt = await batcher.add_in_full(stored, deadline, weight)
+        row, receipt = await batcher.add(stored, deadline, weight)
         return batcher.route, row, receipt
 
     async def _read_siblings(self, stored: bytes, deadline: float) -> tuple[Versions, Receipt]:
@@ -315,15 +312,21 @@ class KeyspaceView(Generic[V]):
 
     def _stored_key(self, key: Key) -> bytes:
         data = key.encode() if type(key) is str and key.isascii() else key
-        if type(data) is bytes and 0 < len(data) <= self._key_bytes_max:
-            return self._prefix + data
+        if type(data) is bytes and data and len(data := self._prefix + data) <= KEY_BYTES_MAX:
+            return data
         return stored_key(self._prefix, key)
 
     def _encode_checked(self, value: V, key: bytes, route: Route) -> bytes:
         """Encode a value. Raises InvalidRequest, CodecError, ValueTooLarge."""
-        data = self._encode(value)
+        data = self._codec.encode(value)
         check_size(route, key, data)
         return data
+
+    def _decode(self, data: bytes) -> V:
+        """Decode a value. The codec gets a CRDT as JSON (`core.crdt.state.to_plain_value`), unless it is `stored`."""
+        if data.startswith(MAGIC) and not isinstance(self._codec, codecs.AsStored):
+            data = to_plain_value(data)
+        return self._codec.decode(data)
 
     def _resolved_values(self, route: Route, stored: bytes, row: Row | None, options: Options) -> list[V]:
         """Return the value that a read returns, in a list; empty if there is none. Raises ConflictError."""
@@ -364,21 +367,9 @@ class KeyspaceView(Generic[V]):
         return f"<{type(self).__name__} keyspace={self._keyspace!r}{prefix}{codec} {self._runtime!r}>"
 
 
-def _decoder_of(codec: Codec[V]) -> Callable[[bytes], V]:
-    """Return the decoder of a codec. It gets CRDT values as JSON (`core.crdt.state.to_plain_value`)."""
-    decode = codec.decode
-    if isinstance(codec, codecs.AsStored):
-        return decode
-
-    def read(data: bytes) -> V:
-        return decode(to_plain_value(data) if data.startswith(MAGIC) else data)
-
-    return read
-
-
 def time_limit_of(view: KeyspaceView[Any], timeout: float | str | None) -> AbstractContextManager[None]:
     """Return a common time limit for several calls of a view; by default the timeout of a single call."""
-    return time_limit(view._timeout_s if timeout is None else timeout)
+    return time_limit(view._options.timeout_s if timeout is None else timeout)
 
 
 def current_record_of(error: PreconditionFailed) -> Record[V] | None:

@@ -10,13 +10,12 @@ from asyncio import AbstractEventLoop, Future
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from mmh3 import mmh3_x64_128_utupledigest
 
 from kvstore.client.options import ReadMode, WriteMode
-from kvstore.client.records import Written
-from kvstore.client.rpc.read_requests import FullRow, Row, SingleReads, reads_may_span
+from kvstore.client.rpc.read_requests import FullRow, SingleReads, reads_may_span
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
     CALL_OPERATIONS_MAX,
@@ -27,13 +26,14 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
-from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
+    from kvstore.client.transactions.requests import Commits
 
-
+R = TypeVar("R")
+"""What the future of an operation gets."""
 LATEST = ReadMode(pb.READ_LEVEL_LINEARIZABLE)
 SNAPSHOT_BATCHERS_MAX = 32
 
@@ -54,7 +54,7 @@ class Batcher:
         self._open_batches: dict[GroupId, Any] = {}
 
 
-class WriteBatcher(Batcher):
+class WriteBatcher(Batcher, Generic[R]):
     """Batches single writes to one keyspace that use the same mode."""
 
     __slots__ = ("_batch_type", "is_plain", "mode", "value_bytes_max")
@@ -78,7 +78,7 @@ class WriteBatcher(Batcher):
         deadline: float,
         context: bytes = b"",
         ttl_ms: int = 0,
-    ) -> "Future[Version | None]":
+    ) -> "Future[R]":
         """Add a write. The caller has acquired its size from the in-flight limit.
 
         The future gets a Version, or None if there was nothing to delete; with `full` it gets Written.
@@ -98,7 +98,7 @@ class WriteBatcher(Batcher):
         batch.keys.append(key)
         batch.partitions.append(partition)
         batch.values.append(value)
-        future: Future[Version | None] = self._create_future()
+        future: Future[R] = self._create_future()
         batch.futures.append(future)
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
@@ -109,24 +109,8 @@ class WriteBatcher(Batcher):
             batch.seal()
         return future
 
-    def add_in_full(
-        self,
-        kind: int,
-        key: bytes,
-        value: bytes,
-        condition: int,
-        stamp: int,
-        deadline: float,
-        context: bytes = b"",
-        ttl_ms: int = 0,
-    ) -> "Future[Written]":
-        """Add a write to a batcher with `full` responses."""
-        assert self._full, "only batchers with `full` have full responses"
-        answer = self.add(kind, key, value, condition, stamp, deadline, context, ttl_ms)
-        return answer  # type: ignore[return-value]  # see SingleWrites.full
 
-
-class ReadBatcher(Batcher):
+class ReadBatcher(Batcher, Generic[R]):
     """Batches single reads of one keyspace that use the same mode."""
 
     __slots__ = ("_mode", "reads_latest")
@@ -137,7 +121,7 @@ class ReadBatcher(Batcher):
         self.reads_latest = not route.is_leaderless and mode == LATEST
         """Whether its reads are linearizable and have no other options."""
 
-    def add(self, key: bytes, deadline: float, weight: int) -> "Future[Row | None]":
+    def add(self, key: bytes, deadline: float, weight: int) -> "Future[R]":
         """Add a read. The caller has acquired `weight` bytes from the in-flight limit.
 
         The future gets a row, or None if the key does not exist; with `full` it gets a FullRow.
@@ -152,7 +136,7 @@ class ReadBatcher(Batcher):
             self._runtime.dispatcher.enqueue(batch)
         batch.keys.append(key)
         batch.partitions.append(partition)
-        future: Future[Row | None] = self._create_future()
+        future: Future[R] = self._create_future()
         batch.futures.append(future)
         batch.deadlines.append(deadline)
         if deadline < batch.deadline:
@@ -163,26 +147,21 @@ class ReadBatcher(Batcher):
             batch.seal()
         return future
 
-    def add_in_full(self, key: bytes, deadline: float, weight: int) -> "Future[FullRow]":
-        """Add a read to a batcher with `full` responses."""
-        assert self._full, "only batchers with `full` have full responses"
-        return self.add(key, deadline, weight)  # type: ignore[return-value]  # see SingleReads.full
-
 
 class Batchers:
     """All batchers of a client, created on first use. Those of a session are kept in the session."""
 
     def __init__(self, runtime: "ClientRuntime") -> None:
         self._runtime = runtime
-        self._writes: dict[tuple[Route, WriteMode, bool, type[SingleWrites]], WriteBatcher] = {}
-        self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher] = {}
-        self._snapshot_reads: dict[tuple[Route, int], ReadBatcher] = {}
-        self.open_commits: dict[GroupId, Any] = {}
-        """The open batch of commits of each target (`transactions.requests.Commits`)."""
+        self._writes: dict[tuple[Route, WriteMode, bool, type[SingleWrites]], WriteBatcher[Any]] = {}
+        self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher[Any]] = {}
+        self._snapshot_reads: dict[tuple[Route, int], ReadBatcher[FullRow]] = {}
+        self.open_commits: dict[GroupId, Commits] = {}
+        """The open batch of commits of each target."""
 
     def writes(
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[SingleWrites] = SingleWrites
-    ) -> WriteBatcher:
+    ) -> WriteBatcher[Any]:
         if mode.session is not None:
             make = partial(WriteBatcher, self._runtime, route, mode, full, batch_type)
             return mode.session.batcher((route, mode, full, batch_type), make)
@@ -193,7 +172,7 @@ class Batchers:
             self._writes[route, mode, full, batch_type] = batcher
         return batcher
 
-    def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher:
+    def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher[Any]:
         if mode.session is not None:
             make = partial(ReadBatcher, self._runtime, route, mode, full, False)
             return mode.session.batcher((route, mode, full), make)
@@ -206,7 +185,7 @@ class Batchers:
             self._reads[route, mode, full] = batcher
         return batcher
 
-    def snapshot_reads(self, route: Route, as_of: int) -> ReadBatcher:
+    def snapshot_reads(self, route: Route, as_of: int) -> ReadBatcher[FullRow]:
         """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only the stamp applies to
         every key. Transactions that began with the same response have the same snapshot, and share batches.
         """

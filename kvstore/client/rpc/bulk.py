@@ -147,7 +147,7 @@ class Bulk:
                 ended = [error] * len(writes.keys)
             answers = await gather(*(future for _, _, future in in_flight), return_exceptions=True)
         except BaseException:
-            _cancel_all(future for _, _, future in in_flight)
+            cancel_all(future for _, _, future in in_flight)
             raise
         for (positions, batch, _), answer in zip(in_flight, answers, strict=True):
             for position, ending in zip(positions, _outcomes_of(batch, answer), strict=True):
@@ -266,7 +266,7 @@ class Bulk:
                     runtime.dispatcher.enqueue(batch)
             answers = await gather(*(future for _, future in in_flight), return_exceptions=True)
         except BaseException:
-            _cancel_all(future for _, future in in_flight)
+            cancel_all(future for _, future in in_flight)
             raise
         return [(call, answer) for (call, _), answer in zip(in_flight, answers, strict=True)]
 
@@ -284,7 +284,7 @@ def check_atomic_size(operations: int, size: int) -> None:
         )
 
 
-def _cancel_all(futures: Iterable["Future[Any]"]) -> None:
+def cancel_all(futures: Iterable["Future[Any]"]) -> None:
     """Cancel the futures; their results are not needed any more."""
     for future in futures:
         if not future.cancel() and not future.cancelled():

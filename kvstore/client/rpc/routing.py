@@ -157,7 +157,8 @@ class ClusterMap:
         self._names: dict[int, str] = {}
         """The ids of all keyspaces by their names, and the reverse."""
         self._unused: dict[str, bytes] = {}
-        self._routes: dict[str, Route] = {}
+        self.used_routes: dict[str, Route] = {}
+        """The routes of the keyspaces that were used, by name."""
         self._groups: dict[int, Group] = {}
         """The partitions of the keyspaces that have a route."""
         self._raft_groups: dict[int, Group] = {}
@@ -239,7 +240,7 @@ class ClusterMap:
         name = keyspace.name
         replaced = None if self._ids.get(name, keyspace.id) == keyspace.id else self.remove_keyspace(name)
         self._ids[name], self._names[keyspace.id] = keyspace.id, name
-        if keyspace.raft_groups and name not in self._routes:
+        if keyspace.raft_groups and name not in self.used_routes:
             self._unused[name] = keyspace.SerializeToString()
         else:
             self._use(keyspace)
@@ -248,8 +249,8 @@ class ClusterMap:
     def _use(self, keyspace: ring_pb2.RingKeyspace) -> Route:
         """Create the route of a keyspace if it has none, and its partitions. Known ones keep their leaders."""
         self._unused.pop(keyspace.name, None)
-        route = self._routes.get(keyspace.name) or Route(keyspace, self.timeline)
-        self._routes[keyspace.name], route.timeline = route, self.timeline
+        route = self.used_routes.get(keyspace.name) or Route(keyspace, self.timeline)
+        self.used_routes[keyspace.name], route.timeline = route, self.timeline
         for index, number in enumerate(route.groups):
             if keyspace.raft_groups:
                 shared = self._raft_groups[keyspace.raft_groups[index]]
@@ -291,25 +292,17 @@ class ClusterMap:
         """Remove a keyspace that was dropped. Return its route, if it has one."""
         self._names.pop(self._ids.pop(name, 0), None)
         self._unused.pop(name, None)
-        route = self._routes.pop(name, None)
+        route = self.used_routes.pop(name, None)
         for number in route.groups if route is not None else ():
             del self._groups[number]
         return route
 
     def route(self, name: str) -> Route:
         """Return the route of a keyspace. Raises UnknownKeyspace, which lists existing ones."""
-        found = self._routes.get(name)
+        found = self.used_routes.get(name)
         if found is None and name not in self._unused:
             raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {some_of(self._ids)}", name=name)
         return found or self._use(ring_pb2.RingKeyspace.FromString(self._unused[name]))
-
-    def used_route(self, name: str) -> Route | None:
-        """Return the route of a keyspace, if it was used before."""
-        return self._routes.get(name)
-
-    @property
-    def used_routes(self) -> list[Route]:
-        return list(self._routes.values())
 
     @property
     def names(self) -> list[str]:
@@ -318,7 +311,7 @@ class ClusterMap:
     def keyspaces(self) -> list[KeyspaceInfo]:
         """Return the settings of all keyspaces, sorted by name."""
         unused = (KeyspaceInfo.of(ring_pb2.RingKeyspace.FromString(each)) for each in self._unused.values())
-        return sorted([*unused, *(route.info for route in self._routes.values())], key=lambda info: info.name)
+        return sorted([*unused, *(route.info for route in self.used_routes.values())], key=lambda info: info.name)
 
     def set_leader(self, group: int, node: str) -> bool:
         """Record the leader of a group. Returns whether it has changed."""

@@ -157,7 +157,7 @@ class ClientRuntime:
         belong to the parent.
         """
         never_finalize(dict(vars(self)))
-        for route in self.cluster_map.used_routes:
+        for route in self.cluster_map.used_routes.values():
             route.is_valid = False  # so that views look up a new route
         self.operation_ids.reset()
         before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
@@ -220,7 +220,7 @@ class ClientRuntime:
         deadline = self.clock() + CLEANUP_TIMEOUT_S
         while self.cleanup_tasks and (left_s := deadline - self.clock()) > 0:
             await wait(self.cleanup_tasks, timeout=left_s)
-        for route in self.cluster_map.used_routes:
+        for route in self.cluster_map.used_routes.values():
             route.is_valid = False
         self.in_flight_limit.close(ClientClosed)
         self.rings.fail(ClientClosed)

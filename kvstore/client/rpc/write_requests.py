@@ -247,10 +247,10 @@ class WriteCall(KeysBatch):
         if not self.special_fields and not self.atomic and isinstance(self._numbers, range):
             contexts = [self.contexts.get(position, b"") for position in range(len(self.keys))] if self.contexts else []
             return PutBatch(client, answered_below, self.first, self.keys, self.values, contexts)
-        commands = []
+        commands, special, contexts_at = [], self.special_fields, self.contexts
         for position, (number, key, value) in enumerate(zip(self._numbers, self.keys, self.values, strict=True)):
-            plain = (0, 0, 0, self.contexts.get(position, b""), 0)
-            kind, condition, stamp, context, ttl_ms = self.special_fields.get(position, plain)
+            fields = special.get(position) or (0, 0, 0, contexts_at.get(position, b""), 0)
+            kind, condition, stamp, context, ttl_ms = fields
             commands.append(Command(number, kind, key, value, condition, stamp, context, ttl_ms))
         return CommandBatch(client, answered_below, self.atomic, commands)
 

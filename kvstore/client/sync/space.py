@@ -689,7 +689,7 @@ class Space(SpaceHandle[V]):
         started = 0
         for tries in count():
             tx: Transaction[V] = Transaction(
-                self._inner.begin_transaction(strategy_after(tries, strategy), level, timeout, started), self._thread
+                self._inner.begin_transaction(strategy, level, timeout, started), self._thread
             )
             try:
                 with tx:
@@ -697,7 +697,7 @@ class Space(SpaceHandle[V]):
             except TransactionConflict:
                 if tries >= retries:
                     raise
-            started = tx.started
+            started, strategy = (tx.started, strategy_after(tries + 1, strategy))
             self._thread.run(sleep(retry_delay_s(tries, self._inner._runtime.rng)))
         raise AssertionError("it returns or raises")
 

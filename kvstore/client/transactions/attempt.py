@@ -201,14 +201,13 @@ class Attempt:
         if self.expires_at < deadline:
             deadline = self.expires_at
         try:
-            if not (route.is_valid and runtime.in_flight_limit.try_acquire(1, weight)):
-                await acquire_capacity(runtime, route, 1, weight, deadline)
+            await acquire_capacity(runtime, route, 1, weight, deadline)
             row: Any
             if locks:
                 (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
             else:  # batched with all other reads of the same snapshot
                 batcher = runtime.batchers.snapshot_reads(route, self.as_of)
-                row, receipt = await batcher.add_in_full(key, deadline, weight)
+                row, receipt = await batcher.add(key, deadline, weight)
                 stamp = receipt.stamp
         finally:
             if is_first:
@@ -320,8 +319,7 @@ class Attempt:
         snapshot = 0 if self.is_serializable else self.as_of
         shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
         route, _ = next(iter(self.read_write_set.writes))
-        if not (route.is_valid and runtime.in_flight_limit.try_acquire(1, size)):
-            await acquire_capacity(runtime, route, 1, size, deadline)
+        await acquire_capacity(runtime, route, 1, size, deadline)
         self._commit = self._send_commit(route, shares, size, deadline)
         result = await (shield(self._commit) if self._locked else self._commit)
         if result.status != _WRITTEN:
@@ -350,8 +348,7 @@ class Attempt:
         """Commit a transaction with a single key as a compare-and-set, which is batched with other writes."""
         runtime, key, value = self.runtime, command.key, command.value
         weight = len(key) + len(value) + OPERATION_BYTES
-        if not (route.is_valid and runtime.in_flight_limit.try_acquire(1, weight)):
-            await acquire_capacity(runtime, route, 1, weight, deadline)
+        await acquire_capacity(runtime, route, 1, weight, deadline)
         batcher = runtime.batchers.writes(route, _mode_of(route))
         try:
             await batcher.add(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)

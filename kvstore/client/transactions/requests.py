@@ -12,9 +12,16 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from kvstore.client.options import ReadMode
-from kvstore.client.rpc.bulk import Bulk
+from kvstore.client.rpc.batching import LATEST, ReadBatcher
+from kvstore.client.rpc.bulk import acquire_capacity, cancel_all
 from kvstore.client.rpc.read_requests import MultiGetCall, ScanPageCall
-from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, RequestBatch, copy_error
+from kvstore.client.rpc.request_batch import (
+    CALL_BYTES_MAX,
+    CALL_OPERATIONS_MAX,
+    OPERATION_BYTES,
+    RequestBatch,
+    copy_error,
+)
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.read_write_set import ReadWriteSet, conflict_error
@@ -53,7 +60,7 @@ class LockedReads(MultiGetCall):
     __slots__ = ("lock", "poll_s")
 
     def __init__(self, route: Route, group: GroupId, deadline: float, lock: LockRequest) -> None:
-        super().__init__(route, group, deadline, ReadMode(pb.READ_LEVEL_LINEARIZABLE))
+        super().__init__(route, group, deadline, LATEST)
         self.lock, self.poll_s = lock, lock.lease_ms / 1_000
 
     def fill(self, call: pb.Call) -> None:
@@ -193,7 +200,7 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     read = attempt.read_write_set
     if read.operations <= 1 or (attempt.as_of and len(_partitions_of(read)) == 1):
         return  # one partition returned everything from one snapshot
-    await _compare(attempt, deadline, ReadMode(pb.READ_LEVEL_LINEARIZABLE))
+    await _compare(attempt, deadline, LATEST)
     if read.ranges or 0 in read.checks.values():
         try:
             mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=attempt.runtime.latest_stamp)
@@ -211,18 +218,30 @@ def _partitions_of(read: ReadWriteSet) -> set[GroupId]:
 async def _compare(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:
     """Read all keys and ranges again. Raises TransactionConflict if any has changed."""
     read = attempt.read_write_set
-    routes = dict.fromkeys(route for route, _ in read.checks)
-    await gather(*(_validate_keys(attempt, route, deadline, mode) for route in routes))
-    await gather(*(_validate_range(attempt, *each, deadline, mode) for each in read.ranges))
+    await _validate_keys(attempt, deadline, mode)
+    if read.ranges:
+        await gather(*(_validate_range(attempt, *each, deadline, mode) for each in read.ranges))
 
 
-async def _validate_keys(attempt: "Attempt", route: Route, deadline: float, mode: ReadMode) -> None:
-    """Compare the keys of one keyspace."""
-    checks = {key: stamp for (its, key), stamp in attempt.read_write_set.checks.items() if its is route}
-    rows = await Bulk(attempt.runtime, route, deadline).read(list(checks), mode)
-    for (key, stamp), row in zip(checks.items(), rows, strict=True):
-        if stamp != (row.stamp if isinstance(row, StoredValue) else 0):
-            raise conflict_error(key)
+async def _validate_keys(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:
+    """Compare the keys. Their reads share batches with the other reads of the client."""
+    runtime, checks = attempt.runtime, attempt.read_write_set.checks
+    batchers: dict[Route, ReadBatcher[StoredValue | None]] = {}
+    reads: list[Future[StoredValue | None]] = []
+    try:
+        for route, key in checks:
+            weight = len(key) + OPERATION_BYTES + route.value_bytes
+            await acquire_capacity(runtime, route, 1, weight, deadline)
+            if route not in batchers:
+                batchers[route] = runtime.batchers.reads(route, mode)
+            reads.append(batchers[route].add(key, deadline, weight))
+        for ((_, key), stamp), read in zip(checks.items(), reads, strict=True):
+            row = await read
+            if stamp != (0 if row is None else row.stamp):
+                raise conflict_error(key)
+    except BaseException:
+        cancel_all(reads)
+        raise
 
 
 async def _validate_range(
