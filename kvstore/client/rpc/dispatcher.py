@@ -285,7 +285,7 @@ class RequestDispatcher:
                 batch.maybe_applied = batch.is_write
                 self.on_failure(batch, error)
                 return
-            if isinstance(error, RequestTooLarge) and self._split(batch):
+            if isinstance(error, RequestTooLarge) and not batch.is_write and self._split(batch):
                 self.finish(batch)
                 return
         self.on_failure(

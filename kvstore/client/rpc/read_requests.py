@@ -173,16 +173,7 @@ class SingleReads(ReadCall):
                 future.set_result(row if receipt is None else (row, receipt))
 
     def split(self) -> Sequence[RequestBatch]:
-        if len(self.keys) < 2:
-            return ()
-        middle = len(self.keys) // 2
-        halves = list(range(middle)), list(range(middle, len(self.keys)))
-        first, second = (self._part(self.group, positions) for positions in halves)
-        self._split_futures([(first, halves[0]), (second, halves[1])])
-        first.may_span = second.may_span = self.may_span
-        first.removed_count, first.size = self.removed_count, self.size // 2
-        second.size = self.size - first.size
-        return first, second
+        return self._halves()
 
     def error_at(self, position: int, error: KvError) -> KvError:
         return copy_error(error, key=self.keys[position])

@@ -181,7 +181,9 @@ class RequestBatch:
         return bool(self.futures)
 
     def split(self) -> Sequence["RequestBatch"]:
-        """Split into two batches, because the response is too large or some key lacks history. Empty if impossible."""
+        """Split into two batches, because it or its response is too large, or a key lacks history. Empty if
+        impossible.
+        """
         return ()
 
     def split_by_partition(self) -> Sequence["RequestBatch"]:
@@ -251,9 +253,22 @@ class KeysBatch(RequestBatch):
         positions: defaultdict[int, list[int]] = defaultdict(list)
         for position, partition in enumerate(self.route.partitions_of(self.keys)):
             positions[partition].append(position)
-        parts = [(self._part(self.route.groups[partition], some), some) for partition, some in positions.items()]
-        for part, some in parts:
-            part.size, part.first_sent = self.size * len(some) // len(self.keys), self.first_sent
+        return self._split_into([(self.route.groups[partition], some) for partition, some in positions.items()])
+
+    def _halves(self) -> Sequence[RequestBatch]:
+        """Split into two batches for the same target. Empty if there is only one key."""
+        positions, middle = list(range(len(self.keys))), len(self.keys) // 2
+        if not middle:
+            return ()
+        first, second = self._split_into([(self.group, positions[:middle]), (self.group, positions[middle:])])
+        first.may_span = second.may_span = self.may_span
+        return first, second
+
+    def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
+        """Return a batch for each group and positions. They continue the attempts of this one."""
+        parts = [(self._part(group, positions), positions) for group, positions in selections]
+        for part, positions in parts:
+            part.size, part.first_sent = self.size * len(positions) // len(self.keys), self.first_sent
             part.maybe_applied, part.failed_attempts = self.maybe_applied, self.failed_attempts
         self._split_futures(parts)
         return [part for part, _ in parts]

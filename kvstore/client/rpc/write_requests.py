@@ -237,9 +237,12 @@ class WriteCall(KeysBatch):
             self._numbers = range(self.first, self.first + len(numbers)) if is_dense else numbers
         self._encoded = None
 
-    def split_by_partition(self) -> Sequence[RequestBatch]:
-        parts = super().split_by_partition()
-        self.operation_ids.add_parts(part for part in parts if isinstance(part, WriteCall))
+    def split(self) -> Sequence[RequestBatch]:
+        return () if self.atomic else self._halves()
+
+    def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
+        parts = super()._split_into(selections)
+        self.operation_ids.add_parts(parts)
         return parts
 
     def _batch(self) -> WriteBatch:

@@ -6,7 +6,14 @@ import pytest
 
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import DeadlineExceeded, OutcomeUnknown, PreconditionFailed, StorageFull, TransactionConflict
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    OutcomeUnknown,
+    PreconditionFailed,
+    RequestTooLarge,
+    StorageFull,
+    TransactionConflict,
+)
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
@@ -150,4 +157,51 @@ def test_a_call_that_was_applied_in_part_is_repeated_with_its_operation_ids(monk
 
     monkeypatch.setattr(RequestDispatcher, "on_response", fail_spanning_writes)
     with SimCluster(seed=6) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless"])
+def test_puts_that_exceed_the_limit_of_a_request_only_together_are_sent_in_parts(mode):
+    values = {key: key.ljust(80_000 if key == KEYS[5] else 20_000) for key in KEYS[:12]}
+    small = {key: value for key, value in values.items() if key != KEYS[5]}
+
+    async def work(client):
+        await client.create_keyspace("one", mode=mode, partitions=1)
+        db = client.keyspace("one")
+        ends = await asyncio.gather(*(db.put(*pair) for pair in values.items()), return_exceptions=True)
+        assert [(type(end), end.key) for end in ends if isinstance(end, Exception)] == [(RequestTooLarge, KEYS[5])]
+        assert await db.get_many(small) == small
+        with pytest.raises(RequestTooLarge) as refused:
+            await db.space("bulk:").put_many(values)
+        assert list(refused.value.failed) == [KEYS[5]] and await db.space("bulk:").get_many(small) == small
+        with pytest.raises(RequestTooLarge):
+            async with db.space("atomic:").batch(atomic=True) as batch:
+                for pair in small.items():
+                    batch.put(*pair)
+        assert not [pair async for pair in db.scan("atomic:")]
+        limit = client._runtime.in_flight_limit
+        assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
+
+    with SimCluster(seed=1, settings={"limits": {"request_bytes_max": 64 << 10}}) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_a_part_of_a_large_call_keeps_its_operation_id_and_its_earlier_attempts(monkeypatch):
+    errors = [OutcomeUnknown("lost"), RequestTooLarge("too large"), StorageFull("full")]
+    on_response = RequestDispatcher.on_response
+
+    def fail_after_execution(dispatcher, batch, reply):
+        if batch.is_write and errors:
+            reply = pb.Reply(id=reply.id, failure=encode_failure(Failure.of(errors.pop(0))))
+        on_response(dispatcher, batch, reply)
+
+    async def work(client):
+        await client.create_keyspace("one", partitions=1)
+        db = client.keyspace("one")
+        await db.get("connect")
+        monkeypatch.setattr(RequestDispatcher, "on_response", fail_after_execution)
+        ends = await asyncio.gather(*(db.put(key, b"v", if_absent=True) for key in KEYS[:2]), return_exceptions=True)
+        assert isinstance(ends[0], OutcomeUnknown) and ends[1] == (await db.read(KEYS[1])).version
+
+    with SimCluster(seed=1) as cluster:
         cluster.run(work(cluster.async_client()))
