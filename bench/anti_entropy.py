@@ -21,8 +21,8 @@ from bench.report import OUTPUTS, facts_line, machine_facts, print_table
 from kvstore.core.causality import Sibling, Versions, after_write, decode, encode, merged
 from kvstore.core.ids import GroupId, Index, Instant, Millis, NodeId, Term
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.leaderless.merkle_tree import QuorumTree
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.merkle_tree import StateTree
+from kvstore.node.leaderless.state import CausalState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler
@@ -70,8 +70,8 @@ class BenchReplica:
 
     def open(self) -> None:
         """Load the state as at a start: the tree is not built yet."""
-        self._state = QuorumState(self._engine, 1, lww=False)
-        self._counted = QuorumTree(self._state, BITS_MAX)
+        self._state = CausalState(self._engine, 1, lww=False)
+        self._counted = StateTree(self._state, BITS_MAX)
         self._end = self._state.applied.index
 
     @property

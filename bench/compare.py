@@ -28,11 +28,11 @@ from bench.report import (
     remarks,
     with_ratios,
 )
-from bench.store import Store
+from bench.store import MeasuredStore
 from bench.workload import KEY_COUNT_DEFAULT, OPS
 
 OURS = "kvstore"
-Starter = Callable[[], Store]
+Starter = Callable[[], MeasuredStore]
 
 
 class CommaList(click.ParamType[list[object]]):

@@ -61,7 +61,7 @@ class Step:
     files_mb: float
 
 
-class Calls(FailureCounter):
+class LatencyRecorder(FailureCounter):
     """Records the latency of every call, in microseconds."""
 
     def __init__(self) -> None:
@@ -96,7 +96,7 @@ async def fill(cluster: KvstoreCluster, plan: Fill) -> AsyncIterator[Step]:
     async with AsyncClient(cluster.running().url) as client:
         await client.create_keyspace(KEYSPACE, partitions=plan.partitions, if_absent=True)
         for start in range(0, plan.key_count, plan.step):
-            numbers, calls = range(start, min(start + plan.step, plan.key_count)), Calls()
+            numbers, calls = range(start, min(start + plan.step, plan.key_count)), LatencyRecorder()
             began, cpu_before = time.perf_counter(), cpu_seconds(pids)
             await drive(batches(client.keyspace(KEYSPACE), numbers, plan), PRELOAD_OUTSTANDING, calls)
             seconds, cpu_s = time.perf_counter() - began, cpu_seconds(pids) - cpu_before

@@ -58,7 +58,7 @@ class Leaderless(LoadTarget, Protocol):
     async def read_many(self, keys: Iterable[bytes], /) -> Mapping[bytes, object]: ...
 
 
-class Replacing:
+class ContextWriter:
     """Puts to a leaderless keyspace that keeps siblings, with the version that this client wrote last as context.
 
     A put without a context would add a sibling each time. Two concurrent puts to one key still become siblings, and a
@@ -192,12 +192,12 @@ async def run(plan: LoadPlan) -> LoadResult | None:
         made = await client.create_keyspace(KEYSPACE, partitions=plan.partitions, if_absent=True, **settings)
         db: LoadTarget = client.keyspace(KEYSPACE)
         if made.is_leaderless and made.conflicts == SIBLINGS:
-            db = Replacing(client.keyspace(KEYSPACE).with_options(resolver=LAST_WRITER_WINS))
+            db = ContextWriter(client.keyspace(KEYSPACE).with_options(resolver=LAST_WRITER_WINS))
         if plan.preload:
             await preload(db, workload)
         if plan.seconds <= 0:
             return None
-        if not plan.preload and isinstance(db, Replacing) and plan.op != "get":
+        if not plan.preload and isinstance(db, ContextWriter) and plan.op != "get":
             await db.load_versions(workload)
         await check_read_after_write(db, workload)
         if plan.op in TRANSACTIONS:

@@ -28,7 +28,7 @@ from bench.report import (
     remarks,
     row_of,
 )
-from bench.store import BenchError, Store
+from bench.store import BenchError, MeasuredStore
 from bench.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan, LoadResult
 from kvstore.core.errors import KvError
 from kvstore.placement.keyspaces import CONFLICTS
@@ -71,12 +71,12 @@ class Measurement:
     pipeline: int = 1
     partitions: int = 0
 
-    def plan_for(self, store: Store) -> LoadPlan:
+    def plan_for(self, store: MeasuredStore) -> LoadPlan:
         """Return the plan for this store as it runs now: its endpoints and pids change when it restarts."""
         return LoadPlan(**asdict(self), endpoints=store.endpoints, node_pids=store.pids, settings=store.settings)
 
 
-def measure(store: Store, measurement: Measurement) -> Row:
+def measure(store: MeasuredStore, measurement: Measurement) -> Row:
     """Start the store, load every key, warm up, measure, stop. Raises BenchError.
 
     If the store provides samples of its replication lag, they are taken from the warm-up on.
@@ -247,12 +247,12 @@ def _leaderless(
 ) -> None:
     from bench.compare import print_progress
     from bench.mode_comparison import LEADER, Quorums, measure_with_leader_mode, ratio_lines
-    from bench.multileader_replication import Spread, measure_catch_up, measure_topologies, topology_table
+    from bench.multileader_replication import TopologyResult, measure_catch_up, measure_topologies, topology_table
 
     wanted = Quorums(nodes=nodes, **quorums)
     rows = measure_with_leader_mode(wanted, measurement, rounds, folder, print_progress)
     facts, lines = machine_facts(store_folder(folder)), ratio_lines(wanted, rows)
-    spreads: list[Spread] = []
+    spreads: list[TopologyResult] = []
     if wanted.mode == "multileader" and measurement.op == "put" and nodes > 1:
         spreads = measure_topologies(wanted.settings, measurement, nodes, folder)
         lines.append(str(measure_catch_up(measurement.key_count, measurement.partitions, nodes, folder)))

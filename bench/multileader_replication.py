@@ -39,7 +39,7 @@ class NodeTraffic:
         return NodeTraffic(self.bytes - before.bytes, self.writes - before.writes)
 
 
-class Metered(KvstoreCluster):
+class MeteredCluster(KvstoreCluster):
     """A cluster that measures the traffic between its nodes after the keys are loaded."""
 
     def settle(self) -> None:
@@ -53,7 +53,7 @@ class Metered(KvstoreCluster):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Spread:
+class TopologyResult:
     """The result of one topology."""
 
     row: Row
@@ -78,16 +78,18 @@ class CaughtUp:
 
 def measure_topologies(
     settings: dict[str, str | int], measurement: Measurement, nodes: int, folder: Path | None
-) -> list[Spread]:
+) -> list[TopologyResult]:
     """Measure all topologies in turn; with two leaders they are all the same. Raises BenchError."""
     spreads = []
     for topology in TOPOLOGIES if nodes > 2 else TOPOLOGIES[:1]:
-        store = Metered(nodes, folder, name=topology, settings={**settings, "topology": topology}, samples_lag=True)
+        store = MeteredCluster(
+            nodes, folder, name=topology, settings={**settings, "topology": topology}, samples_lag=True
+        )
         row = measure(store, measurement)
         writes = max(1, sum(each.writes for each in store.spent))
         writer = max(store.spent, key=lambda each: each.writes)
         sent = sum(each.bytes for each in store.spent)
-        spread = Spread(
+        spread = TopologyResult(
             row=row, wire_bytes_per_op=round(sent / writes, 1), sent_by_writer=round(writer.bytes / writes, 1)
         )
         spreads.append(spread)
@@ -134,7 +136,7 @@ def _lag(cluster: ProcessCluster) -> int:
     return sum(group["lag"].get(first.id, 0) for group in status["groups"] if group["keyspace"] == KEYSPACE)
 
 
-def topology_table(spreads: list[Spread]) -> tuple[list[str], list[list[str]]]:
+def topology_table(spreads: list[TopologyResult]) -> tuple[list[str], list[list[str]]]:
     """Return head and cells of the table."""
     head = ["topology", "ops/s", "lag p50 ms", "lag p99 ms", "wire bytes/op", "of these by the writer's leader"]
     cells = [

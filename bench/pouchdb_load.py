@@ -16,7 +16,7 @@ from bench.workload import LoadFailed, LoadPlan, LoadResult, OperationSource
 CONFLICT = 409
 
 
-class Documents:
+class DocumentClient:
     """A database client that stores the last revision of each document that it wrote."""
 
     def __init__(self, http: aiohttp.ClientSession, url: str) -> None:
@@ -77,7 +77,7 @@ async def run(plan: LoadPlan) -> LoadResult | None:
     """Run the whole load. Return None if there is nothing to measure."""
     workload = OperationSource(plan.op, plan.key_count, plan.seed)
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=plan.outstanding)) as http:
-        db = Documents(http, f"http://{plan.endpoints[0]}/bench")
+        db = DocumentClient(http, f"http://{plan.endpoints[0]}/bench")
         if plan.preload:
             await preload(db, workload)
         if plan.seconds <= 0:

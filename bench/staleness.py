@@ -46,7 +46,7 @@ QUORUMS = ((1, 1), (1, 2), (2, 1), (1, 3), (2, 2))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Point:
+class StalenessPoint:
     """The result for reads that began `after_ms` after the commit of the value."""
 
     model: str
@@ -157,14 +157,16 @@ class SimulatedStore:
         )
 
 
-def measure(model: DelayModel, read: int, write: int, *, reads: int, trials: int, seed: int) -> Iterator[Point]:
+def measure(
+    model: DelayModel, read: int, write: int, *, reads: int, trials: int, seed: int
+) -> Iterator[StalenessPoint]:
     """Measure one model with one R and W. Raises SimulationFailed."""
     ours = Prediction(model, read, write, trials=trials, seed=seed, way=of_ours)
     paper = Prediction(model, read, write, trials=trials, seed=seed)
     times = sorted({0.0, *(math.ceil(ours.visible_ms(share) * MILLI) / MILLI for share in SHARES)})
     shares = SimulatedStore(model, read, write, seed).consistent(times, reads)
     for after_ms, share in zip(times, shares, strict=True):
-        yield Point(
+        yield StalenessPoint(
             model=model.name,
             read=read,
             write=write,
@@ -176,7 +178,7 @@ def measure(model: DelayModel, read: int, write: int, *, reads: int, trials: int
         )
 
 
-def cells_of(point: Point) -> list[str]:
+def cells_of(point: StalenessPoint) -> list[str]:
     shares = [f"{share:.4f}" for share in (point.measured, point.predicted)]
     difference = f"{point.measured - point.predicted:+.4f}"
     return [

@@ -33,7 +33,7 @@ class StoreFailed(BenchError):
     """The store did not start, or ended too early."""
 
 
-class Store(Protocol):
+class MeasuredStore(Protocol):
     """A fresh cluster of real processes on this machine. Entering starts it, leaving removes processes and data."""
 
     @property

@@ -28,7 +28,7 @@ HOT_KEYS = (1_000, 10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scenario:
+class LoadKind:
     """One kind of load."""
 
     name: str
@@ -40,20 +40,20 @@ class Scenario:
     """Target throughput, relative to puts, with 64 outstanding calls."""
 
 
-PUT = Scenario(name="put", op="put")
+PUT = LoadKind(name="put", op="put")
 SAME, APART = (
-    Scenario(name="transfer in a partition", op="transfer"),
-    Scenario(name="transfer between two", op="transfer-apart", wanted=0.3),
+    LoadKind(name="transfer in a partition", op="transfer"),
+    LoadKind(name="transfer between two", op="transfer-apart", wanted=0.3),
 )
 COSTS = (
     PUT,
-    Scenario(name="rewrite a key", op="rmw", wanted=0.6),
+    LoadKind(name="rewrite a key", op="rmw", wanted=0.6),
     SAME,
     APART,
-    Scenario(name="read two", op="read-two"),
+    LoadKind(name="read two", op="read-two"),
 )
 CONTENTION = tuple(
-    Scenario(
+    LoadKind(
         name=f"{strategy}, {f'{hot:,} hot keys' if hot else 'all keys'}", op="rmw", strategy=strategy, hot_keys=hot
     )
     for hot in (0, *HOT_KEYS)
@@ -62,7 +62,7 @@ CONTENTION = tuple(
 
 
 def measure_scenarios(
-    scenarios: Sequence[Scenario],
+    scenarios: Sequence[LoadKind],
     measurement: Measurement,
     rounds: int,
     folder: Path | None,
@@ -88,7 +88,7 @@ def measure_scenarios(
     return {name: replace(row, ops_per_s_ratio=_ratio(row.ops_per_s, puts)) for name, row in medians.items()}
 
 
-def plan_of(scenario: Scenario, plan: LoadPlan) -> LoadPlan:
+def plan_of(scenario: LoadKind, plan: LoadPlan) -> LoadPlan:
     """Return the plan of a scenario; the keys are loaded already."""
     return replace(
         plan,
@@ -110,14 +110,14 @@ def cost_table(rows: dict[str, Row]) -> tuple[list[str], list[list[str]]]:
     return head, [_costs(scenario, rows[scenario.name]) for scenario in COSTS]
 
 
-def _costs(scenario: Scenario, row: Row) -> list[str]:
+def _costs(scenario: LoadKind, row: Row) -> list[str]:
     figures = [f"{row.ops_per_s:,.0f}", f"{row.p50_ms:.2f}", f"{row.p99_ms:.2f}"]
     figures += [f"{row.node_cpu_us_per_op:.1f}", f"{row.client_cpu_us_per_op:.1f}"]
     ratio = "–" if row.ops_per_s_ratio is None else f"{row.ops_per_s_ratio:.2f}"
     return [scenario.name, *figures, ratio, _verdict(scenario, row)]
 
 
-def _verdict(scenario: Scenario, row: Row) -> str:
+def _verdict(scenario: LoadKind, row: Row) -> str:
     if scenario.wanted is None or row.ops_per_s_ratio is None:
         return "–"
     return f"{scenario.wanted:g}: {'yes' if row.ops_per_s_ratio >= scenario.wanted else 'no'}"

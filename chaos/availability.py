@@ -124,7 +124,7 @@ def outages_by_partition(history: Iterable[Operation]) -> dict[Hashable, list[tu
 
 def fault_free_period(recording: Recording) -> FaultFreePeriod:
     """Return the availability between the faults."""
-    faulty = _Faulty(recording.faults)
+    faulty = _FaultPeriods(recording.faults)
     waits = _Writes(recording.history).outages()
     quiet = [
         (min(until, faulty.next_after(since)) - since, since) for since, until in waits if not faulty.covers(since)
@@ -136,7 +136,7 @@ def fault_free_period(recording: Recording) -> FaultFreePeriod:
     return FaultFreePeriod(sum(answered) / len(answered) if answered else None, silence, silent_from, previous)
 
 
-class _Faulty:
+class _FaultPeriods:
     """The times at which any fault was active."""
 
     def __init__(self, intervals: Iterable[FaultInterval]) -> None:
@@ -183,7 +183,7 @@ class _Waits:
 
 
 @dataclass(slots=True)
-class _Tries:
+class _WriteAttempts:
     """Tries to write to one partition since the healing, until a write was acknowledged."""
 
     since: float
@@ -227,7 +227,7 @@ class _Writes:
                 # An answered write waits until its own acknowledgement, an abandoned one until the next
                 # acknowledgement.
                 place = bisect_right(served, write.invoked_at)
-                tries.setdefault(place, []).append((write.invoked_at, _gave_up_at(write)))
+                tries.setdefault(place, []).append((write.invoked_at, _timed_out_at(write)))
                 if write.known_outcome is Outcome.OK:
                     for later in range(place + 1, bisect_left(served, _returned_at(write)) + 1):
                         tries.setdefault(later, []).append((served[later - 1], _returned_at(write)))
@@ -241,7 +241,7 @@ class _Writes:
         """Return the seconds until all partitions served again. A partition whose first write succeeds was available
         throughout: only the latency of that write counts for it.
         """
-        waiting: dict[Hashable, _Tries] = {}
+        waiting: dict[Hashable, _WriteAttempts] = {}
         served: dict[Hashable, float] = {}
         until = min(healed + TRIED_WITHIN_S, next_fault)
         for write in self._all[bisect_left(self._begun, healed - self._longest) :]:
@@ -256,7 +256,7 @@ class _Writes:
                 served[_UNKNOWN_PARTITION] = _returned_at(write) - healed
             if place in served or (late and place not in waiting):
                 continue
-            tries = waiting.setdefault(place, _Tries(max(healed, write.invoked_at)))
+            tries = waiting.setdefault(place, _WriteAttempts(max(healed, write.invoked_at)))
             if is_answered:
                 served[place] = _returned_at(write) - (healed if tries.failed else tries.since)
                 del waiting[place]
@@ -279,7 +279,7 @@ def _merge_tries(tries: Iterable[tuple[float, float]], served_at: float) -> Iter
     yield since, served_at if served_at <= until + TRIED_WITHIN_S else until
 
 
-def _gave_up_at(write: Operation) -> float:
+def _timed_out_at(write: Operation) -> float:
     """Return when the client stopped waiting; the time of invocation, if that is unknown."""
     return write.invoked_at if write.known_outcome is Outcome.UNKNOWN else _returned_at(write)
 

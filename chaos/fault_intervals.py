@@ -5,7 +5,7 @@ from dataclasses import dataclass, fields
 from itertools import count
 
 from chaos.recording import FaultInterval
-from chaos.schedules import NO_NETWORK_FAULTS, Planned, counterpart
+from chaos.schedules import NO_NETWORK_FAULTS, ScheduledFault, counterpart
 from kvstore.sim.cluster import name_of
 from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkPartition, Weather
 
@@ -22,7 +22,7 @@ NETWORK_FAULT_NAMES = {
 
 
 @dataclass(slots=True)
-class _Open:
+class _ActiveFault:
     """A fault that is active."""
 
     number: int
@@ -31,13 +31,13 @@ class _Open:
     undo: Fault
 
 
-def intervals_of(injected: Iterable[Planned]) -> tuple[FaultInterval, ...]:
+def intervals_of(injected: Iterable[ScheduledFault]) -> tuple[FaultInterval, ...]:
     """Return each fault once, in order of its beginning. A fault that reverts another one ends that one's interval
     and gets none.
     """
-    numbers, found, active = count(), dict[int, FaultInterval](), list[_Open]()
+    numbers, found, active = count(), dict[int, FaultInterval](), list[_ActiveFault]()
 
-    def end(each: _Open, at: float | None) -> None:
+    def end(each: _ActiveFault, at: float | None) -> None:
         found[each.number] = _interval(each.fault, each.began, at)
 
     for at, fault in injected:
@@ -55,7 +55,7 @@ def intervals_of(injected: Iterable[Planned]) -> tuple[FaultInterval, ...]:
         if undo is None:
             found[next(numbers)] = _interval(fault, at, at)
         else:
-            active.append(_Open(next(numbers), at, fault, undo))
+            active.append(_ActiveFault(next(numbers), at, fault, undo))
     for each in active:
         end(each, None)
     return tuple(found[number] for number in sorted(found))

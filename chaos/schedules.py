@@ -64,7 +64,7 @@ _COMMON_FIELDS = ("at", "until", "do")
 _TABLE = re.compile(r"^\s*\[\[\s*fault\s*\]\]", re.MULTILINE)
 
 
-class Planned(NamedTuple):
+class ScheduledFault(NamedTuple):
     """One fault and its time."""
 
     at: float
@@ -75,7 +75,7 @@ class Planned(NamedTuple):
 class Schedule(NamedTuple):
     """All faults of one run, in order of time."""
 
-    faults: tuple[Planned, ...]
+    faults: tuple[ScheduledFault, ...]
     seconds: float = 0.0
     """Duration of the run without the final healing; 0: until the last fault."""
 
@@ -137,7 +137,7 @@ def to_toml(schedule: Schedule, head: Iterable[str] = ()) -> str:
     return "\n".join(lines).lstrip("\n") + "\n"
 
 
-def _paired(faults: Iterable[Planned]) -> Iterator[tuple[Planned, float | None]]:
+def _paired(faults: Iterable[ScheduledFault]) -> Iterator[tuple[ScheduledFault, float | None]]:
     """Yield each fault with the time of its counterpart; the counterpart itself is left out."""
     left = list(faults)
     while left:
@@ -191,7 +191,7 @@ def parse(text: str, file: str = "schedule") -> Schedule:
     if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
         raise ConfigError(f"{file}: fault: expected tables [[fault]], each with at and do")
     lines = [text.count("\n", 0, found.end()) + 1 for found in _TABLE.finditer(text)]
-    faults: list[Planned] = []
+    faults: list[ScheduledFault] = []
     for number, row in enumerate(rows):
         try:
             faults += _planned(row)
@@ -201,13 +201,13 @@ def parse(text: str, file: str = "schedule") -> Schedule:
     return Schedule(tuple(sorted(faults, key=lambda planned: planned.at)), float(seconds))
 
 
-def _planned(row: Mapping[str, Any]) -> Iterator[Planned]:
+def _planned(row: Mapping[str, Any]) -> Iterator[ScheduledFault]:
     """Yield the fault of a table, and the fault that reverts it. Raises ConfigError."""
     at, until = row.get("at"), row.get("until")
     if not _is_time(at):
         raise ConfigError(f"at: expected seconds, a number from 0 on, got {at!r}")
     fault = _fault(row)
-    yield Planned(float(at), fault)
+    yield ScheduledFault(float(at), fault)
     if until is None:
         return
     undo = counterpart(fault)
@@ -215,7 +215,7 @@ def _planned(row: Mapping[str, Any]) -> Iterator[Planned]:
         raise ConfigError(f"until: a {row['do']} cannot be reverted on its own; leave it out")
     if not _is_time(until) or until < at:
         raise ConfigError(f"until: expected a time from {at} on, got {until!r}")
-    yield Planned(float(until), undo)
+    yield ScheduledFault(float(until), undo)
 
 
 def _is_time(value: Any) -> TypeGuard[float]:

@@ -99,14 +99,14 @@ class Demo:
 
     async def play(self, drawn: int) -> Recording:
         """Execute the run and return its recording with the verdict."""
-        began_at, say = time.time(), self.progress.print_line
+        began_at, report = time.time(), self.progress.print_line
         async with AsyncExitStack() as stack:
             store = await stack.enter_async_context(AsyncClient(self.cluster.url, timeout=REQUEST_TIMEOUT_S))
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvstore-laptop-"))
 
             async def disturb() -> None:
                 """Run the script of faults. The laptop stays connected until everything is read back."""
-                say("clients are at work in all three modes until the end")
+                report("clients run in all three modes until the end")
                 await asyncio.sleep(PAUSE_S)
                 victim = await self.kill_a_leader(store)
                 await self.inject_for_a_while(Pause(next(node for node in self.testbed.nodes if node != victim)))
@@ -116,13 +116,13 @@ class Demo:
                 self.laptop = await stack.enter_async_context(joined)
                 await self.cut_the_network()
                 await self.inject_drawn_faults(drawn, store)
-                say("a pause without faults; then everything is read back")
+                report("a pause without faults; then everything is read back")
 
             for workload in (run.workload for run in self.runs):
                 mode, settings = workload.config.mode, workload.settings
                 await store.create_keyspace(workload.keyspace, mode=mode, if_absent=True, **settings)
             played = await run_together(self.runs, disturb)
-            say("checking the clients' histories")
+            report("checking the clients' histories")
             judgements = [await self.check_laptop(played[-1])]
         for run, what in zip(self.runs, played, strict=True):
             judgements += self.check_run(run, what)

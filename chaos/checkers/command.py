@@ -29,7 +29,7 @@ from chaos.models.kv import KvModel
 from chaos.models.multi_register import MultiRegisterModel
 from chaos.models.mutex import FREE, HELD, MutexModel
 from chaos.models.register import RegisterModel
-from chaos.readers import MalformedHistory, Reading, read_history
+from chaos.readers import MalformedHistory, ParsedHistory, read_history
 from chaos.readers.edn import EdnError, hashable, parse
 from chaos.readers.sessions import read_cobra, read_dbcop
 
@@ -144,7 +144,7 @@ def check(model_name: str, initial: str | None, level_name: str, time_limit: flo
     sys.exit(_EXIT[verdict.answer])
 
 
-def _as_far_as_known(reading: Reading, verdict: Verdict) -> Verdict:
+def _as_far_as_known(reading: ParsedHistory, verdict: Verdict) -> Verdict:
     """Unknown, with the reason, where too little was read for this answer."""
     why: tuple[str, ...] = ()
     if verdict.answer is Answer.VALID and all(one.outcome is Outcome.UNKNOWN for one in reading.operations):
@@ -155,7 +155,7 @@ def _as_far_as_known(reading: Reading, verdict: Verdict) -> Verdict:
     return replace(verdict, answer=Answer.UNKNOWN, findings=why) if why else verdict
 
 
-def _check_objects(name: str, reading: Reading, model: Model, time_limit: float) -> Verdict:
+def _check_objects(name: str, reading: ParsedHistory, model: Model, time_limit: float) -> Verdict:
     """Check that every object is linearizable, and print the time taken."""
     _reject_unsupported_operations(name, reading, lambda operation: tuple(model.calls([operation])))
     for line in _format_reading(name, reading):
@@ -168,7 +168,7 @@ def _check_objects(name: str, reading: Reading, model: Model, time_limit: float)
     return verdict
 
 
-def _run_checker(name: str, reading: Reading, rule: Callable[[Iterable[Operation]], Verdict]) -> Verdict:
+def _run_checker(name: str, reading: ParsedHistory, rule: Callable[[Iterable[Operation]], Verdict]) -> Verdict:
     """Run a checker that needs no search, and print its speed."""
     for line in _format_reading(name, reading):
         click.echo(line)
@@ -185,7 +185,7 @@ def _run_checker(name: str, reading: Reading, rule: Callable[[Iterable[Operation
     return verdict
 
 
-def _read(name: str, file: str) -> Reading:
+def _read(name: str, file: str) -> ParsedHistory:
     try:
         if file != "-" and Path(file).is_dir():
             return read_cobra([log.read_bytes() for log in sorted(Path(file).glob("*.log"))])
@@ -202,7 +202,7 @@ def _read(name: str, file: str) -> Reading:
         _exit_with_error(name, str(error))
 
 
-def _reject_unsupported_operations(name: str, reading: Reading, attempt: Callable[[Operation], object]) -> None:
+def _reject_unsupported_operations(name: str, reading: ParsedHistory, attempt: Callable[[Operation], object]) -> None:
     """Find an operation that the model does not support, and exit with its line number."""
     for operation, line in zip(reading.operations, reading.lines, strict=True):
         try:
@@ -225,7 +225,7 @@ def _parse_initial(text: str | None) -> object:
         raise click.BadParameter(f"not a value: {error}", param_hint="--initial") from error
 
 
-def _format_reading(name: str, reading: Reading) -> Iterator[str]:
+def _format_reading(name: str, reading: ParsedHistory) -> Iterator[str]:
     counts = Counter(operation.outcome for operation in reading.operations)
     outcomes = ", ".join(f"{counts[outcome]} {outcome.value}" for outcome in Outcome)
     keys = len(by_key(reading.operations))
@@ -280,7 +280,7 @@ def _shorten_line(line: str) -> str:
     return line if len(line) <= _WIDTH_MAX else f"{line[:half]} … {line[-half:]}"
 
 
-def check_as(model_name: str, reading: Reading, time_limit: float) -> Verdict:
+def check_as(model_name: str, reading: ParsedHistory, time_limit: float) -> Verdict:
     """Return the verdict of `check` for a history, given only a model. Raise ValueError for operations that the
     model does not support.
     """

@@ -14,7 +14,7 @@ from chaos.checkers.reachable_states import ReachableStates
 from chaos.history import Operation
 
 
-class Special(enum.Enum):
+class Sentinel(enum.Enum):
     """Results and fields of calls that are no states."""
 
     REFUSED = "the call is not possible in this state"
@@ -22,9 +22,9 @@ class Special(enum.Enum):
     NONE = "no state at all"
 
 
-REFUSED = Special.REFUSED
-ANY = Special.ANY
-NONE = Special.NONE
+REFUSED = Sentinel.REFUSED
+ANY = Sentinel.ANY
+NONE = Sentinel.NONE
 
 
 class Effect(enum.Enum):

@@ -21,7 +21,7 @@ _UPCOMING_MAX = 8  # calls not yet invoked that are considered: those invoked fi
 
 
 @dataclass(frozen=True, slots=True)
-class _Tie:
+class _Dependency:
     """A call that demands a state, and its sources: calls of one kind, one of which has to happen before it."""
 
     call: int
@@ -55,11 +55,11 @@ class SearchPruner:
         self.impossible_at = None if timeline.reachable_states is None else find_contradiction(timeline)
         self._last_wanted: dict[Hashable, int] = {}  # demanded state -> the last return of a call that demands it
         self._last_refused: dict[Hashable, int] = {}
-        self._dependencies: dict[int, list[_Tie]] = {}  # by call
+        self._dependencies: dict[int, list[_Dependency]] = {}  # by call
         # state reachable from one source only -> the moment by which all calls that demand it are invoked
         self._reachable_until: dict[Hashable, int] = {}
         self._exact_until: dict[Hashable, int] = {}  # state with one producer -> likewise
-        self._upcoming: list[tuple[_Tie, ...]] = []  # at each moment, the ties of calls not yet invoked
+        self._upcoming: list[tuple[_Dependency, ...]] = []  # at each moment, the ties of calls not yet invoked
         self._constraints: dict[int, tuple[_Constraint, ...]] = {}
         self._last_relevant: dict[int, int] = {}
         self._reachable: dict[tuple[int, Hashable], bool] = {}
@@ -195,14 +195,14 @@ class SearchPruner:
         count = bisect_right(sources, (last, len(self._timeline.calls)))
         if count <= _SOURCES_MAX:
             since = sources[count - 1][0] if count else 0
-            self._dependencies.setdefault(index, []).append(_Tie(index, demands, exact, sources, since))
+            self._dependencies.setdefault(index, []).append(_Dependency(index, demands, exact, sources, since))
         return not count and not from_start
 
     def _find_upcoming(self) -> None:
         """Find for each moment the next calls that have ties but are not invoked yet. States with a single source
         are left out, since `may_change` covers them.
         """
-        starting: dict[int, list[tuple[int, int, _Tie]]] = {}
+        starting: dict[int, list[tuple[int, int, _Dependency]]] = {}
         number = 0
         for index, ties in self._dependencies.items():
             first = self._timeline.first_moment[index]
@@ -211,7 +211,7 @@ class SearchPruner:
                 if tie.active_from < first and tie.demands not in kept_until:
                     number += 1
                     starting.setdefault(tie.active_from, []).append((first, number, tie))
-        waiting: list[tuple[int, int, _Tie]] = []
+        waiting: list[tuple[int, int, _Dependency]] = []
         for at in range(len(self._timeline.moments)):
             while waiting and waiting[0][0] <= at:
                 waiting.pop(0)
@@ -226,7 +226,7 @@ class SearchPruner:
         ties = [tie for index in now for tie in self._dependencies.get(index, ()) if tie.active_from <= at]
         return tuple(self._constraint(tie, at) for tie in (*ties, *self._upcoming[at]))
 
-    def _constraint(self, tie: _Tie, at: int) -> _Constraint:
+    def _constraint(self, tie: _Dependency, at: int) -> _Constraint:
         timeline = self._timeline
         sources = pools = 0
         for first, source in tie.sources:

@@ -224,13 +224,13 @@ class Timeline:
         changers, debtors = _BitAllocator(1), _BitAllocator(1 + sum(pool.field for pool in self.pools))
         pool_entries = {pool.low_bit: pool.low_bit for pool in self.pools}
         available = fresh_debt = 0
-        seated: dict[int, bool] = {}  # open calls that must happen -> whether the bit is in `done`
+        required: dict[int, bool] = {}  # open calls that must happen -> whether the bit is in `done`
         for _, returns, index in self._events():
             call = self.calls[index]
             if returns:
                 self.last_moment[index] = len(self.moments)
-                self.moments.append(self._moment(index, seated, available, fresh_debt))
-                (changers if seated.pop(index) else debtors).release(self.bit_of[index])
+                self.moments.append(self._moment(index, required, available, fresh_debt))
+                (changers if required.pop(index) else debtors).release(self.bit_of[index])
                 fresh_debt = 0
                 continue
             self.first_moment[index] = len(self.moments)
@@ -239,16 +239,16 @@ class Timeline:
                 available |= pool_entries[pool.low_bit]
                 pool_entries[pool.low_bit] <<= 1
             elif call.must:
-                seated[index] = call.effect is not Effect.NOTHING and index not in self._idle
-                bit = self.bit_of[index] = (changers if seated[index] else debtors).allocate()
-                fresh_debt |= 0 if seated[index] else bit
+                required[index] = call.effect is not Effect.NOTHING and index not in self._idle
+                bit = self.bit_of[index] = (changers if required[index] else debtors).allocate()
+                fresh_debt |= 0 if required[index] else bit
 
-    def _moment(self, index: int, seated: dict[int, bool], available: int, fresh_debt: int) -> Moment:
+    def _moment(self, index: int, required: dict[int, bool], available: int, fresh_debt: int) -> Moment:
         choices: list[Choice] = []
         readers: list[tuple[int, int]] = []
         earlier_twins: dict[int, int] = {}  # by action
         idle = 0
-        for other, changes in sorted(seated.items(), key=self._return_of):
+        for other, changes in sorted(required.items(), key=self._return_of):
             call, bit = self.calls[other], self.bit_of[other]
             action = self._number_of_action(call)
             if changes or (other == index and other in self._idle):
@@ -263,14 +263,14 @@ class Timeline:
         return Moment(
             returning=index,
             bit=self.bit_of[index],
-            changes=seated[index],
+            changes=required[index],
             choices=tuple(choices),
             open_reads=tuple(readers),
-            debtors=tuple((self.bit_of[other], other) for other, changes in seated.items() if not changes),
+            debtors=tuple((self.bit_of[other], other) for other, changes in required.items() if not changes),
             new_debt=fresh_debt,
             idle=idle,
             available=available,
-            open_calls=tuple(seated),
+            open_calls=tuple(required),
         )
 
     def _return_of(self, open_call: tuple[int, bool]) -> tuple[Instant, int]:

@@ -5,7 +5,7 @@ They are loaded from a file (`load`), in a format that several projects share:
     scenarios: [{id, name, initial: {key: number}, schedule: [{txn, op, ...}], anomaly_when: {...},
                  expected: {level: word}}]
 
-`expected` says for each isolation level whether the anomaly is `prevented`, `allowed` or `unspecified`.
+`expected` states for each isolation level whether the anomaly is `prevented`, `allowed` or `unspecified`.
 """
 
 from collections.abc import Iterator, Mapping, Set

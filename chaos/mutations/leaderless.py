@@ -11,7 +11,7 @@ from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node import causal_partition
 from kvstore.node.leaderless import merkle_tree
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.state import CausalState
 from kvstore.node.liveness import Identity
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless import range_reads, replica, writes
@@ -58,7 +58,7 @@ def _skip_repair(
     self.finish(read, out)
 
 
-def _constant_digest(self: QuorumState, key: bytes) -> bytes:
+def _constant_digest(self: CausalState, key: bytes) -> bytes:
     return b"alike"
 
 
@@ -75,7 +75,7 @@ def _compact_too_early(self: LeaderlessPartition, out: StepOutput) -> None:
         entry_log.compact(out.batch, self.group, Index(self.state.applied.index))
 
 
-def _skip_replay(self: QuorumState, entry: Entry) -> None:
+def _skip_replay(self: CausalState, entry: Entry) -> None:
     self.advance(LogPosition(entry.term, entry.index))
 
 
@@ -161,7 +161,7 @@ RULES = (
     Leaderless(
         "digests-differ",
         "Replicas with different data have different digests.",
-        replace_with(QuorumState, "digest", _constant_digest),
+        replace_with(CausalState, "digest", _constant_digest),
     ),
     Leaderless(
         "lost-disk-is-noticed",
@@ -179,7 +179,7 @@ RULES = (
         replace_with(LeaderlessPartition, "on_slice_done", _compact_too_early),
     ),
     Leaderless(
-        "log-is-replayed", "A node replays its log at the start.", replace_with(QuorumState, "replay", _skip_replay)
+        "log-is-replayed", "A node replays its log at the start.", replace_with(CausalState, "replay", _skip_replay)
     ),
     Leaderless(
         "expired-is-deleted",

@@ -8,7 +8,7 @@ from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.log_retention import LogCompaction
 from kvstore.node.step_output import StepOutput
-from kvstore.replication.raft import append as appending
+from kvstore.replication.raft import append as append_module
 from kvstore.replication.raft import commitment
 from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.log import Log
@@ -111,12 +111,12 @@ RULES = (
     Rule(
         "follower-acks-its-disk",
         "A follower acknowledges entries after they are on disk.",
-        wrap_with(appending, "on_append_request", _acknowledge_before_fsync),
+        wrap_with(append_module, "on_append_request", _acknowledge_before_fsync),
     ),
     Rule(
         "acks-what-matches",
         "A follower acknowledges only entries that match the leader's log.",
-        wrap_with(appending, "on_append_request", _acknowledge_whole_log),
+        wrap_with(append_module, "on_append_request", _acknowledge_whole_log),
     ),
     Rule(
         "commits-what-matches",

@@ -10,19 +10,19 @@ from kvstore.core.causality import Context, Dot, Versions
 from kvstore.core.ids import Millis
 from kvstore.core.merge_functions import merger
 from kvstore.core.merge_functions.functions import MergeFunction
-from kvstore.core.merge_functions.merger import Merger, Steps
+from kvstore.core.merge_functions.merger import InstructionBudget, Merger
 from kvstore.replication.leaderless import writes
 
-WithoutPile = Callable[[Merger, Versions, Dot, Millis], Versions]
+MergeSurplus = Callable[[Merger, Versions, Dot, Millis], Versions]
 
 
-def _return_last(function: MergeFunction, steps: Steps, values: Iterable[bytes]) -> bytes:
+def _return_last(function: MergeFunction, steps: InstructionBudget, values: Iterable[bytes]) -> bytes:
     return list(values)[-1]
 
 
-def _reuse_writers_dot(without_pile: WithoutPile) -> WithoutPile:
+def _reuse_writers_dot(original: MergeSurplus) -> MergeSurplus:
     def broken(self: Merger, after: Versions, written: Dot, wall: Millis) -> Versions:
-        left = without_pile(self, after, written, wall)
+        left = original(self, after, written, wall)
         if left is after:
             return after
         siblings = (each if each.client else replace(each, counter=written.counter) for each in left.siblings)

@@ -60,9 +60,9 @@ def _decide_before_prepared(begin: Callable[..., list[LogRequest]]) -> Callable[
     return broken
 
 
-def _answer_without_record(self: PartitionState, inquiry: DecisionQuery, stamp: int) -> Answer:
-    decided = self.open.decided.get((inquiry.client, inquiry.sequence))  # type: ignore[call-overload]
-    known = self.client_table.known_answer(inquiry.client, inquiry.sequence, stamp)
+def _answer_without_record(self: PartitionState, query: DecisionQuery, stamp: int) -> Answer:
+    decided = self.open.decided.get((query.client, query.sequence))  # type: ignore[call-overload]
+    known = self.client_table.known_answer(query.client, query.sequence, stamp)
     return (Status.WRITTEN.value, decided.committed, stamp) if decided else known or (Status.ABORTED.value, 0, stamp)
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from chaos.fault_intervals import display_name, intervals_of
-from chaos.schedules import Planned
+from chaos.schedules import ScheduledFault
 from kvstore.sim.faults import (
     BitRot,
     ClientWeather,
@@ -44,7 +44,7 @@ def describe(fault: Fault) -> str:
         case ClientWeather(nodes=nodes):
             return _describe_network(fault, f"between clients and {' '.join(nodes) or 'nodes'}")
         case NetworkPartition(shape=shape, links=links):
-            (band,) = intervals_of([Planned(0.0, fault)])
+            (band,) = intervals_of([ScheduledFault(0.0, fault)])
             shown = _sides(links) or " ".join((shape, *band.nodes))
             return f"the network is cut: {shown}" + ", and one node is connected to both" * (shape == "bridge")
         case Mend():

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 
 from chaos.nemesis.catalog import FAULTS, Choice, ClusterState
 from chaos.runner.cluster import Testbed
-from chaos.schedules import Planned, Schedule
+from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.sim.faults import ClientWeather, Fault, WipeDisk
@@ -33,7 +33,7 @@ class FaultInjector:
     """Injects faults, and records each with its time."""
 
     testbed: Testbed
-    injected: list[Planned] = field(default_factory=list)
+    injected: list[ScheduledFault] = field(default_factory=list)
     refused: dict[str, Fault | None] = field(default_factory=dict)
     """Faults that could not be injected, by the reason. The value is None if the fault may be possible at another
     time.
@@ -57,7 +57,7 @@ class FaultInjector:
                     undelivered.append(fault)
             else:
                 self.refused = {why: other for why, other in self.refused.items() if other != fault}
-                self.injected.append(Planned(began, fault))
+                self.injected.append(ScheduledFault(began, fault))
                 self.on_fault(fault)
         return undelivered
 
@@ -98,7 +98,7 @@ class FaultTiming(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Turns:
+class SequentialFaults:
     """Faults with pauses in which the cluster recovers."""
 
     at_once: int = 1
@@ -139,7 +139,7 @@ class Nemesis:
         """Inject faults repeatedly, and undo all of them before the time is over."""
         testbed = self.injector.testbed
         until = testbed.now() + seconds
-        timing = self._timing or Turns()
+        timing = self._timing or SequentialFaults()
         if not self.choices:
             await asyncio.sleep(seconds)
         while self.choices:

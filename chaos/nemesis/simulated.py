@@ -78,7 +78,7 @@ class RecordingInjector(FaultInjector):
 
 @dataclass(frozen=True, slots=True)
 class Overlapping:
-    """Faults that begin and end independently of each other, as the configuration of the run says."""
+    """Faults that begin and end independently of each other, by the configuration of the run."""
 
     config: RunConfig
     takes_turns: bool = False

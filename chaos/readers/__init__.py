@@ -14,6 +14,6 @@ from.
 """
 
 from chaos.readers.detection import read_history
-from chaos.readers.reading import MalformedHistory, Reading
+from chaos.readers.reading import MalformedHistory, ParsedHistory
 
-__all__ = ["MalformedHistory", "Reading", "read_history"]
+__all__ = ["MalformedHistory", "ParsedHistory", "read_history"]

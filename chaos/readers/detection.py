@@ -4,17 +4,17 @@ import json
 import re
 
 from chaos.readers import edn_events, jepsen_log, json_events, json_lines, sessions
-from chaos.readers.reading import MalformedHistory, Reading
+from chaos.readers.reading import MalformedHistory, ParsedHistory
 
 _JSON_OBJECT = re.compile(r'[\s\[]*(\{\s*"[^"]*"\s*:)')
 
 
-def read_history(text: str) -> Reading:
+def read_history(text: str) -> ParsedHistory:
     """Read a history in any known format. Raise MalformedHistory. A text without content is an empty history."""
     text = text.removeprefix("\ufeff")
     number, line = _first_significant_line(text)
     if not line:
-        return Reading("empty file")
+        return ParsedHistory("empty file")
     if found := _JSON_OBJECT.match(text):
         return json_events.read(text) if _has_type(text, found.start(1)) else json_lines.read(text)
     if sessions.is_text(line):

@@ -43,7 +43,7 @@ class EdnError(ValueError):
 
 
 @dataclass(slots=True)
-class _Nest:
+class _OpenCollection:
     """An open bracket, and the items read inside it so far."""
 
     bracket: str
@@ -75,14 +75,14 @@ class EdnDocument:
         return [tuple(form) if isinstance(form, _Members) else form for _, form in self._forms()]
 
     def _forms(self) -> list[tuple[int, object]]:
-        top = _Nest("", 0)
+        top = _OpenCollection("", 0)
         open_collections = [top]
         for kind, token, offset in self._tokens():
             collection = open_collections[-1]
             if kind == "open":
                 if len(open_collections) > _DEPTH_MAX:
                     raise EdnError(self._line(offset), f"more than {_DEPTH_MAX} brackets inside each other")
-                open_collections.append(_Nest(token, offset))
+                open_collections.append(_OpenCollection(token, offset))
             elif kind == "close":
                 self._close(open_collections, token, offset)
             elif kind == "discard":
@@ -107,20 +107,20 @@ class EdnDocument:
                 yield kind, match.group(), offset
             offset = match.end()
 
-    def _close(self, open_collections: list[_Nest], token: str, offset: int) -> None:
+    def _close(self, open_collections: list[_OpenCollection], token: str, offset: int) -> None:
         collection = open_collections[-1]
         if len(open_collections) == 1 or _CLOSES[collection.bracket] != token:
             raise EdnError(self._line(offset), f"{token} closes nothing")
         open_collections.pop()
         self._add(open_collections[-1], collection.offset, self._collection(collection))
 
-    def _add(self, collection: _Nest, offset: int, value: object) -> None:
+    def _add(self, collection: _OpenCollection, offset: int, value: object) -> None:
         if collection.discards:
             collection.discards -= 1
         else:
             collection.items.append((offset, value))
 
-    def _collection(self, collection: _Nest) -> object:
+    def _collection(self, collection: _OpenCollection) -> object:
         values = [value for _, value in collection.items]
         if collection.bracket == "{":
             if len(values) % 2:

@@ -18,14 +18,14 @@ from collections.abc import Hashable
 
 from chaos.history import Outcome
 from chaos.readers.edn import EdnDocument, EdnError, hashable
-from chaos.readers.reading import MalformedHistory, Pairing, Reading
+from chaos.readers.reading import MalformedHistory, Pairing, ParsedHistory
 
 _PARTS = ("r", "read", "w", "write", "append")
 _INTEGER = re.compile(r"-?[0-9]{1,18}")
 _COMPLETIONS = {":ok": "ok", ":fail": "fail", ":info": "info"}
 
 
-def read(text: str) -> Reading:
+def read(text: str) -> ParsedHistory:
     """Read all events. Raise MalformedHistory."""
     pairing = Pairing(interpret)
     try:

@@ -15,7 +15,7 @@ from collections.abc import Hashable
 
 from chaos.history import Outcome
 from chaos.readers.edn import EdnError, hashable, parse
-from chaos.readers.reading import MalformedHistory, Pairing, Reading
+from chaos.readers.reading import MalformedHistory, Pairing, ParsedHistory
 
 _LOG_LINE = re.compile(r"(?:^|\s)(?:TRACE|DEBUG|INFO|WARN|ERROR|FATAL)\b|^\s*at\s|Exception|Error")
 _EVENT = re.compile(r"\bjepsen\.util\s+-\s+(-?\d+)\s+:(\w+)\s+:([\w-]+)\s+(\S.*)$")
@@ -28,7 +28,7 @@ def is_log_line(line: str) -> bool:
     return _LOG_LINE.search(line) is not None
 
 
-def read(text: str) -> Reading:
+def read(text: str) -> ParsedHistory:
     """Read a log. Lines that are not operations (the nemesis, set-up) are skipped. Raise MalformedHistory."""
     pairing = Pairing(_interpret)
     for number, line in enumerate(text.split("\n"), start=1):

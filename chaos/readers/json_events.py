@@ -8,10 +8,10 @@ from collections.abc import Hashable
 from chaos.readers.edn import hashable
 from chaos.readers.edn_events import add_event, interpret
 from chaos.readers.json_lines import documents
-from chaos.readers.reading import MalformedHistory, Pairing, Reading
+from chaos.readers.reading import MalformedHistory, Pairing, ParsedHistory
 
 
-def read(text: str) -> Reading:
+def read(text: str) -> ParsedHistory:
     """Read all events. Raise MalformedHistory."""
     pairing = Pairing(interpret)
     for line, event in documents(text):

@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterator
 from dataclasses import replace
 
 from chaos.history import Instant, Operation, Outcome, decoded
-from chaos.readers.reading import MalformedHistory, Reading
+from chaos.readers.reading import MalformedHistory, ParsedHistory
 
 _BETWEEN = re.compile(r"[\s,\[\]]*")
 
@@ -45,7 +45,7 @@ _COMPLETION_FIELDS = {"event", "id", "at"}
 _OTHER_RECORDS = {"recording", "fault", "judgement"}
 
 
-def read(text: str) -> Reading:
+def read(text: str) -> ParsedHistory:
     """Read operations and events. Raise MalformedHistory also for gaps, which our own recordings never have.
 
     The last line may be cut short without a newline, as a killed recorder leaves it. It is then skipped, with a note.
@@ -63,7 +63,9 @@ def read(text: str) -> Reading:
     if cut:
         notes = (f"the last line (line {text.count(chr(10)) + 1}) is cut short, ignored",)
     lacks_operation = bool(cut) and not cut.startswith('{"event"')
-    return Reading("JSON lines", tuple(operations), tuple(lines), None, notes, not lacks_operation, lacks_operation)
+    return ParsedHistory(
+        "JSON lines", tuple(operations), tuple(lines), None, notes, not lacks_operation, lacks_operation
+    )
 
 
 def _cut_line(text: str) -> str:

@@ -16,7 +16,7 @@ class MalformedHistory(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ParsedHistory:
     """A history as read. If the source has no usable clock, the times are the positions of the events in the file."""
 
     source: str
@@ -88,7 +88,7 @@ class Pairing:
         self._skipped[what] += 1
         self._first_line.setdefault(what, line)
 
-    def reading(self, source: str, start: Hashable) -> Reading:
+    def reading(self, source: str, start: Hashable) -> ParsedHistory:
         """Return the history."""
         notes = tuple(f"{count} {what} (first: line {self._first_line[what]})" for what, count in self._skipped.items())
-        return Reading(source, tuple(self._operations), tuple(self._lines), start, notes)
+        return ParsedHistory(source, tuple(self._operations), tuple(self._lines), start, notes)

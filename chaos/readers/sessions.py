@@ -17,7 +17,7 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 
 from chaos.history import Operation, Outcome
-from chaos.readers.reading import MalformedHistory, Reading
+from chaos.readers.reading import MalformedHistory, ParsedHistory
 
 _Part = tuple[str, int, int | None]
 _LINE = re.compile(r"([rw])\((-?\d+),(-?\d+),(-?\d+),(-?\d+)\)$")
@@ -29,7 +29,7 @@ def is_text(line: str) -> bool:
     return _LINE.match(line) is not None
 
 
-def read_text(text: str) -> Reading:
+def read_text(text: str) -> ParsedHistory:
     """Read PolySI's text. Raise MalformedHistory."""
     transactions: dict[tuple[str, str], list[_Part]] = {}
     lines: dict[tuple[str, str], int] = {}
@@ -50,7 +50,7 @@ def read_text(text: str) -> Reading:
     return _to_reading("transactions as text", converted, tuple(lines.values()))
 
 
-def read_dbcop(content: bytes) -> Reading:
+def read_dbcop(content: bytes) -> ParsedHistory:
     """Read dbcop's binary form. Raise MalformedHistory."""
     try:
         return _to_reading("dbcop", _parse_dbcop(content))
@@ -58,7 +58,7 @@ def read_dbcop(content: bytes) -> Reading:
         raise MalformedHistory(1, "neither text nor a whole binary history of dbcop") from error
 
 
-def read_cobra(logs: Sequence[bytes]) -> Reading:
+def read_cobra(logs: Sequence[bytes]) -> ParsedHistory:
     """Read Cobra's logs, one for each session. Raise MalformedHistory."""
     try:
         return _to_reading(
@@ -70,13 +70,13 @@ def read_cobra(logs: Sequence[bytes]) -> Reading:
 
 def _to_reading(
     source: str, transactions: Iterable[tuple[object, list[_Part]]], lines: tuple[int, ...] = ()
-) -> Reading:
+) -> ParsedHistory:
     operations = []
     for session, parts in transactions:
         request = tuple((kind, key, None if kind == "r" else value) for kind, key, value in parts)
         operations.append(Operation(str(session), "txn", None, request, tuple(parts), 0, 1, Outcome.OK))
     note = "the file has no times: only the order within each session is known"
-    return Reading(source, tuple(operations), lines or (1,) * len(operations), None, (note,))
+    return ParsedHistory(source, tuple(operations), lines or (1,) * len(operations), None, (note,))
 
 
 def _parse_dbcop(content: bytes) -> Iterator[tuple[int, list[_Part]]]:

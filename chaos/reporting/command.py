@@ -13,7 +13,7 @@ import click
 
 from chaos.checkers.command import MODELS, TRANSACTION_CHECKERS, WORKLOAD_CHECKERS, check_as
 from chaos.history import Instant, Operation
-from chaos.readers import MalformedHistory, Reading, read_history
+from chaos.readers import MalformedHistory, ParsedHistory, read_history
 from chaos.recording import CheckResult, Recording
 from chaos.recording_files import is_recording, recording_from
 from chaos.reporting.html import write_report
@@ -64,7 +64,7 @@ def _read(file: Path, model: str | None, unit: str | None) -> Recording:
     return recording_from(io.StringIO(text))
 
 
-def _from_history(file: Path, reading: Reading, model: str | None, unit: str | None) -> Recording:
+def _from_history(file: Path, reading: ParsedHistory, model: str | None, unit: str | None) -> Recording:
     """Return a recording for a run of which only the history was kept."""
     if not reading.operations:
         raise MalformedHistory(1, "there is no operation in it")
@@ -87,13 +87,13 @@ def _from_history(file: Path, reading: Reading, model: str | None, unit: str | N
     )
 
 
-def _check(model: str, reading: Reading) -> CheckResult:
+def _check(model: str, reading: ParsedHistory) -> CheckResult:
     condition = "linearizable" if model in MODELS else f"the rule of {model}"
     check = "strict-serializable" if model in TRANSACTION_CHECKERS else condition
     return CheckResult(check=check, verdict=check_as(model, reading, SEARCH_S))
 
 
-def guess_unit(reading: Reading) -> str:
+def guess_unit(reading: ParsedHistory) -> str:
     """Guess the unit of instants. Fractions are seconds. Whole numbers are nanoseconds if the run then lasts at
     least half a second, otherwise microseconds by the same rule, otherwise milliseconds.
     """

@@ -55,12 +55,12 @@ def draw_operations(violation: ViolationContext) -> Markup:
     behind += _time_labels(placed, top, violation)
     label = f"{len(placed)} operations by client, in their order. The table below has the same information."
     return join(
-        _picture(names, name_width, top + _BOTTOM, class_="scene clients", aria_hidden="true"),
-        _picture([*behind, *rows], width, top + _BOTTOM, class_="scene", role="img", aria_label=label),
+        _svg_element(names, name_width, top + _BOTTOM, class_="scene clients", aria_hidden="true"),
+        _svg_element([*behind, *rows], width, top + _BOTTOM, class_="scene", role="img", aria_label=label),
     )
 
 
-def _picture(parts: Sequence[Markup], width: float, height: float, **attributes: str) -> Markup:
+def _svg_element(parts: Sequence[Markup], width: float, height: float, **attributes: str) -> Markup:
     box = f"0 0 {width:.0f} {height:.0f}"
     return element("svg", *parts, viewBox=box, width=round(width), height=round(height), **attributes)
 

@@ -49,7 +49,7 @@ def checks_section(recording: Recording) -> Markup:
     content: list[Markup] = []
     for keyspace, results in groups.items():
         content += [element("h3", f"Keyspace {keyspace}")] if keyspace else []
-        content.append(element("ul", *map(_check_item, results), class_="promises"))
+        content.append(element("ul", *map(_check_item, results), class_="checks"))
     return section("Checks", *content)
 
 

@@ -14,7 +14,7 @@ from chaos.checkers.verdict import Answer
 from chaos.runner.background_load import MIXES, BackgroundLoad
 from chaos.runner.cli_options import parse_plan, show_menu, show_workloads
 from chaos.runner.live_run import run_live
-from chaos.runner.output_files import Files
+from chaos.runner.output_files import OutputFiles
 from chaos.workloads.registry import NAMES
 from chaos.workloads.workload import LEADER, MODES
 from kvstore.core.errors import KvError
@@ -94,7 +94,7 @@ def live(
         raise click.UsageError("--broken: the nodes of a running cluster cannot be changed; leave out --cluster")
     if cluster and below_tcp:
         raise click.UsageError("--below-tcp: the network of a running cluster cannot be changed; leave out --cluster")
-    files, console = Files(report, save_history, save_schedule), Console()
+    files, console = OutputFiles(report, save_history, save_schedule), Console()
     click.echo(plan.command_line)
     try:
         recording, result = run_live(plan, files.history, console, cluster or "")

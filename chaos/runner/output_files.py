@@ -13,7 +13,7 @@ from chaos.schedules import Schedule
 
 
 @dataclass(slots=True)
-class Files:
+class OutputFiles:
     """Paths of the files. A path that is not given is derived from the recording's, which defaults to a temporary
     folder.
     """

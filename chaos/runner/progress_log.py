@@ -10,7 +10,7 @@ from chaos.nemesis.descriptions import describe
 from chaos.reporting.formatting import duration
 from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.run import Run
-from chaos.schedules import Planned, counterpart
+from chaos.schedules import ScheduledFault, counterpart
 from chaos.workloads.workload import LEADER
 from kvstore.sim.faults import Fault, Heal
 
@@ -27,7 +27,7 @@ class ProgressLog:
 
     def __init__(self, progress: ProgressDisplay, runs: Sequence[Run]) -> None:
         self._progress, self._runs = progress, runs
-        self._active: list[Planned] = []
+        self._active: list[ScheduledFault] = []
         self.notes: list[str] = []
 
     def __call__(self, fault: Fault) -> None:
@@ -44,9 +44,9 @@ class ProgressLog:
             return
         self._progress.fault_began(describe(fault))
         if counterpart(fault) is not None:
-            self._active.append(Planned(self._runs[0].cluster.now(), fault))
+            self._active.append(ScheduledFault(self._runs[0].cluster.now(), fault))
 
-    def _report_effect(self, over: Planned) -> None:
+    def _report_effect(self, over: ScheduledFault) -> None:
         """Report for each mode the partition that took no write for the longest time."""
         longest: dict[str, tuple[WriteGap, str]] = {}
         for run in self._runs:

@@ -6,8 +6,8 @@ ran and changed nothing. *Not seen*: it has not happened. In mode leader it neve
 ago, all faults are healed, and the leader has just been asked. In the other modes some replica may still deliver it, so
 it stays open.
 
-The client went on with other operations long ago. The resolved operation therefore gets a process of its own, since the
-operations of a process are ordered.
+The client continued with other operations long ago. The resolved operation therefore gets a process of its own, since
+the operations of a process are ordered.
 """
 
 from dataclasses import replace

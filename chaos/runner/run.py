@@ -16,7 +16,7 @@ from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
-from chaos.schedules import Planned
+from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError, NotReady
@@ -40,7 +40,7 @@ class RunResult:
     """The results of a run before its history is checked."""
 
     history: tuple[Operation, ...]
-    faults: tuple[Planned, ...]
+    faults: tuple[ScheduledFault, ...]
     seconds: float
     checks: tuple[CheckResult, ...]
     """Results of checks on the cluster itself."""

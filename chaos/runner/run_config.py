@@ -9,7 +9,7 @@ from typing import Final
 from chaos.fault_intervals import intervals_of
 from chaos.mutations.rules import rule_for_nodes
 from chaos.nemesis.catalog import Choice, parse_choices
-from chaos.nemesis.nemesis import Nemesis, Turns, follow_schedule
+from chaos.nemesis.nemesis import Nemesis, SequentialFaults, follow_schedule
 from chaos.recording import Recording
 from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
@@ -116,7 +116,7 @@ class RunPlan:
             self.choices,
             Random(f"{self.seed} nemesis"),
             lambda: leaders(run.observer, run.workload.keyspace),
-            Turns(at_once=2 if self.injects_pairs else 1),
+            SequentialFaults(at_once=2 if self.injects_pairs else 1),
             pause_clients=run.pause_clients,
         )
         async with asyncio.TaskGroup() as tasks:

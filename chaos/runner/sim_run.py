@@ -21,7 +21,7 @@ from chaos.recording import Recording
 from chaos.reporting.formatting import verdict_line
 from chaos.reporting.statistics import statistics_of
 from chaos.reporting.terminal import print_report
-from chaos.runner.output_files import Files
+from chaos.runner.output_files import OutputFiles
 from chaos.runner.run import Run, RunResult
 from chaos.runner.run_config import SETTINGS, RunPlan
 from chaos.runner.sim_cluster import SimTestbed
@@ -81,6 +81,6 @@ def run_all(plans: Sequence[RunPlan], saved: str | None) -> int:
             if len(plans) > 1:
                 click.echo(f"seed {plan.seed}: {verdict_line(recording, statistics_of(recording))}")
             if len(plans) == 1 or recording.answer is not Answer.VALID:
-                Files(schedule=saved).save(recording, result)
+                OutputFiles(schedule=saved).save(recording, result)
                 print_report(recording, Console())
     return EXIT[worst]

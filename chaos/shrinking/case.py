@@ -16,7 +16,7 @@ import msgspec
 from chaos import schedules
 from chaos.mutations.rules import RULES
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
-from chaos.schedules import Planned, Schedule
+from chaos.schedules import Schedule, ScheduledFault
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
 from chaos.simulation.run_config import Load, RunConfig
@@ -79,7 +79,9 @@ def to_toml(case: Case, head: tuple[str, ...] = ()) -> str:
     """Return the text of the case's file."""
     actions = case.actions or ()
     faults = tuple(
-        Planned(action.at / SECOND, action.what) for action in actions if not isinstance(action.what, ScenarioRequest)
+        ScheduledFault(action.at / SECOND, action.what)
+        for action in actions
+        if not isinstance(action.what, ScenarioRequest)
     )
     requests = [(action.at / SECOND, action.what) for action in actions if isinstance(action.what, ScenarioRequest)]
     default_load = asdict(config_of(case.seed, case.mode).load)

@@ -8,7 +8,7 @@ from chaos.fault_intervals import intervals_of
 from chaos.history import Operation
 from chaos.nemesis.recorder import ScenarioRequest
 from chaos.recording import FaultInterval
-from chaos.schedules import Planned
+from chaos.schedules import ScheduledFault
 from chaos.shrinking.case import Case
 from chaos.simulation.run import SimulationRun
 from kvstore.sim.scheduler import SECOND
@@ -51,7 +51,7 @@ def _format_actions(case: Case, run: SimulationRun) -> list[str]:
     """Return faults, with the time they were undone, and requests, in order of time."""
     began = run.nemesis.recorder.began / SECOND
     faults = [
-        Planned(action.at / SECOND, action.what)
+        ScheduledFault(action.at / SECOND, action.what)
         for action in case.actions or ()
         if not isinstance(action.what, ScenarioRequest)
     ]

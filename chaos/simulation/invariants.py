@@ -8,13 +8,13 @@ What must hold at any moment (Ongaro's thesis, figure 3.2, and the guarantees of
 - a state that is read back from disk, or installed from a snapshot, is that of its applied index, neither more nor
   less, and has the outcomes of the latest operations;
 - stamps rise, operations are applied once, responses are those of the log (all by comparison with the oracle);
-- an acknowledged write is on the disks of a majority, or of all replicas if the request said so, when its response
+- an acknowledged write is on the disks of a majority, or of all replicas if the request required it, when its response
   leaves;
 - replicas of a group that carries many partitions have the same ones, and the same time, at each index;
 - one group at a time serves a partition, and its stamps and positions rise across hand-overs;
 - a read returns the state at the index that its receipt names; a linearizable read is not older than any write that was
   acknowledged before the read arrived, and returns nothing that has expired by the clock of the serving node; a
-  follower read is no staler than its receipt says.
+  follower read is no staler than its receipt states.
 """
 
 from bisect import bisect_right
@@ -348,7 +348,7 @@ class Invariants:
                 raise Violation(
                     "responses match the log",
                     f"group {request.group}: {machine.name} returns {result} for operation "
-                    f"{batch.client}-{sequence}, the log says {expected}",
+                    f"{batch.client}-{sequence}, the log has {expected}",
                 )
         self._check_durable(machine, request, receipt, oracle)
         acknowledged = self.acknowledged.setdefault(request.group, [])
@@ -402,7 +402,7 @@ class Invariants:
                 raise Violation(
                     "reads return committed state",
                     f"group {request.group}: {machine.name} returns {version} for {key!r} at {receipt.index}, "
-                    f"the log says {expected}",
+                    f"the log has {expected}",
                 )
         if request.level == ReadLevel.FOLLOWER:
             served_at = machine.stepped_at if receipt.node == machine.name else asked_at
@@ -473,7 +473,7 @@ class Invariants:
             raise Violation(
                 "outcomes are retained",
                 f"group {request.group}: operation {request.client}-{request.sequence} is reported as "
-                f"{found}, the log says {expected}",
+                f"{found}, the log has {expected}",
             )
 
 

@@ -18,7 +18,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.causality import Versions, decode, encode, may_expire
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.causal_partition import CausalPartition
-from kvstore.node.leaderless.merkle_tree import QuorumTree
+from kvstore.node.leaderless.merkle_tree import StateTree
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests import AdminResult, Answer, Scrubbed, ScrubRequest
 from kvstore.placement.hashing import key_hash, record_digest
@@ -122,7 +122,7 @@ class LeaderlessConvergence(FinalChecks):
                 node = self._cluster.machines[name].node
                 host = node.groups.causal_partition(group) if node is not None else None
                 counted = host.state.tree if host is not None else None
-                if host is None or not isinstance(counted, QuorumTree) or not counted.is_complete:
+                if host is None or not isinstance(counted, StateTree) or not counted.is_complete:
                     continue
                 fresh = Tree(counted.tree.bits)
                 for key, record in _all_records(host):
@@ -184,7 +184,7 @@ class MultileaderFinalChecks(LeaderlessFinalChecks):
             self._invariants.check_ledgers()
 
 
-class MergingFinalChecks(LeaderlessConvergence):
+class MergedValueFinalChecks(LeaderlessConvergence):
     """Final checks of merged values: each equals the result of its writes, on every replica."""
 
     async def _write_probe(self, db: AsyncSpace[bytes], key: str) -> None:

@@ -2,8 +2,8 @@
 
 The causes of a commit are not taken from its own metadata: they are everything that its leader had applied when the
 commit was made. The rows that a leader reads from its disk at a start must be exactly the result of the writes that it
-counts as applied. A write that is acknowledged must be on as many disks as the receipt says, and a version that a read
-returns on that of its leader. The metadata group is checked as in mode leader.
+counts as applied. A write that is acknowledged must be on as many disks as the receipt states, and a version that a
+read returns on that of its leader. The metadata group is checked as in mode leader.
 """
 
 from collections import Counter
@@ -25,7 +25,7 @@ from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests import Answer, Found, Request, WriteRequest, Written
-from kvstore.replication.multileader.change_sets import Change, Logged, decode_commit
+from kvstore.replication.multileader.change_sets import Change, LoggedCommit, decode_commit
 from kvstore.replication.multileader.conflict_policies import (
     CRDT,
     LAST_WRITER_WINS,
@@ -74,7 +74,7 @@ class CommitIndex:
         self._count = 0
         self._outcome: tuple[int, dict[bytes, bytes]] = (0, {})
 
-    def add(self, logged: Logged, causes: int) -> KnownCommit:
+    def add(self, logged: LoggedCommit, causes: int) -> KnownCommit:
         changes = decode_commit(logged.data).changes
         known = self.commits[logged.origin, logged.last] = KnownCommit(1 << self._count, causes, changes)
         self._count += 1

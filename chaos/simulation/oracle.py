@@ -281,7 +281,7 @@ class GroupOracle:
         partition, seal = self._partitions[change.partition], change.seal
         if partition.seal != (seal.hand_over, seal.position):
             raise Violation(ONE_GROUP, f"group {self.group} logs {change}, but the seal is {partition.seal}")
-        if partition._spans[-1][1] is partition:  # its own log may go on, so the partition needs another oracle
+        if partition._spans[-1][1] is partition:  # its own log may continue, so the partition needs another oracle
             log, partition = partition, copy(partition)
             partition.transactions = copy(log.transactions)
             partition.transactions.group = self._partitions[change.partition] = partition

@@ -85,5 +85,5 @@ class SnapshotReadInvariants:
         if expected != version:
             raise Violation(
                 "snapshot reads are repeatable",
-                f"group {group}: {key!r} was {version} at {as_of}, the log says {expected}",
+                f"group {group}: {key!r} was {version} at {as_of}, the log has {expected}",
             )

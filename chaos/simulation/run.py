@@ -12,7 +12,11 @@ from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.final_checks import FinalChecks, LeaderFinalChecks, TransactionFinalChecks
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_config import draw_crdt_config, draw_leaderless_config
-from chaos.simulation.leaderless_final_checks import LeaderlessFinalChecks, MergingFinalChecks, MultileaderFinalChecks
+from chaos.simulation.leaderless_final_checks import (
+    LeaderlessFinalChecks,
+    MergedValueFinalChecks,
+    MultileaderFinalChecks,
+)
 from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.merge_function_config import draw_merge_function_config
 from chaos.simulation.multileader_config import draw_multileader_config
@@ -78,7 +82,7 @@ class SimulationRun:
         self.config = config
         make_invariants, make_final_checks = MODES[config.keyspace.mode]
         if config.keyspace.merges or config.keyspace.function:
-            make_final_checks = MergingFinalChecks
+            make_final_checks = MergedValueFinalChecks
         elif config.transactions:
             make_final_checks = TransactionFinalChecks
         self.invariants: Invariants = make_invariants()

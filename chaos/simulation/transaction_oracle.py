@@ -21,7 +21,7 @@ Operation = tuple[int, int]
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class PreparedShare:
     """A prepared share of a transaction that awaits the decision."""
 
     share: PrepareRequest
@@ -57,7 +57,7 @@ class TransactionOracle:
 
     def __init__(self, group: "GroupOracle") -> None:
         self.group = group
-        self._prepared: dict[Operation, Waiting] = {}
+        self._prepared: dict[Operation, PreparedShare] = {}
         self._decided: dict[Operation, int] = {}
 
     @property
@@ -106,7 +106,7 @@ class TransactionOracle:
         self.group.record_answer(operation, index, (Status.WRITTEN.value, stamp))
         if share.anchor:
             there = {command.key for command in share.commands if self._writes(command.kind, command.key)}
-            self._prepared[operation] = Waiting(share, frozenset(there))
+            self._prepared[operation] = PreparedShare(share, frozenset(there))
             return
         self.write_share(index, share, stamp, stamp)
         if share.participants:

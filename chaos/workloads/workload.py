@@ -87,7 +87,7 @@ class WorkloadConfig:
 
     @property
     def readers(self) -> int:
-        """How many clients read at the end: in mode multileader each leader answers from its own data."""
+        """The number of clients that read at the end: in mode multileader each leader answers from its own data."""
         return self.replicas if self.mode == MULTILEADER else 1
 
 

@@ -9,7 +9,7 @@ import click
 from click.shell_completion import CompletionItem
 
 from kvstore.cli import completion
-from kvstore.cli import help as helping
+from kvstore.cli import help as help_module
 from kvstore.cli.completion import PROGRAM
 from kvstore.cli.global_options import convert
 from kvstore.cli.help import OPTIONS, hint_for, hint_for_set
@@ -26,7 +26,7 @@ Invoke = Callable[[CliCommand, Parsed, dict[str, Any]], int]
 class HelpRequested(Exception):
     """--help was given. `text` returns the help page, given a function that colours text."""
 
-    def __init__(self, text: Callable[[helping.Paint], str]) -> None:
+    def __init__(self, text: Callable[[help_module.Paint], str]) -> None:
         super().__init__("help was requested")
         self.text = text
 
@@ -51,8 +51,8 @@ class ClickCommand(click.Command):
         options = [_option(option, self._registry) for option in self._registry.options_of(self.definition)]
         return [*arguments, *options, _help_option(self._help)]
 
-    def _help(self, paint: helping.Paint) -> str:
-        return helping.command_help(self.definition, self._registry, self._where, paint)
+    def _help(self, paint: help_module.Paint) -> str:
+        return help_module.command_help(self.definition, self._registry, self._where, paint)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not ctx.resilient_parsing:  # completion needs the words in their order
@@ -85,10 +85,10 @@ class Verbs(click.Group):
             help=self._summary(),
         )
 
-    def _help(self, paint: helping.Paint) -> str:
+    def _help(self, paint: help_module.Paint) -> str:
         if self._group:
-            return helping.group_help(self._group, self._registry, Availability.CLI, paint)
-        return helping.overview(self._registry, Availability.CLI, paint)
+            return help_module.group_help(self._group, self._registry, Availability.CLI, paint)
+        return help_module.overview(self._registry, Availability.CLI, paint)
 
     def _summary(self) -> str:
         members = self._registry.groups(Availability.CLI).get(self._group, [])
@@ -168,7 +168,7 @@ def _option(option: Option, registry: Registry) -> click.Option:
     )
 
 
-def _help_option(text: Callable[[helping.Paint], str]) -> click.Option:
+def _help_option(text: Callable[[help_module.Paint], str]) -> click.Option:
     def show(ctx: click.Context, param: click.Parameter, value: bool | None) -> None:
         if value and not ctx.resilient_parsing:
             raise HelpRequested(text)

@@ -23,7 +23,7 @@ from click.shell_completion import (
 )
 
 from kvstore.cli.help import TOPICS
-from kvstore.cli.lexer import ENCODING, ERRORS, Typed, Word, parse_partial, quote
+from kvstore.cli.lexer import ENCODING, ERRORS, PartialLine, Word, parse_partial, quote
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Option, Registry
 from kvstore.core.errors import KvError
 
@@ -104,13 +104,15 @@ def candidates(registry: Registry, text: str, names: NameSources) -> list[Comple
     return [CompletionCandidate(text, now.start, about) for text, about in found.items()]
 
 
-def _matches(offer: str, begun: str, now: Typed) -> bool:
+def _matches(offer: str, begun: str, now: PartialLine) -> bool:
     if now.quote:  # a word begun with either kind of quote may be completed by the form that `quote` returns
         return offer.removeprefix('"').startswith(now.unfinished_word)
     return offer.lower().startswith(begun.lower())
 
 
-def _suggestions(registry: Registry, words: list[Word], now: Typed, names: NameSources) -> Iterator[tuple[str, str]]:
+def _suggestions(
+    registry: Registry, words: list[Word], now: PartialLine, names: NameSources
+) -> Iterator[tuple[str, str]]:
     if not words:
         yield from _verbs(registry)
         return

@@ -144,7 +144,7 @@ class Context:
 
     def json_key(self, key: bytes) -> Any:
         """Return a key as it appears in JSON."""
-        return formats.for_programs(Column("key", Shape.KEY), key, self.settings.key_format)
+        return formats.to_json_cell(Column("key", Shape.KEY), key, self.settings.key_format)
 
     def add_recent_key(self, key: bytes) -> None:
         """Offer a displayed key for completion in the shell."""

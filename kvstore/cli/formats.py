@@ -96,7 +96,7 @@ def bytes_from_csv(cell: str) -> bytes:
     return bytes_from(msgspec.json.decode(cell)) if cell.startswith(B64_BEGINS) else cell.encode()
 
 
-def for_programs(column: Column, cell: Any, key_format: str) -> Any:
+def to_json_cell(column: Column, cell: Any, key_format: str) -> Any:
     """Return a cell as a JSON value."""
     if cell is None:
         return None
@@ -126,7 +126,7 @@ def for_csv(column: Column, cell: Any, key_format: str) -> str:
         case Shape.REPLICAS:
             return " ".join(cell.nodes)
         case _:
-            return _plain(for_programs(column, cell, key_format))
+            return _plain(to_json_cell(column, cell, key_format))
 
 
 def for_lines(column: Column, cell: Any, key_format: str) -> str:
@@ -141,10 +141,10 @@ def for_lines(column: Column, cell: Any, key_format: str) -> str:
         case Shape.REPLICAS:
             return str(cell)
         case _:
-            return _plain(for_programs(column, cell, key_format))
+            return _plain(to_json_cell(column, cell, key_format))
 
 
-def for_people(column: Column, cell: Any, key_format: str) -> str:
+def format_for_display(column: Column, cell: Any, key_format: str) -> str:
     if cell is None:
         return "-"
     match column.shape:

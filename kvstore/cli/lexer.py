@@ -223,7 +223,7 @@ def escape(data: bytes, special: str = "") -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Typed:
+class PartialLine:
     """A line that is still being typed: complete words, then the beginning of the next one."""
 
     words: list[Word]
@@ -235,20 +235,20 @@ class Typed:
     piped: bool = False
 
 
-def parse_partial(text: str) -> Typed:
+def parse_partial(text: str) -> PartialLine:
     """Parse a partly typed line, for completion and hints. It never raises."""
     words: list[Word] = []
     scanner = _Scanner(text)
     while scanner.skip_blanks():
         start = scanner.at
         if _PIPE.match(text, start):
-            return Typed(words, start, "", piped=True)
+            return PartialLine(words, start, "", piped=True)
         try:
             word = scanner.word()
         except (IncompleteInput, QuotingError):
             quote = text[start] if text[start] in "\"'" else ""
-            return Typed(words, start, text[start + len(quote) :], quote)
+            return PartialLine(words, start, text[start + len(quote) :], quote)
         if scanner.at == len(text) and not word.quoted:
-            return Typed(words, start, word)
+            return PartialLine(words, start, word)
         words.append(word)
-    return Typed(words, len(text), "")
+    return PartialLine(words, len(text), "")

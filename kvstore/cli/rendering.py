@@ -52,7 +52,7 @@ class Renderer:
         if type(result) is CliResult:
             return  # the command has printed its output itself
         if self.output == "table":
-            self._for_people(result, footer)
+            self._render_for_display(result, footer)
         elif isinstance(result, BytesResult):
             self.terminal.write_all(result.chunks)
         elif isinstance(result, TextResult):
@@ -67,10 +67,10 @@ class Renderer:
 
     # ── for people ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _for_people(self, result: CliResult, footer: Footer) -> None:
+    def _render_for_display(self, result: CliResult, footer: Footer) -> None:
         match result:
-            case DoneResult(message=says):
-                self._print_with_footer(says, footer())
+            case DoneResult(message=message):
+                self._print_with_footer(message, footer())
             case ValueResult():
                 self._value(result, footer())
             case TableResult():
@@ -119,7 +119,7 @@ class Renderer:
         """Write the table and return the line to print below it, with the number of rows."""
         from kvstore.cli import tables
 
-        columns = [at for at, column in enumerate(table.columns) if column.for_people]
+        columns = [at for at, column in enumerate(table.columns) if column.format_for_display]
         rows, count = iter(table.rows), 0
         while part := list(islice(rows, TABLE_ROWS_MAX)):
             cells = [[self._table_cell(table.columns[at], row[at]) for at in columns] for row in part]
@@ -132,14 +132,14 @@ class Renderer:
         return f"({formats.format_count(count, table.one, table.many)})"
 
     def _table_cell(self, column: Column, cell: Any) -> str:
-        return self.null if cell is None else formats.for_people(column, cell, self.key_format)
+        return self.null if cell is None else formats.format_for_display(column, cell, self.key_format)
 
     # ── for programs ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _lines(self, result: CliResult) -> Iterator[bytes]:
         match result:
-            case DoneResult(raw=raw, message=says):
-                yield f"{raw or says}\n".encode()
+            case DoneResult(raw=raw, message=message):
+                yield f"{raw or message}\n".encode()
             case ValueResult(value=value, bare=bare):
                 yield value if bare else value + b"\n"
             case TableResult():
@@ -180,7 +180,7 @@ class Renderer:
 
     def _json_rows(self, table: TableResult) -> Iterator[bytes]:
         names = [column.name for column in table.columns]
-        objects = (dict(zip(names, self._cells(table, row, formats.for_programs), strict=True)) for row in table.rows)
+        objects = (dict(zip(names, self._cells(table, row, formats.to_json_cell), strict=True)) for row in table.rows)
         if self.output == "jsonl":
             for record in objects:
                 yield msgspec.json.encode(record) + b"\n"
@@ -196,7 +196,7 @@ class Renderer:
             case DoneResult(facts=facts):
                 return facts | receipt_of(result.response_info)
             case ValueResult(key=key, value=value, facts=facts):
-                shown = formats.for_programs(Column("key", Shape.KEY), key, self.key_format)
+                shown = formats.to_json_cell(Column("key", Shape.KEY), key, self.key_format)
                 return {"key": shown, "value": formats.json_bytes(value)} | facts
             case ReportResult(document=document):
                 return document

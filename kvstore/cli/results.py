@@ -50,7 +50,7 @@ class Column:
     name: str
     shape: Shape = Shape.TEXT
     title: str = ""
-    for_people: bool = True
+    format_for_display: bool = True
     align_right: bool = False
     is_optional: bool = False
     """Omitted if the terminal is too narrow for the table, beginning with the last one."""

@@ -233,7 +233,7 @@ def _from_environment(environment: Mapping[str, str]) -> Profile:
 
 
 def _cluster_of_url(environment: Mapping[str, str]) -> RunningCluster | None:
-    """Return the local cluster that KVSTORE_URL means according to KVSTORE_URL_CLUSTER; None if it does not say."""
+    """Return the local cluster that KVSTORE_URL means according to KVSTORE_URL_CLUSTER; None if it is not set."""
     match environment.get("KVSTORE_URL_CLUSTER", "").split():
         case [name, timeline, url] if url == environment.get("KVSTORE_URL") and timeline.isdecimal():
             # Registered again since then: it may have another timeline. With the slash it is another text than

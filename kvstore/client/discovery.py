@@ -31,7 +31,7 @@ class RunningCluster(msgspec.Struct, frozen=True):
 
     @property
     def remedy(self) -> str:
-        """How to start the cluster again, as part of a message."""
+        """The advice to start the cluster again, as part of a message."""
         if not self.dir:
             return f"`kvstore local up --name {self.name}` starts it"
         return f"`kvstore local start -c {self.name}` starts its nodes again, with their data"

@@ -18,7 +18,7 @@ from kvstore.core.ids import OperationId
 from kvstore.core.versions import Version
 from kvstore.placement.guarantees import Guarantee, guarantees_of
 from kvstore.placement.keyspaces import ALL_TO_ALL, Settings
-from kvstore.replication.leaderless.staleness import Measured
+from kvstore.replication.leaderless.staleness import StalenessCounts
 from kvstore.v1 import admin_pb2
 
 # ── maintenance ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -131,17 +131,17 @@ class Explanation:
     info: KeyspaceInfo
     promises: tuple[Guarantee, ...]
     """What the settings guarantee and what they do not, the most important first."""
-    measured: Measured
+    measured: StalenessCounts
     """Leaderless: results of reads from two or more replicas in the last hour, on all nodes that responded."""
 
     @classmethod
     def of(cls, info: KeyspaceInfo, reports: Iterable[Mapping[str, Any]]) -> "Explanation":
         """Create it from the keyspace and the nodes' reports (`ClusterStatus.nodes`)."""
-        measured = Measured()
+        measured = StalenessCounts()
         for report in reports:
             for group in report.get("groups", ()):
                 if group["keyspace"] == info.name and group.get("staleness"):
-                    measured.add(msgspec.convert(group["staleness"], Measured))
+                    measured.add(msgspec.convert(group["staleness"], StalenessCounts))
         return cls(info=info, promises=tuple(guarantees_of(settings_of(info))), measured=measured)
 
     def __str__(self) -> str:

@@ -1,4 +1,4 @@
-"""Limits that all nodes and clients share. Keyspaces may change those that say so."""
+"""Limits that all nodes and clients share. Keyspaces may change those that are marked so."""
 
 KEY_BYTES_MAX = 480
 """LMDB allows keys of 511 bytes; the rest is for kvstore's prefixes."""

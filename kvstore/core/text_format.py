@@ -62,10 +62,10 @@ def shortened(text: str, bytes_max: int) -> str:
     return text if len(raw) <= bytes_max else raw[: bytes_max - 3].decode("utf-8", "ignore") + "…"
 
 
-def some_of(names: Iterable[str], most: int = 20) -> str:
+def format_names(names: Iterable[str], most: int = 20) -> str:
     """Return names in alphabetical order, for a message.
 
-    >>> some_of("cab"), some_of("cab", 2), some_of([])
+    >>> format_names("cab"), format_names("cab", 2), format_names([])
     ('a, b, c', 'a, b and 1 more', 'none')
     """
     ordered = sorted(names)

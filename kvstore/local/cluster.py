@@ -347,9 +347,9 @@ class ProcessCluster:
         """End every node, also paused ones. Data that is not kept is removed; the nodes are then killed without an
         orderly stop.
         """
-        self._take_down(remove=False)
+        self._shut_down(remove=False)
 
-    def _take_down(self, *, remove: bool) -> None:
+    def _shut_down(self, *, remove: bool) -> None:
         try:
             with self._locked_record() as record:
                 record.keep = record.keep and not remove
@@ -377,7 +377,7 @@ class ProcessCluster:
 
     def remove(self) -> None:
         """End every node and remove the data, even if it was to be kept."""
-        self._take_down(remove=True)
+        self._shut_down(remove=True)
 
     def _stop_watchdog(self) -> None:
         if self._watchdog is not None:

@@ -202,7 +202,7 @@ def _register(registry: Path, entry: RunningCluster) -> None:
 
 
 def _write(file: Path, document: object) -> None:
-    """Replace a file atomically. On a full disk, which has no room for a second file, overwrite it in place."""
+    """Replace a file atomically. On a full disk, which has no space for a second file, overwrite it in place."""
     text = msgspec.json.format(msgspec.json.encode(document), indent=2) + b"\n"
     fresh = file.with_name(f".{file.name}.{os.getpid()}")
     try:

@@ -396,7 +396,7 @@ class Database(Client):
         """Wait until the cluster that this database has joined has all that was written here, and the other way round.
 
         This is optional: it happens in the background whenever the cluster can be reached. Raises DeadlineExceeded if
-        it took too long, and what the cluster says if it refuses this database: WrongCluster, WrongTimeline,
+        it took too long, and the error of the cluster if it refuses this database: WrongCluster, WrongTimeline,
         ForgottenLeader or ClonedLeader. Whatever happens, everything that was written here stays here.
         """
         self._thread.run(self.embedded.transport.sync(keyspace or self._default_keyspace, timeout))

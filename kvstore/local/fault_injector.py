@@ -32,7 +32,7 @@ from kvstore.core.ids import GroupId
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.local.injected_faults import InjectedFaults
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
-from kvstore.sim import faults as words
+from kvstore.sim import faults as sim_faults
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, testing_pb2_grpc
@@ -125,42 +125,42 @@ if TYPE_CHECKING:
     from kvstore.local.cluster import ProcessCluster
 
 
-def inject(cluster: "ProcessCluster", fault: words.Fault) -> None:
+def inject(cluster: "ProcessCluster", fault: sim_faults.Fault) -> None:
     """Apply a fault. Raises InvalidRequest if that is not possible or a node does not exist."""
     match fault:
-        case words.Crash(nodes=nodes):
+        case sim_faults.Crash(nodes=nodes):
             _kill(cluster, nodes)
-        case words.Stop(node=node):
+        case sim_faults.Stop(node=node):
             if _runs(cluster, node):
                 with suppress(InvalidRequest):  # the process has ended meanwhile, here and below
                     cluster.begin_stop(node)
-        case words.Restart(nodes=nodes):
+        case sim_faults.Restart(nodes=nodes):
             _start(cluster, nodes)
-        case words.Pause(node=node) | words.Suspend(node=node):
+        case sim_faults.Pause(node=node) | sim_faults.Suspend(node=node):
             if _runs(cluster, node):
                 with suppress(InvalidRequest):
                     cluster.pause(node)
-        case words.Resume(node=node):
+        case sim_faults.Resume(node=node):
             _resume(cluster, node)
-        case words.WipeDisk(node=node):
+        case sim_faults.WipeDisk(node=node):
             _kill(cluster, [node])
             cluster.wipe(node)
-        case words.CopyDisk(node=node):
+        case sim_faults.CopyDisk(node=node):
             _copy(cluster, node)
-        case words.RestoreDisk(node=node):
+        case sim_faults.RestoreDisk(node=node):
             _kill(cluster, [node])
             _restore_data(cluster.data_path(node))
-        case words.BitRot(node=node, tables=tables):
+        case sim_faults.BitRot(node=node, tables=tables):
             if _runs(cluster, node):
                 raise InvalidRequest(
                     f"{node} is running: bits can only be flipped while no process writes to the disk; stop the node"
                 )
             _flip_bit(cluster.data_path(node), tables, Random())
-        case words.LeaderTransfer(group=group, to=to):
+        case sim_faults.LeaderTransfer(group=group, to=to):
             running = [each for each in cluster.record.nodes if each.listens]
             with suppress(Unavailable):  # a group without a leader has nothing to transfer
                 transfer_leader(running, group, to)
-        case words.Heal():
+        case sim_faults.Heal():
             cluster.change_faults(InjectedFaults.heal)
             for name in cluster.nodes:
                 _resume(cluster, name)

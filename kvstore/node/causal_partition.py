@@ -15,7 +15,7 @@ from kvstore.core.hybrid_clock import HybridClock, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import Failure
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
@@ -65,7 +65,7 @@ class CausalPartition(EventDrivenReplica):
 
     group: GroupId
     voters: tuple[NodeId, ...]
-    state: QuorumState
+    state: CausalState
     replica: LeaderlessReplica | MultileaderReplica
     dirty_since: Millis | None
     _clock: HybridClock

@@ -93,7 +93,7 @@ class LinkLost(msgspec.Struct, frozen=True, gc=False):
     """The last connection from a peer closed: its process may be gone. If it still runs, its frames arrive again soon.
 
     `incarnation` is the one that the peer reported; None if unknown. When a connection of an earlier incarnation
-    closes, or that of another process under a peer's name, it says nothing about the peer.
+    closes, or that of another process under a peer's name, it does not show the peer's state.
     """
 
     peer: NodeId

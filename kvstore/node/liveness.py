@@ -76,7 +76,7 @@ class PhiAccrualDetector:
         self.on_message(now)
 
     def on_message(self, now: Millis) -> None:
-        """Record any other message: the node is alive, but the message says nothing about heartbeat intervals."""
+        """Record any other message: the node is alive, but the message is no sample of heartbeat intervals."""
         self._message_at = now
 
     def reset_interval(self) -> None:
@@ -127,7 +127,7 @@ def _tail(deviations: float) -> float:
 
 
 MISSED_HEARTBEATS = 4
-"""If this node is this many heartbeats late itself, the time between two heartbeats says nothing about their sender."""
+"""If this node is this many heartbeats late itself, the time between two heartbeats is no sample for their sender."""
 
 
 @dataclass(slots=True)

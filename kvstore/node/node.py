@@ -43,7 +43,7 @@ from kvstore.node.liveness import Identity, Liveness, PeerChange
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.level_raise import LevelRaise
-from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, brings_data
+from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, needs_disk_space
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
@@ -320,7 +320,7 @@ class Node:
         if not self.liveness.accepts(sender, frame.boot):
             return
         for group, message in frame.messages:
-            if spares_reserve and brings_data(message):
+            if spares_reserve and needs_disk_space(message):
                 continue
             if group != NODE_LEVEL:
                 self.groups.receive(out, group, sender, message)

@@ -5,9 +5,9 @@ what depends on its mode or state: the consistency levels that it offers, the ag
 
 On a full disk, requests of clients are refused at admission, except those that free space. Peers still send what other
 nodes have accepted, and it is stored in the disk's reserve. Half of the reserve is kept for what frees space (deletes,
-compaction) and for votes: when the other half is used up, messages with more data (`brings_data`) are dropped, like
-messages that the network loses. Their senders repeat them, and the node catches up once there is space. Meanwhile a
-group continues if it has a majority without this replica.
+compaction) and for votes: when the other half is used up, messages with more data (`needs_disk_space`) are dropped,
+like messages that the network loses. Their senders repeat them, and the node catches up once there is space. Meanwhile
+a group continues if it has a majority without this replica.
 """
 
 from collections.abc import Callable
@@ -371,7 +371,7 @@ def check_bound(bound: bytes) -> None:
 # ── messages of peers on a full disk ──────────────────────────────────────────────────────────────────────────────────
 
 
-def brings_data(message: PeerMessage) -> bool:
+def needs_disk_space(message: PeerMessage) -> bool:
     """Whether the disk has to store more data because of this message."""
     if isinstance(message, AppendRequest):
         return not all(map(_frees, message.entries))

@@ -334,15 +334,15 @@ class Replicas:
 
     def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool = False) -> None:
         """Notify every group with a replica on this peer that it is up."""
-        for host in self._touch_those_of(peer):
+        for host in self._touch_groups_of(peer):
             host.on_peer_up(out, peer, restarted=restarted)
 
     def on_peer_down(self, out: StepOutput, peer: NodeId) -> None:
         """Notify every group with a replica on this peer that it is down."""
-        for host in self._touch_those_of(peer):
+        for host in self._touch_groups_of(peer):
             host.on_peer_down(out, peer)
 
-    def _touch_those_of(self, peer: NodeId) -> list[AnyHost]:
+    def _touch_groups_of(self, peer: NodeId) -> list[AnyHost]:
         found: dict[GroupId, AnyHost] = {
             group: host
             for group, host in self._hosts.items()

@@ -18,8 +18,8 @@ from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
-from kvstore.replication.leaderless.hedging import Hedged
-from kvstore.replication.leaderless.staleness import Measured
+from kvstore.replication.leaderless.hedging import HedgingCounts
+from kvstore.replication.leaderless.staleness import StalenessCounts
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.storage.group_metadata import BEHIND
@@ -94,7 +94,7 @@ class GroupStatus(msgspec.Struct, frozen=True):
     damaged_rows: int = 0
     collected: int = 0
     """Leaderless: tombstones removed since the start."""
-    staleness: Measured | None = None
+    staleness: StalenessCounts | None = None
     """Leaderless: how stale replicas were, as found by reads of two or more of them in the last hour."""
     lacks: str = ""
     """The merge function of the keyspace, if this node does not have it. The replica then answers no clients."""
@@ -148,7 +148,7 @@ class TransactionsStatus(msgspec.Struct, frozen=True):
     locked_keys: int
 
 
-class MergingStatus(msgspec.Struct, frozen=True):
+class MergeFunctionStatus(msgspec.Struct, frozen=True):
     """Work of a merge function since the node's start."""
 
     merges: int
@@ -193,8 +193,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     clock_ahead_ms: int
     peers: dict[str, PeerStatus]
     hints: HintsStatus
-    hedged: Hedged
-    merge_functions: dict[str, MergingStatus]
+    hedged: HedgingCounts
+    merge_functions: dict[str, MergeFunctionStatus]
     """The merge functions of this node, by NAME@VERSION."""
     groups: list[GroupStatus]
     scrub: ScrubStatus
@@ -256,7 +256,8 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         hints=hints_status(node),
         hedged=node.groups.hedging.counts,
         merge_functions={
-            str(each.function): MergingStatus(each.merges, each.failures, each.last_failure) for each in node.functions
+            str(each.function): MergeFunctionStatus(each.merges, each.failures, each.last_failure)
+            for each in node.functions
         },
         groups=groups,
         scrub=node.scrubber.status,

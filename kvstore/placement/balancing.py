@@ -253,7 +253,7 @@ class _Leaders:
         for node in sorted(range(len(self.led)), key=self._last_price, reverse=True):
             chain = self._find_chain(node)
             if chain:
-                self._move_along(node, chain)
+                self._apply_chain(node, chain)
                 has_moved = True
         return has_moved
 
@@ -279,7 +279,7 @@ class _Leaders:
                 for other in self.table.rows[partition]:
                     yield partition, other
 
-    def _move_along(self, start: int, chain: list[Step]) -> None:
+    def _apply_chain(self, start: int, chain: list[Step]) -> None:
         for partition, node in chain:
             self.by_partition[partition] = node
         self.led[start] -= 1

@@ -3,7 +3,7 @@
 The metadata has one hand-over at a time. It advances when every replica has reported its part of the stage:
 
     stage      the groups                                     each replica reports when
-    PREPARING  go on as usual                                 it has flushed the source, and both groups are healthy
+    PREPARING  continue as usual                              it has flushed the source, and both groups are healthy
     SEALING    the source's leader logs `SealPartition`       the seal and everything before it is in its rows
     ADOPTING   the target's leader logs `AdoptPartition`      it has flushed the target beyond that entry
 

@@ -81,7 +81,7 @@ def is_address(text: str) -> bool:
 
 OFFLINE_LEADERS_MAX = 256
 """Limit of offline leaders per keyspace: every replica has a connection for each, and keeps its log for the slowest."""
-REJOIN = "open it with rejoin=True to go on under a new name: what it has written is not lost"
+REJOIN = "open it with rejoin=True to continue under a new name: what it has written is not lost"
 JOIN_FROM_EMPTY_FOLDER = (
     "where the last writer wins, what it wrote long ago could undo newer deletes. Join from an empty folder, and put "
     "there what only this one has"
@@ -133,7 +133,8 @@ def with_session(
 ) -> tuple[OfflineLeader, ...]:
     """Return the keyspace's offline leaders with a new one added, or with the new session of a known one.
 
-    `advice` says in the error how the database can continue. Raises ForgottenLeader, ClonedLeader or InvalidRequest.
+    `advice` is added to the error: how the database can continue. Raises ForgottenLeader, ClonedLeader or
+    InvalidRequest.
     """
     known = next((leader for leader in leaders if leader.name == new.name), None)
     if known is None:

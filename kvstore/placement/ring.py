@@ -9,7 +9,7 @@ from types import MappingProxyType
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
-from kvstore.core.text_format import quoted, some_of
+from kvstore.core.text_format import format_names, quoted
 from kvstore.placement.hashing import key_hash, partition_of_hash
 from kvstore.placement.keyspace_table import KeyspaceTable, Place
 from kvstore.placement.keyspaces import Keyspace, Partition
@@ -72,7 +72,7 @@ class Ring:
         """Return the keyspace. Raises UnknownKeyspace."""
         found = self.keyspaces.get(name)
         if found is None:
-            known = some_of(keyspace.name for keyspace in self.keyspaces)
+            known = format_names(keyspace.name for keyspace in self.keyspaces)
             raise UnknownKeyspace(f"there is no keyspace {quoted(name)}; known: {known}", keyspace=name)
         return found
 

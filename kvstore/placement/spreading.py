@@ -66,10 +66,10 @@ class SpreadTrial(msgspec.Struct, frozen=True, array_like=True):
     """Operations per second in that group."""
 
     @property
-    def goes_back(self) -> bool:
+    def is_reversal(self) -> bool:
         return len(self.groups) == 1
 
-    def going_back(self) -> "SpreadTrial":
+    def reversed_trial(self) -> "SpreadTrial":
         """Return the trial that brings the keyspace back to its first group."""
         return SpreadTrial(self.keyspace, self.groups[:1], self.throughput)
 
@@ -146,19 +146,19 @@ class SpreadPolicy:
         keyspace = ring.keyspace_by_id(trial.keyspace)
         if keyspace is None:
             return None
-        if not trial.goes_back and now - self._trial_since > TRIAL_MS_MAX:
-            return trial.going_back()
+        if not trial.is_reversal and now - self._trial_since > TRIAL_MS_MAX:
+            return trial.reversed_trial()
         if moves := plan_moves([each.carrier for each in keyspace.partitions], trial.groups):
             self._moved_at = now
             return PartitionMove(keyspace.partitions[moves[0][0]], moves[0][1])
-        if trial.goes_back:
+        if trial.is_reversal:
             self._rest(now, keyspace.id)
             return None
         throughput = self._throughput(now, keyspace)
         if throughput is None:
             return trial
         has_fallen = throughput < THROUGHPUT_SHARE_MIN * trial.throughput
-        return trial.going_back() if has_fallen else None
+        return trial.reversed_trial() if has_fallen else None
 
     def _rest(self, now: Millis, keyspace: KeyspaceId) -> None:
         end, length = self._rests.get(keyspace, (0, REST_MS_FIRST // 2))

@@ -11,8 +11,8 @@ class VoteResult(Enum):
     """The state of a vote."""
 
     PENDING = "not decided yet"
-    WON = "a majority said yes"
-    LOST = "a majority can no longer say yes"
+    WON = "a majority voted yes"
+    LOST = "a majority can no longer vote yes"
 
 
 def majority(voters: int) -> int:
@@ -39,7 +39,7 @@ def reached_by_majority(values: Sequence[int]) -> int:
 
 def verdict(yes: int, no: int, voters: int) -> VoteResult:
     """Return the state of a vote with these numbers of answers."""
-    assert 0 <= yes + no <= voters, f"{yes} said yes and {no} no, of {voters}"
+    assert 0 <= yes + no <= voters, f"{yes} voted yes and {no} no, of {voters}"
     needed = majority(voters) if voters else 0
     if yes >= needed:
         return VoteResult.WON

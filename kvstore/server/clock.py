@@ -2,7 +2,7 @@
 
 Everything that safety depends on (leases, locks, staleness bounds, deadlines) is measured on CLOCK_BOOTTIME, which also
 counts the time for which the machine was suspended. CLOCK_MONOTONIC stands still then: a leader that measured its lease
-on it would go on serving reads after its followers have elected another leader.
+on it would keep serving reads after its followers have elected another leader.
 
 Event loops wait on CLOCK_MONOTONIC. After a suspension a timer therefore fires late, by the time that was left on it
 when the machine was suspended. This is harmless: each step of a node reads this clock first, whatever caused the step.

@@ -33,7 +33,7 @@ from kvstore.node.status import (
     transactions_status,
 )
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
-from kvstore.replication.leaderless.hedging import Hedged
+from kvstore.replication.leaderless.hedging import HedgingCounts
 
 
 class _Host(Protocol):
@@ -95,7 +95,7 @@ def leaderless_metrics(hosts: Iterable[LeaderlessPartition]) -> Iterator[Metric]
     yield hints
 
 
-def hedging_metrics(counts: Hedged) -> Iterator[Metric]:
+def hedging_metrics(counts: HedgingCounts) -> Iterator[Metric]:
     """Return the metrics of hedged reads. All partitions share the latency estimates and the budget."""
     yield CounterMetricFamily("kvstore_quorum_reads", "Reads sent to other replicas.", value=counts.reads)
     yield CounterMetricFamily("kvstore_hedges", "Additional requests because a replica was slow.", value=counts.asked)
@@ -169,7 +169,7 @@ def conflict_metrics(status: ConflictsStatus) -> Iterator[Metric]:
 
 
 def group_metrics(replicas: Replicas) -> Iterator[Metric]:
-    """Which Raft group carries each partition in leader mode, and the hand-overs between groups."""
+    """Metrics of the Raft group that carries each partition in leader mode, and the hand-overs between groups."""
     groups = GaugeMetricFamily(
         "kvstore_partition_group", "1 for the Raft group that carries a partition.", labels=["partition", "group"]
     )
@@ -195,7 +195,7 @@ def group_metrics(replicas: Replicas) -> Iterator[Metric]:
     yield GaugeMetricFamily(
         "kvstore_spread_stage",
         "Automatic spreading of a keyspace: 0 none, 1 it spreads or is measured, 2 it goes back.",
-        value=0 if metadata.trial is None else 1 + metadata.trial.goes_back,
+        value=0 if metadata.trial is None else 1 + metadata.trial.is_reversal,
     )
     spreads = CounterMetricFamily("kvstore_spreads", "Keyspaces that spread by themselves.", labels=["result"])
     spreads.add_metric(["kept"], metadata.spreads_kept)

@@ -167,7 +167,7 @@ class Simulator:
         return max(known, key=lambda ring: ring.epoch) if known else None
 
     def leader_of(self, group: GroupId) -> NodeId | None:
-        """Return the leader of a group; if several nodes believe to lead, the one with the latest term."""
+        """Return the leader of a group; if several nodes have that role, the one with the latest term."""
         best: tuple[int, NodeId] | None = None
         for machine in self.up():
             host = machine.node.groups.raft_group(group) if machine.node is not None else None

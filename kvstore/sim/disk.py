@@ -18,7 +18,7 @@ JOURNAL, DATA = 0, 1
 
 RESERVE_BYTES = 64 << 10
 """Space that a full disk keeps for deletes."""
-NO_ROOM_RETRY = 250 * MILLI
+DISK_FULL_RETRY = 250 * MILLI
 """Interval at which a write that does not fit is retried."""
 
 
@@ -125,7 +125,7 @@ class Disk:
                 self.engine.commit_unsynced(parts[0], file)
             except StorageFull:
                 self._lacking.add(file)
-                self._scheduler.after(NO_ROOM_RETRY, self._commit_parts, generation, file, parts, ticket, then)
+                self._scheduler.after(DISK_FULL_RETRY, self._commit_parts, generation, file, parts, ticket, then)
                 return
             parts.popleft()
         took = between(self._rng, *self.fsync_us)

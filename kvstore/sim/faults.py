@@ -115,7 +115,7 @@ class Pause:
 class Suspend:
     """The machine sleeps until Resume. CLOCK_MONOTONIC stands still, and with it the timers of the process.
 
-    The clock that leases are measured on (CLOCK_BOOTTIME) goes on.
+    The clock that leases are measured on (CLOCK_BOOTTIME) keeps running.
     """
 
     node: NodeId

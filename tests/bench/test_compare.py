@@ -12,7 +12,7 @@ from bench.__main__ import main
 from bench.compare import CommaList, compare
 from bench.load import Measurement
 from bench.report import Row, row_of
-from bench.store import BenchError, Store
+from bench.store import BenchError, MeasuredStore
 from bench.workload import LoadResult
 
 
@@ -43,7 +43,7 @@ class FakeStore:
 
 @pytest.fixture
 def fake(monkeypatch: pytest.MonkeyPatch) -> None:
-    def measured(store: Store, measurement: Measurement) -> Row:
+    def measured(store: MeasuredStore, measurement: Measurement) -> Row:
         assert isinstance(store, FakeStore)
         ops = store.speed
         result = LoadResult(
@@ -170,7 +170,7 @@ def test_the_command_prints_a_table() -> None:
 
 @pytest.mark.usefixtures("both_fake")
 def test_a_failed_measurement_is_status_1(monkeypatch: pytest.MonkeyPatch) -> None:
-    def failing(store: Store, measurement: Measurement) -> Row:
+    def failing(store: MeasuredStore, measurement: Measurement) -> Row:
         raise BenchError("it broke")
 
     monkeypatch.setattr(compare_module, "measure", failing)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 import pytest
 
 from bench import kvstore_load
-from bench.kvstore_load import LoadFailed, Replacing, calls_of, check_read_after_write, drive, measure, preload
+from bench.kvstore_load import ContextWriter, LoadFailed, calls_of, check_read_after_write, drive, measure, preload
 from bench.processes import ProcessGone
 from bench.workload import BATCH_PUTS, FailureCounter, LoadPlan, MeasuredWindow, OperationSource
 from kvstore.core.errors import Overloaded
@@ -157,7 +157,7 @@ class VersionedMemory(Memory):
 
 async def test_a_put_replaces_what_its_client_put_last() -> None:
     db = VersionedMemory()
-    replacing = Replacing(db)
+    replacing = ContextWriter(db)
     await replacing.put(b"new", b"1")
     await replacing.put(b"new", b"2")
     await replacing.put_many({b"old": b"1"})
@@ -168,7 +168,7 @@ async def test_a_put_replaces_what_its_client_put_last() -> None:
 
 async def test_what_another_client_has_loaded_is_replaced_too() -> None:
     db = VersionedMemory()
-    replacing, load = Replacing(db), workload()
+    replacing, load = ContextWriter(db), workload()
     await replacing.load_versions(load)
     await replacing.put(load.key(), b"1")
     assert db.replaced == ["read"]

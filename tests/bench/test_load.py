@@ -13,7 +13,7 @@ from bench import load as load_module
 from bench.__main__ import main
 from bench.load import Measurement, measure, run_generator
 from bench.report import Row
-from bench.store import BenchError, Store
+from bench.store import BenchError, MeasuredStore
 from bench.workload import LoadPlan, LoadResult
 
 RESULT = LoadResult(
@@ -122,7 +122,7 @@ def shown(monkeypatch: pytest.MonkeyPatch, *words: str, errors: int = 0) -> tupl
     """Return the output of `bench load` for a fake measurement."""
     from bench.report import row_of
 
-    def fake(_store: Store, requested: Measurement) -> Row:
+    def fake(_store: MeasuredStore, requested: Measurement) -> Row:
         result = replace(RESULT, errors=errors, first_error="refused" if errors else "")
         return row_of("kvstore", requested.op, requested.outstanding, result)
 
@@ -161,7 +161,7 @@ def test_the_command_prints_a_table(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_failure_is_status_1(monkeypatch: pytest.MonkeyPatch) -> None:
-    def failing(_store: Store, _ask: Measurement) -> Row:
+    def failing(_store: MeasuredStore, _ask: Measurement) -> Row:
         raise BenchError("the cluster did not start")
 
     monkeypatch.setattr(load_module, "measure", failing)

@@ -13,7 +13,7 @@ from bench.kvstore_cluster import KvstoreCluster
 from bench.load import Measurement
 from bench.mode_comparison import LEADER, Quorums, measure_with_leader_mode, ratio_lines
 from bench.report import Row, row_of
-from bench.store import Store
+from bench.store import MeasuredStore
 from bench.workload import LoadResult
 
 RESULT = LoadResult(
@@ -34,7 +34,7 @@ def measured(monkeypatch: pytest.MonkeyPatch) -> list[KvstoreCluster]:
     """Return the clusters that would have been measured; the results are fake."""
     clusters: list[KvstoreCluster] = []
 
-    def fake(store: Store, measurement: Measurement) -> Row:
+    def fake(store: MeasuredStore, measurement: Measurement) -> Row:
         assert isinstance(store, KvstoreCluster)
         clusters.append(store)
         return row(store.name, measurement.op)

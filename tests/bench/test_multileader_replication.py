@@ -10,7 +10,7 @@ from bench import mode_comparison, multileader_replication
 from bench.__main__ import main
 from bench.histogram import Latencies
 from bench.load import Measurement
-from bench.multileader_replication import CaughtUp, Spread, measure_catch_up, measure_topologies, topology_table
+from bench.multileader_replication import CaughtUp, TopologyResult, measure_catch_up, measure_topologies, topology_table
 from bench.report import Row, row_of
 from bench.workload import LoadResult
 
@@ -19,7 +19,7 @@ RESULT = LoadResult(
     node_cpu_seconds=0.1, other_cpu_share=0.0,
 )  # fmt: skip
 LAGS = Latencies([1_000, 2_340, 50_000])
-RING = Spread(row=row_of("ring", "put", 64, RESULT, LAGS), wire_bytes_per_op=330.4, sent_by_writer=165.0)
+RING = TopologyResult(row=row_of("ring", "put", 64, RESULT, LAGS), wire_bytes_per_op=330.4, sent_by_writer=165.0)
 
 
 @pytest.mark.cluster

@@ -8,7 +8,7 @@ from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestServer
 
 from bench.kvstore_load import LoadFailed
-from bench.pouchdb_load import Documents
+from bench.pouchdb_load import DocumentClient
 
 
 class Revisions:
@@ -45,7 +45,7 @@ class Revisions:
         return web.json_response([self.write(one.pop("_id"), one) for one in documents])
 
 
-def against(server: Revisions, scenario: Callable[[Documents, Documents], Awaitable[None]]) -> None:
+def against(server: Revisions, scenario: Callable[[DocumentClient, DocumentClient], Awaitable[None]]) -> None:
     """Two clients of one server."""
 
     async def play() -> None:
@@ -59,13 +59,13 @@ def against(server: Revisions, scenario: Callable[[Documents, Documents], Awaita
         )
         async with TestServer(app) as running, ClientSession() as http:
             url = str(running.make_url("/bench"))
-            await scenario(Documents(http, url), Documents(http, url))
+            await scenario(DocumentClient(http, url), DocumentClient(http, url))
 
     asyncio.run(play())
 
 
 def test_a_conflicting_write_is_repeated() -> None:
-    async def scenario(one: Documents, other: Documents) -> None:
+    async def scenario(one: DocumentClient, other: DocumentClient) -> None:
         assert await one.get(b"a") is None
         assert await one.put(b"a", b"\x00\xff") == "1-x" and await one.put(b"a", b"2") == "2-x"
         assert await other.put(b"a", b"3") == "3-x" and await one.get(b"a") == b"3"
@@ -80,7 +80,7 @@ def test_a_conflicting_write_is_repeated() -> None:
 def test_a_server_error_is_raised() -> None:
     server = Revisions()
 
-    async def scenario(one: Documents, _: Documents) -> None:
+    async def scenario(one: DocumentClient, _: DocumentClient) -> None:
         server.is_full = True
         with pytest.raises(LoadFailed, match="PouchDB responded to a put with status 500"):
             await one.put(b"a", b"1")

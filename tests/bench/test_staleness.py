@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from bench.__main__ import main
 from bench.pbs_model import MODELS, DelayModel, Samples
 from bench.sim_cluster import SimulationFailed
-from bench.staleness import Delays, Point, SimulatedStore, measure
+from bench.staleness import Delays, SimulatedStore, StalenessPoint, measure
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store, Stored
 from kvstore.sim.scheduler import RandomStreams
@@ -57,7 +57,7 @@ def test_each_kind_of_message_has_its_own_delay() -> None:
 
 
 def test_the_same_seed_measures_the_same() -> None:
-    def reported(seed: int) -> list[Point]:
+    def reported(seed: int) -> list[StalenessPoint]:
         return list(measure(MODELS["LNKD-SSD"], 1, 1, reads=100, trials=1_000, seed=seed))
 
     assert reported(1) == reported(1) != reported(2)

@@ -7,7 +7,7 @@ from textwrap import dedent
 import pytest
 
 from chaos import schedules
-from chaos.schedules import Planned, Schedule
+from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.sim.faults import BitRot, Crash, Heal, LeaderTransfer, Mend, NetworkFaults, Pause, Restart, Weather, halves
@@ -17,15 +17,15 @@ HALVES = halves([N1, N2, N3], Random(1))
 
 EVERYTHING = Schedule(
     (
-        Planned(0.5, Weather(NetworkFaults(loss_per_mille=20, in_order=False))),
-        Planned(1.0, HALVES),
-        Planned(1.25, Crash((N1, N2), torn=False)),
-        Planned(2.0, Mend(HALVES)),
-        Planned(2.5, BitRot(N1, b"vh\xff")),
-        Planned(3.0, Restart((N1, N2))),
-        Planned(3.5, LeaderTransfer(GroupId(3))),
-        Planned(4.0, Pause(N3)),
-        Planned(5.0, Heal()),
+        ScheduledFault(0.5, Weather(NetworkFaults(loss_per_mille=20, in_order=False))),
+        ScheduledFault(1.0, HALVES),
+        ScheduledFault(1.25, Crash((N1, N2), torn=False)),
+        ScheduledFault(2.0, Mend(HALVES)),
+        ScheduledFault(2.5, BitRot(N1, b"vh\xff")),
+        ScheduledFault(3.0, Restart((N1, N2))),
+        ScheduledFault(3.5, LeaderTransfer(GroupId(3))),
+        ScheduledFault(4.0, Pause(N3)),
+        ScheduledFault(5.0, Heal()),
     ),
     seconds=6.0,
 )

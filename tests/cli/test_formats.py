@@ -61,16 +61,16 @@ CELLS = [  # shape, cell, for people, in lines, in CSV, in JSON
 @pytest.mark.parametrize(("shape", "cell", "people", "lines", "in_csv", "programs"), CELLS)
 def test_cells(shape: Shape, cell: object, people: str, lines: str, in_csv: str, programs: object) -> None:
     column = Column("x", shape)
-    assert formats.for_people(column, cell, "text") == people
+    assert formats.format_for_display(column, cell, "text") == people
     assert formats.for_lines(column, cell, "text") == lines
     assert formats.for_csv(column, cell, "text") == in_csv
-    assert formats.for_programs(column, cell, "text") == programs
+    assert formats.to_json_cell(column, cell, "text") == programs
 
 
 def test_times_are_local_on_a_terminal_and_utc_in_documents(monkeypatch: pytest.MonkeyPatch) -> None:
     column, cell = Column("x", Shape.TIME), 1_700_000_000_123
-    assert formats.for_programs(column, cell, "text") == "2023-11-14T22:13:20.123Z"
-    assert formats.for_people(column, cell, "text").endswith(".123")
+    assert formats.to_json_cell(column, cell, "text") == "2023-11-14T22:13:20.123Z"
+    assert formats.format_for_display(column, cell, "text").endswith(".123")
 
 
 @pytest.mark.parametrize(

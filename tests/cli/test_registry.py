@@ -5,7 +5,7 @@ from dataclasses import replace
 import click
 import pytest
 
-from kvstore.cli import help as helping
+from kvstore.cli import help as help_module
 from kvstore.cli.commandline import Verbs, parse_words
 from kvstore.cli.completion import NameSources, candidates
 from kvstore.cli.entry_point import COMMANDS, make_registry
@@ -24,7 +24,7 @@ IN_SHELL = pytest.mark.parametrize("command", list(REGISTRY.at(Availability.SHEL
 def test_every_command_has_a_summary(command: CliCommand) -> None:
     assert command.summary
     assert not command.summary.endswith(".")
-    assert command.section in helping.SECTIONS
+    assert command.section in help_module.SECTIONS
     for option in command.options:
         assert option.help, option.name
         assert option.kind is not ArgumentType.CHOICE or option.choices
@@ -55,7 +55,7 @@ def test_click_has_the_options_of_the_registry(command: CliCommand) -> None:
 
 @IN_CLI
 def test_help_shows_syntax_options_and_examples(command: CliCommand) -> None:
-    text = helping.command_help(command, REGISTRY, Availability.CLI)
+    text = help_module.command_help(command, REGISTRY, Availability.CLI)
     assert text.startswith(f"kvstore {command.syntax}")
     for option in REGISTRY.options_of(command):
         assert option.long in text
@@ -66,7 +66,7 @@ def test_help_shows_syntax_options_and_examples(command: CliCommand) -> None:
 
 @IN_SHELL
 def test_help_in_the_shell_has_no_options_of_every_verb(command: CliCommand) -> None:
-    text = helping.command_help(command, REGISTRY, Availability.SHELL)
+    text = help_module.command_help(command, REGISTRY, Availability.SHELL)
     assert text.startswith(command.syntax)
     assert "--key-format" not in text
     assert all(option.long in text for option in command.options)
@@ -74,7 +74,7 @@ def test_help_in_the_shell_has_no_options_of_every_verb(command: CliCommand) -> 
 
 @pytest.mark.parametrize("where", [Availability.CLI, Availability.SHELL])
 def test_the_overview_lists_every_command_once(where: Availability) -> None:
-    text = helping.overview(REGISTRY, where)
+    text = help_module.overview(REGISTRY, where)
     for command in REGISTRY.at(where):
         entry = f"\n  {command.call if where is Availability.SHELL and len(command.path) == 1 else command.path[0]} "
         assert text.count(entry) == 1, command.name

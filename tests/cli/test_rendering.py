@@ -24,7 +24,7 @@ from kvstore.cli.results import (
 )
 from kvstore.cli.terminal import Terminal
 
-COLUMNS = (Column("key", Shape.KEY), Column("n", Shape.NUMBER), Column("hidden", for_people=False))
+COLUMNS = (Column("key", Shape.KEY), Column("n", Shape.NUMBER), Column("hidden", format_for_display=False))
 
 
 def shown(result: CliResult, output: str, footer: str = "", columns: int = 40, color: bool = False, **more: Any) -> str:

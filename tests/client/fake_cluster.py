@@ -222,7 +222,7 @@ class FakeCluster:
         node = self.nodes[name]
         node.up = False
         for link in list(node.links):
-            link.break_off(NotConnected(f"{node.address}: connection reset"))
+            link.disconnect_abruptly(NotConnected(f"{node.address}: connection reset"))
 
     def link(self, address: str) -> "FakeTransport":
         self.dials.append(address)
@@ -314,7 +314,7 @@ class FakeTransport:
     def _connected(self, hello: pb.SessionHello) -> None:
         node = self.node
         if node is None or not node.up:
-            self.break_off(NotConnected(f"{self.address}: connection refused"))
+            self.disconnect_abruptly(NotConnected(f"{self.address}: connection refused"))
             return
         node.hellos.append(hello)
         node.links.append(self)
@@ -322,7 +322,7 @@ class FakeTransport:
             self.push(pb.SessionReply(refused=failure_of(node.refusal)))
             return
         if node.paused:
-            self._loop.call_later(2.0, self.break_off, NotConnected(f"{self.address}: no welcome"))
+            self._loop.call_later(2.0, self.disconnect_abruptly, NotConnected(f"{self.address}: no welcome"))
             return
         self._busy = False
         welcome = pb.SessionWelcome(node=node.name, cluster=self.cluster.cluster, timeline=self.cluster.timeline)
@@ -367,7 +367,7 @@ class FakeTransport:
         if self.listener is not None and self.node is not None and not self.node.paused:
             self.listener.on_reply(message)
 
-    def break_off(self, error: KvError) -> None:
+    def disconnect_abruptly(self, error: KvError) -> None:
         listener, self.listener = self.listener, None
         if self.node is not None and self in self.node.links:
             self.node.links.remove(self)

@@ -29,7 +29,7 @@ def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[
         if happens:
             cluster.execute(cluster.nodes[name], cluster.groups[call.group], call)
         for link in list(cluster.nodes[name].links):
-            link.break_off(NotConnected("connection reset"))
+            link.disconnect_abruptly(NotConnected("connection reset"))
         return None
 
     return serve

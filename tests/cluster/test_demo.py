@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from chaos.runner import run as play
+from chaos.runner import run
 from cluster import demo
 from kvstore.core.errors import NotReady
 
@@ -24,7 +24,7 @@ def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setattr(demo, "PAUSE_S", 0.5)
     monkeypatch.setattr(demo, "FAULT_DURATION_S", 1.5)
-    monkeypatch.setattr(play, "QUIET_PHASE_S", 0.5)
+    monkeypatch.setattr(run, "QUIET_PHASE_S", 0.5)
     done = CliRunner().invoke(demo.main, ["--drawn", "0"])
     *calls, reported, last = done.output.splitlines()
     assert re.fullmatch(r"OK: [0-9,]+ acknowledged writes, 0 lost", last) and done.exit_code == 0, done.output
@@ -37,11 +37,11 @@ def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_demo_that_cannot_run_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    def play(*_: object) -> bool:
+    def run(*_: object) -> bool:
         raise ExceptionGroup(
             "tasks", [ExceptionGroup("more", [NotReady("n1 is slow\nits log")]), NotReady("n1 is slow")]
         )
 
-    monkeypatch.setattr(demo, "run_demo", play)
+    monkeypatch.setattr(demo, "run_demo", run)
     done = CliRunner().invoke(demo.main, ["--report", "nowhere"])
     assert (done.exit_code, done.output) == (1, "FAILED: NotReady: n1 is slow\n")

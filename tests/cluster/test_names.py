@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from chaos.checkers.verdict import Answer
-from chaos.runner import run as play
+from chaos.runner import run as run_module
 from chaos.runner.run import Run
 from chaos.workloads.workload import LEADER, WorkloadConfig
 from cluster.names import CHUNK, WELL_KNOWN, Names, encode_character, named_characters
@@ -39,7 +39,7 @@ def test_values_match_unicodedata() -> None:
 
 
 async def test_they_are_imported_and_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(play, "QUIET_PHASE_S", 0.0)
+    monkeypatch.setattr(run_module, "QUIET_PHASE_S", 0.0)
     testbed = OneNode(tmp_path)
     async with testbed.database:
         run = Run(testbed, Names(WorkloadConfig(LEADER, 1, Random(1))), seed=1)

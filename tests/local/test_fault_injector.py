@@ -21,7 +21,7 @@ from kvstore.local.cluster_files import NodeRecord, Topology, config_file
 from kvstore.local.fault_injector import set_faults, transfer_leader
 from kvstore.local.process import status_of, wait_until
 from kvstore.server.storage.verify import verify_directory
-from kvstore.sim import faults as words
+from kvstore.sim import faults
 from kvstore.sim.faults import Fault, NetworkFaults
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, testing_pb2, testing_pb2_grpc
 
@@ -97,33 +97,33 @@ def about(*kinds: type) -> Callable[[Scenario], Scenario]:
     return noted
 
 
-@about(words.Crash, words.Restart)
+@about(faults.Crash, faults.Restart)
 def crash(trial: Trial) -> None:
     for _ in range(2):
-        trial.inject(words.Crash((N1, N2)))
+        trial.inject(faults.Crash((N1, N2)))
     assert [trial.cluster.state(node) for node in NODES] == ["killed", "killed", "up"]
-    trial.inject(words.Restart((N1, N2, N3)))
+    trial.inject(faults.Restart((N1, N2, N3)))
     trial.cluster.wait_ready()
 
 
-@about(words.Stop)
+@about(faults.Stop)
 def stop(trial: Trial) -> None:
-    trial.inject(words.Stop(N1))
+    trial.inject(faults.Stop(N1))
     assert trial.sees(lambda: trial.cluster.state(N1) == "stopped")
-    trial.inject(words.Stop(N2))
-    trial.inject(words.Restart((N1, N2)))
+    trial.inject(faults.Stop(N2))
+    trial.inject(faults.Restart((N1, N2)))
     trial.cluster.wait_ready()
 
 
-@about(words.Pause, words.Suspend, words.Resume)
+@about(faults.Pause, faults.Suspend, faults.Resume)
 def pause(trial: Trial) -> None:
-    trial.inject(words.Suspend(N2))
+    trial.inject(faults.Suspend(N2))
     assert trial.cluster.state(N2) == "paused"
-    trial.inject(words.Resume(N2))
-    trial.inject(words.Pause(N1))
-    trial.inject(words.NetworkPartition("one way", ((N1, N2),)))  # it cannot be reached now
+    trial.inject(faults.Resume(N2))
+    trial.inject(faults.Pause(N1))
+    trial.inject(faults.NetworkPartition("one way", ((N1, N2),)))  # it cannot be reached now
     assert trial.cluster.state(N1) == "paused"
-    trial.inject(words.Resume(N1))
+    trial.inject(faults.Resume(N1))
     assert trial.sees(lambda: trial.counts(N1, "frames cut"))
 
 
@@ -140,36 +140,36 @@ def test_a_fault_that_one_node_refuses_is_applied_to_no_other() -> None:
         assert trial.counts(N1, "frames cut") == before
 
 
-@about(words.NetworkPartition, words.Mend)
+@about(faults.NetworkPartition, faults.Mend)
 def partition(trial: Trial) -> None:
-    cut = words.NetworkPartition("one way", ((N1, N2), (N1, N3)))
+    cut = faults.NetworkPartition("one way", ((N1, N2), (N1, N3)))
     trial.inject(cut)
     assert trial.sees(lambda: not trial.is_connected(N2, N1) and not trial.is_connected(N3, N1))
     assert trial.is_connected(N1, N2), "the other way is open"
-    trial.inject(words.Crash((N1,)))
-    trial.inject(words.Restart((N1,)))
+    trial.inject(faults.Crash((N1,)))
+    trial.inject(faults.Restart((N1,)))
     assert trial.sees(lambda: trial.status(N1)), "it never came back"
     assert not trial.is_connected(N2, N1), "the network did not restart"
-    trial.inject(words.Mend(cut))
+    trial.inject(faults.Mend(cut))
     assert trial.sees(lambda: trial.is_connected(N2, N1) and trial.is_connected(N3, N1))
 
 
-@about(words.Weather)
+@about(faults.Weather)
 def weather(trial: Trial) -> None:
-    trial.inject(words.Weather(NetworkFaults(loss_per_mille=100, delay_us_max=5_000, corrupt_per_mille=20)))
-    trial.inject(words.Weather(NetworkFaults(), ((N2, N1), (N2, N3))))
+    trial.inject(faults.Weather(NetworkFaults(loss_per_mille=100, delay_us_max=5_000, corrupt_per_mille=20)))
+    trial.inject(faults.Weather(NetworkFaults(), ((N2, N1), (N2, N3))))
     kinds = ("frames lost", "frames delayed", "frames corrupted")
     assert trial.sees(lambda: all(trial.counts(N1, kind) for kind in kinds))
 
 
-@about(words.ClientWeather)
+@about(faults.ClientWeather)
 def client_weather(trial: Trial) -> None:
-    trial.inject(words.ClientWeather(NetworkFaults(loss_per_mille=300), (N1,)))
+    trial.inject(faults.ClientWeather(NetworkFaults(loss_per_mille=300), (N1,)))
     assert trial.sees(lambda: trial.counts(N1, "messages lost"))
     assert not trial.counts(N2, "messages lost")
 
 
-@about(words.SlowDisk)
+@about(faults.SlowDisk)
 def slow_disk(trial: Trial) -> None:
     def seconds() -> float:
         with urlopen(f"http://{trial.cluster.node(N1).http}/metrics") as reply:
@@ -177,14 +177,14 @@ def slow_disk(trial: Trial) -> None:
         return next(float(line.split()[1]) for line in lines if line.startswith("kvstore_disk_commit_seconds_sum"))
 
     before = seconds()
-    trial.inject(words.SlowDisk(N1, 500_000, 600_000))
+    trial.inject(faults.SlowDisk(N1, 500_000, 600_000))
     assert trial.sees(lambda: seconds() > before + 0.5)
 
 
-@about(words.FullDisk, words.RoomyDisk)
+@about(faults.FullDisk, faults.RoomyDisk)
 def full_disk(trial: Trial) -> None:
     for node in NODES:
-        trial.inject(words.FullDisk(node))
+        trial.inject(faults.FullDisk(node))
 
     def is_refused() -> bool:
         try:
@@ -196,80 +196,80 @@ def full_disk(trial: Trial) -> None:
     assert trial.sees(is_refused)
     assert {trial.cluster.state(node) for node in NODES} == {"up"}
     for node in NODES:
-        trial.inject(words.RoomyDisk(node))
+        trial.inject(faults.RoomyDisk(node))
     assert trial.sees(lambda: not is_refused())
 
 
-@about(words.FailingDisk)
+@about(faults.FailingDisk)
 def failing_disk(trial: Trial) -> None:
-    trial.inject(words.FailingDisk(N1))
+    trial.inject(faults.FailingDisk(N1))
     assert trial.sees(lambda: trial.cluster.state(N1) == "ended")
     assert "Input/output error" in trial.cluster.logs(N1)
-    trial.inject(words.Restart((N1,)))
+    trial.inject(faults.Restart((N1,)))
     trial.cluster.wait_ready()
 
 
-@about(words.CrashAt)
+@about(faults.CrashAt)
 def crash_at(trial: Trial) -> None:
-    trial.inject(words.CrashAt(N1, "before-journal-sync", visits=3))
+    trial.inject(faults.CrashAt(N1, "before-journal-sync", visits=3))
     assert trial.sees(lambda: trial.cluster.state(N1) == "ended")
     assert "dies before-journal-sync" in trial.cluster.logs(N1)
     with pytest.raises(InvalidRequest, match="before-journal-sync"):
-        trial.inject(words.CrashAt(N2, "nowhere"))
+        trial.inject(faults.CrashAt(N2, "nowhere"))
 
 
-@about(words.StallAt)
+@about(faults.StallAt)
 def stall_at(trial: Trial) -> None:
-    trial.inject(words.StallAt(N1, "after-send", 100))
+    trial.inject(faults.StallAt(N1, "after-send", 100))
     assert trial.sees(lambda: "sleeps after-send" in trial.cluster.logs(N1))
 
 
-@about(words.ClockJump, words.ClockDrift)
+@about(faults.ClockJump, faults.ClockDrift)
 def clocks(trial: Trial) -> None:
-    trial.inject(words.ClockDrift(N1, 1_050_000))
-    trial.inject(words.ClockJump(N1, 3_600_000))
+    trial.inject(faults.ClockDrift(N1, 1_050_000))
+    trial.inject(faults.ClockJump(N1, 3_600_000))
     assert trial.sees(lambda: trial.status(N1)["clock_ahead_ms"] > 3_500_000)  # type: ignore[operator]
 
 
-@about(words.WipeDisk)
+@about(faults.WipeDisk)
 def wipe_disk(trial: Trial) -> None:
     before = trial.status(N1)["incarnation"]
-    trial.inject(words.WipeDisk(N1))
+    trial.inject(faults.WipeDisk(N1))
     assert trial.cluster.state(N1) == "killed" and not trial.cluster.data_path(N1).exists()
-    trial.inject(words.Restart((N1,)))
+    trial.inject(faults.Restart((N1,)))
     trial.cluster.wait_ready()
     assert trial.status(N1)["incarnation"] != before
 
 
-@about(words.CopyDisk, words.RestoreDisk)
+@about(faults.CopyDisk, faults.RestoreDisk)
 def copy_and_restore_disk(trial: Trial) -> None:
     before = trial.status(N1)["incarnation"]
-    trial.inject(words.CopyDisk(N1))
+    trial.inject(faults.CopyDisk(N1))
     known_at = time.monotonic() + 0.5  # peers learn the position of a disk from heartbeats, not from writes
     assert trial.sees(lambda: time.monotonic() > known_at)
     assert trial.sees(lambda: trial.status(N1)["incarnation"] == before), "copying does no harm"
-    trial.inject(words.RestoreDisk(N1))
+    trial.inject(faults.RestoreDisk(N1))
     assert trial.cluster.state(N1) == "killed"
-    trial.inject(words.Restart((N1,)))
+    trial.inject(faults.Restart((N1,)))
     assert trial.sees(lambda: trial.status(N1).get("incarnation", before) != before), (
         "its peers know more than its disk"
     )
 
 
-@about(words.BitRot)
+@about(faults.BitRot)
 def bit_rot(trial: Trial) -> None:
     with pytest.raises(InvalidRequest, match="running"):
-        trial.inject(words.BitRot(N1, b"v"))
+        trial.inject(faults.BitRot(N1, b"v"))
     trial.work()
     assert wait_until(lambda: trial.has_flushed(N1), TIMEOUT_S)
     assert trial.cluster.stop(N1)
     assert not verify_directory(trial.cluster.data_path(N1)).findings
-    trial.inject(words.BitRot(N1, b"v"))
+    trial.inject(faults.BitRot(N1, b"v"))
     assert len(verify_directory(trial.cluster.data_path(N1)).findings) == 1
-    trial.inject(words.WipeDisk(N1))
+    trial.inject(faults.WipeDisk(N1))
 
 
-@about(words.LeaderTransfer)
+@about(faults.LeaderTransfer)
 def leader_transfer(trial: Trial) -> None:
     def leads(node: NodeId) -> bool:
         groups = trial.status(node)["groups"]
@@ -277,14 +277,14 @@ def leader_transfer(trial: Trial) -> None:
         return any(group["group"] == METADATA_GROUP and group["role"] == "leader" for group in groups)
 
     for node in (N1, N2):
-        request = words.LeaderTransfer(METADATA_GROUP, node)  # refused as long as the node is not up to date
+        request = faults.LeaderTransfer(METADATA_GROUP, node)  # refused as long as the node is not up to date
         assert trial.sees(lambda node=node, request=request: leads(node) or trial.inject(request))  # type: ignore[misc]
 
 
-@about(words.Heal)
+@about(faults.Heal)
 def heal(trial: Trial) -> None:
-    trial.inject(words.Crash((N1,)))
-    trial.inject(words.Pause(N2))
+    trial.inject(faults.Crash((N1,)))
+    trial.inject(faults.Pause(N2))
 
 
 def test_every_kind_of_fault_has_a_scenario() -> None:
@@ -296,7 +296,7 @@ def test_a_fault_is_injected_observed_and_healed(trial: Trial, scenario: Scenari
     try:
         scenario(trial)
     finally:
-        trial.inject(words.Heal())
+        trial.inject(faults.Heal())
         trial.cluster.wait_ready()
     assert {trial.cluster.state(node) for node in NODES} == {"up"}
     trial.client.put("last", scenario.__name__.encode())

@@ -22,7 +22,7 @@ class Replica:
         self.pieces = 0
         self.slice_is_out = False
 
-    def go_on_flushing(self, rows_max: int, pieces: int = 1) -> None:
+    def continue_flush(self, rows_max: int, pieces: int = 1) -> None:
         """Do one step: build a piece of a slice, submit the slice, write it, or report that to the state."""
         if self.engine.unsynced:
             self.engine.sync()
@@ -47,4 +47,4 @@ class Replica:
     def flush(self, rows_max: int = 3) -> None:
         """Run a whole flush."""
         while self.state.needs_flush or self.state.is_flushing:
-            self.go_on_flushing(rows_max)
+            self.continue_flush(rows_max)

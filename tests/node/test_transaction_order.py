@@ -212,7 +212,7 @@ class TransactionMachine(RuleBasedStateMachine):
     @rule(group=st.sampled_from([1, 2, 3]), steps=st.integers(0, 12), crashes=st.booleans(), survives=st.booleans())
     def flush(self, group: int, steps: int, crashes: bool, survives: bool) -> None:
         for _ in range(steps):
-            self.partitions[group].replica.go_on_flushing(2)
+            self.partitions[group].replica.continue_flush(2)
         if crashes:
             self.partitions[group].restart(survives=survives)
 

@@ -12,8 +12,8 @@ import pytest
 from kvstore import AsyncClient, errors
 from kvstore.node.feeds import watchers
 from kvstore.server.grpc_api import cross_partition
-from kvstore.server.grpc_api import errors as deadlines
-from kvstore.server.grpc_api import watch as watching
+from kvstore.server.grpc_api import errors as errors_module
+from kvstore.server.grpc_api import watch as watch_module
 from kvstore.v1 import admin_pb2, kv_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
@@ -80,7 +80,7 @@ async def test_a_client_that_does_not_read_takes_little_memory_of_the_node(
 
         return call
 
-    monkeypatch.setattr(watching.WatchCall, "_reply", counted("watch", watching.WatchCall._reply))
+    monkeypatch.setattr(watch_module.WatchCall, "_reply", counted("watch", watch_module.WatchCall._reply))
     monkeypatch.setattr(cross_partition.Scan, "_fetch_page", counted("scan", cross_partition.Scan._fetch_page))
     await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="one", partitions=1))
     watch = kv.Watch(pb.WatchRequest(keyspace="one"))
@@ -127,7 +127,7 @@ async def test_a_watch_on_a_node_that_is_cut_off_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
 ) -> None:
     """Until then it reports no progress; and the Python client gets an event that it is late."""
-    monkeypatch.setattr(watching, "OUTAGE_S", 1.0)
+    monkeypatch.setattr(watch_module, "OUTAGE_S", 1.0)
     monkeypatch.setattr(watchers, "CUT_OFF_NOTICE_MS", 6_000)
     async with running_cluster(tmp_path, 3) as cluster:
         await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
@@ -150,7 +150,7 @@ async def test_a_watch_on_a_node_that_is_cut_off_ends(
 
 async def test_a_call_without_a_deadline_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also if it queries many partitions, one after the other."""
-    monkeypatch.setattr(deadlines, "DEADLINE_MS_DEFAULT", 1_000)
+    monkeypatch.setattr(errors_module, "DEADLINE_MS_DEFAULT", 1_000)
     async with running_cluster(tmp_path, 3) as cluster:
         kv = cluster.kv()
         for name in ("n2", "n3"):

@@ -94,14 +94,14 @@ class RawClient:
         cluster.scheduler.after(min(client_behavior.try_ms, left_ms) * MILLI, self._on_timeout, call, attempt, node)
         if cluster.network.is_cut(self.home, node) or happens(self._rng, client_behavior.loss_per_mille):
             return
-        passages = cluster.client_network.delays_of_copies(
+        delays = cluster.client_network.delays_of_copies(
             node, (self.name, node), lambda: _size_of_request(call.request)
         )
         delay = cluster.network.faults.delay_us_min + self._rng.randint(0, 1_000)
-        if passages is None:
+        if delays is None:
             cluster.scheduler.after(delay, self._on_answer, call, attempt, node, None)
             return
-        for number, later in enumerate(passages):
+        for number, later in enumerate(delays):
             call.copies += 1
             handle = cluster.new_handle() if number else attempt
             cluster.scheduler.after(delay + later, self._arrive, call, handle, node, left_ms)
@@ -136,11 +136,11 @@ class RawClient:
         cluster = self._cluster
         if cluster.network.is_cut(node, self.home) or happens(self._rng, self.behavior.loss_per_mille):
             return
-        passages = cluster.client_network.delays_of_copies(node, (node, self.name), lambda: _size_of_answer(answer))
+        delays = cluster.client_network.delays_of_copies(node, (node, self.name), lambda: _size_of_answer(answer))
         delay = cluster.network.faults.delay_us_min + self._rng.randint(0, 1_000)
-        if passages is None:
-            passages, answer = (0,), None
-        for later in passages:
+        if delays is None:
+            delays, answer = (0,), None
+        for later in delays:
             cluster.scheduler.after(delay + later, self._on_answer, call, attempt, node, answer)
 
     # --- outcomes -----------------------------------------------------------------------------------------------------

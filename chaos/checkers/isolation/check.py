@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from chaos.checkers.isolation import cycles, list_append, rw_register
 from chaos.checkers.isolation.graph import PROCESS, REALTIME, Graph, link_processes, link_real_time, link_timeline
-from chaos.checkers.isolation.inference import Orders
+from chaos.checkers.isolation.inference import OrderGraph
 from chaos.checkers.isolation.levels import G_NONADJACENT, LEVELS, Level
 from chaos.checkers.isolation.transactions import APPEND, WRITE, Records, to_records
 from chaos.checkers.isolation.versions import Anomaly, Observations
@@ -67,7 +67,7 @@ def _check(records: Records, found: Observations, level: Level) -> IsolationVerd
     if REALTIME in level.order_edges:
         link_timeline(graph, records.operations)
     snapshots = level.largest_forbidden is G_NONADJACENT
-    orders = Orders(graph, _sessions(records, level), found.chains, level.kinds, snapshots)
+    orders = OrderGraph(graph, _sessions(records, level), found.chains, level.kinds, snapshots)
     anomalies = tuple(found.anomalies)
     answer = orders.infer()
     if answer is Answer.INVALID:

@@ -37,7 +37,7 @@ def link_chains(graph: Graph, chains: Iterable[Chain]) -> None:
 
 
 @dataclass(slots=True)
-class Orders:
+class OrderGraph:
     """The chains of all keys in one graph, to which inferred orders are added."""
 
     graph: Graph

@@ -272,7 +272,7 @@ class _Lines:
     def begin_row(self) -> None:
         self.row, self._length = [], 0
 
-    def return_rest(self) -> None:
+    def unread_following_lines(self) -> None:
         """Read all lines of the row but the first again."""
         self._again.extendleft(reversed(self.row[1:]))
 
@@ -313,7 +313,7 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
             return
         except csv.Error as error:
             if len(lines.row) > 1:
-                lines.return_rest()
+                lines.unread_following_lines()
                 yield BadLine(number, "a quotation mark is not closed; the next line is read as a new row")
             else:
                 yield BadLine(number, "not CSV", str(error))

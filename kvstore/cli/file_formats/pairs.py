@@ -60,7 +60,7 @@ Entries = Iterator[Pair | BadLine | Note]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadOptions:
-    """Options of import that say how to read a file. None: detect it."""
+    """Options of import that control how a file is read. None: detect it."""
 
     format: str | None = None
     separator: str | None = None

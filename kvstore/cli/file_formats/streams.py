@@ -25,7 +25,7 @@ _BYTE_ORDER_MARKS = (
 )
 
 
-class Counted(io.RawIOBase):
+class CountingReader(io.RawIOBase):
     """A file that counts the bytes read from it, for the progress bar."""
 
     def __init__(self, file: BinaryIO, size: int | None) -> None:

@@ -9,7 +9,7 @@ from dataclasses import fields, replace
 from pathlib import Path
 from typing import Any
 
-from kvstore.cli import help as helping
+from kvstore.cli import help as help_module
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import OUTPUTS
@@ -40,13 +40,13 @@ def _new_switch_state(parsed: Parsed, now: bool) -> bool:
 
 
 def overview(context: Context, parsed: Parsed) -> CliResult:
-    text = helping.overview(context.registry, Availability.SHELL, context.terminal.paint)
+    text = help_module.overview(context.registry, Availability.SHELL, context.terminal.paint)
     return TextResult(text=context.terminal.fold(text))
 
 
 def explain(context: Context, parsed: Parsed) -> CliResult:
     words = tuple(str(word) for word in parsed.words("command"))
-    text = helping.help_about(words, context.registry, Availability.SHELL, context.terminal.paint)
+    text = help_module.help_about(words, context.registry, Availability.SHELL, context.terminal.paint)
     if text is None:
         raise CommandRefused(f"there is no command {' '.join(words)}", "\\? lists all commands")
     return TextResult(text=context.terminal.fold(text))

@@ -229,10 +229,10 @@ class Shell:
 
     def _captured(self, command: CliCommand, parsed: Parsed, given: dict[str, Any], output: str) -> tuple[int, bytes]:
         """Run a command and return its exit code and output."""
-        terminal, caught, for_people = self.context.terminal, io.BytesIO(), output == "table"
-        color = terminal.color and for_people
+        terminal, caught, format_for_display = self.context.terminal, io.BytesIO(), output == "table"
+        color = terminal.color and format_for_display
         self.context.terminal = replace(
-            terminal, stdout=caught, stdout_is_terminal=for_people, color=color, copy_to=None
+            terminal, stdout=caught, stdout_is_terminal=format_for_display, color=color, copy_to=None
         )
         try:
             with self._with_options({"output": output, **given}):

@@ -503,12 +503,12 @@ def _toolbar(shell: Shell, health: HealthWatch) -> Callable[[], Any]:
     def toolbar() -> StyleAndTextTuples | None:
         app = get_app()
         text = app.current_buffer.document.text_before_cursor
-        return bottom_line(shell, text, health.latest, app.output.get_size().columns)
+        return toolbar_line(shell, text, health.latest, app.output.get_size().columns)
 
     return toolbar
 
 
-def bottom_line(shell: Shell, text: str, health: Health, columns: int) -> StyleAndTextTuples | None:
+def toolbar_line(shell: Shell, text: str, health: Health, columns: int) -> StyleAndTextTuples | None:
     """Return the syntax of the current command at the left and, if it fits, the cluster's health at the right.
 
     Return None if the bottom line is switched off.

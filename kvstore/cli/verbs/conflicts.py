@@ -24,10 +24,10 @@ COLUMNS = (
     Column("winner", Shape.VALUE, title="lost to"),
     Column("reason"),
     Column("dropped", Shape.TIME),
-    Column("written", Shape.TIME, for_people=False),
-    Column("winner_written", Shape.TIME, for_people=False),
-    Column("partition", Shape.NUMBER, for_people=False),
-    Column("node", for_people=False),
+    Column("written", Shape.TIME, format_for_display=False),
+    Column("winner_written", Shape.TIME, format_for_display=False),
+    Column("partition", Shape.NUMBER, format_for_display=False),
+    Column("node", format_for_display=False),
 )
 
 
@@ -175,13 +175,13 @@ def resolve(context: Context, parsed: Parsed) -> CliResult:
 
 def _merge(name: str, values: list[bytes]) -> bytes:
     """Return the result of a merge function for siblings. Raises ConfigError, CommandRefused."""
-    from kvstore.core.merge_functions.merger import STEPS_MAX, Failed, Steps, merged_all
+    from kvstore.core.merge_functions.merger import STEPS_MAX, Failed, InstructionBudget, merged_all
     from kvstore.server.merge_functions import find_by_name
 
     function = find_by_name(name).function
     assert function is not None, "named() returns usable functions"
     try:
-        return merged_all(function, Steps(STEPS_MAX), values)
+        return merged_all(function, InstructionBudget(STEPS_MAX), values)
     except Failed as error:
         raise CommandRefused(
             f"{function} cannot merge the siblings: {error}", "resolve KEY --pick N | --value V"

@@ -27,7 +27,7 @@ COLUMNS = (
     Column("#", Shape.NUMBER),
     Column("value", Shape.VALUE),
     Column("written", Shape.TIME),
-    Column("version", for_people=False),
+    Column("version", format_for_display=False),
 )
 EXPIRES = Column("expires", Shape.UNTIL)
 """Only displayed if a value expires."""

@@ -25,7 +25,7 @@ from kvstore.core.errors import ConfigError, InvalidRequest, KvError, Unavailabl
 from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX
 
 if TYPE_CHECKING:
-    from kvstore.cli.file_formats.streams import Counted
+    from kvstore.cli.file_formats.streams import CountingReader
     from kvstore.client.records import KeyspaceInfo, Record
     from kvstore.client.sync.space import Space
 
@@ -335,10 +335,10 @@ def _check_all(file: BinaryIO, options: ReadOptions, name: str, summary: ImportS
 
 
 def _write_all(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSummary) -> None:
-    from kvstore.cli.file_formats.streams import Counted
+    from kvstore.cli.file_formats.streams import CountingReader
 
     writer = ImportWriter(summary)
-    counted = Counted(file, None if name == "-" else os.fstat(file.fileno()).st_size)
+    counted = CountingReader(file, None if name == "-" else os.fstat(file.fileno()).st_size)
     with _progress(summary.context, counted) as moved:
         for batch in _batches(io.BufferedReader(counted), options, name, summary):
             writer.write(batch)
@@ -443,7 +443,7 @@ def _opened(context: Context, name: str, is_read_twice: bool) -> Iterator[Binary
 
 
 @contextmanager
-def _progress(context: Context, file: "Counted") -> Iterator[Callable[[int], None]]:
+def _progress(context: Context, file: "CountingReader") -> Iterator[Callable[[int], None]]:
     """Show a progress bar on a terminal, nothing in a pipe."""
     if not context.terminal.stderr_is_terminal or context.settings.quiet:
         yield lambda written: None

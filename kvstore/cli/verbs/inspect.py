@@ -85,9 +85,9 @@ def node_table(view: ClusterView) -> TableResult:
     rows = [
         (n.id, n.state, n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.hints, n.suspicion) for n in view.nodes
     ]
-    hints = Column("hints", Shape.NUMBER, for_people=view.hints > 0)
+    hints = Column("hints", Shape.NUMBER, format_for_display=view.hints > 0)
     suspicion = Column(
-        "suspicion", Shape.NUMBER, for_people=any(node.suspicion >= SUSPICION_SHOWN_MIN for node in view.nodes)
+        "suspicion", Shape.NUMBER, format_for_display=any(node.suspicion >= SUSPICION_SHOWN_MIN for node in view.nodes)
     )
     columns = (*NODE_COLUMNS, hints, suspicion)
     return TableResult(columns=columns, rows=rows, one="node", many="nodes")
@@ -99,7 +99,7 @@ def partition_table(view: ClusterView) -> TableResult:
         "hints": any(partition.hints for partition in view.partitions),
         "topology": any(partition.topology not in (None, ALL_TO_ALL) for partition in view.partitions),
     }
-    columns = tuple(replace(column, for_people=shown.get(column.name, True)) for column in PARTITION_COLUMNS)
+    columns = tuple(replace(column, format_for_display=shown.get(column.name, True)) for column in PARTITION_COLUMNS)
     return TableResult(columns=columns, rows=rows, one="partition", many="partitions")
 
 

@@ -45,11 +45,11 @@ COLUMNS = (
     Column("value_bytes_max", Shape.SIZE, title="value up to", is_optional=True),
     Column("history_versions", Shape.NUMBER, title="history", is_optional=True),
     Column("history_seconds", Shape.NUMBER, title="for seconds", is_optional=True),
-    Column("sloppy", for_people=False),
-    Column("id", Shape.NUMBER, for_people=False),
+    Column("sloppy", format_for_display=False),
+    Column("id", Shape.NUMBER, format_for_display=False),
     Column("topology", is_optional=True),
     Column("hub", is_optional=True),
-    Column("transactions", for_people=False),
+    Column("transactions", format_for_display=False),
 )
 
 
@@ -131,7 +131,8 @@ def keyspace_table(context: Context) -> TableResult:
     rows = [_row(info) for info in context.client.list_keyspaces()]
     filled = [any(cells) for cells in zip(*rows, strict=True)] or [True] * len(COLUMNS)
     columns = tuple(
-        replace(column, for_people=column.for_people and some) for column, some in zip(COLUMNS, filled, strict=True)
+        replace(column, format_for_display=column.format_for_display and some)
+        for column, some in zip(COLUMNS, filled, strict=True)
     )  # people do not see columns that are empty for all keyspaces
     return TableResult(columns=columns, rows=rows, empty="no keyspaces", one="keyspace", many="keyspaces")
 
@@ -148,7 +149,7 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
         "mode": info.mode,
         "replicas": f"{info.replicas} of each partition",
         "partitions": str(info.partitions),
-        **(_leaderless_facts(info) if info.is_leaderless else _led_facts(info)),
+        **(_leaderless_facts(info) if info.is_leaderless else _leader_mode_facts(info)),
         "values": f"up to {size(info.value_bytes_max)}",
     }
     rows = [(f"p{p.number:02d}", p.leader, ReplicasCell(p.replicas, p.leader), p.group)
@@ -176,7 +177,7 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
     )
 
 
-def _led_facts(info: Any) -> dict[str, str]:
+def _leader_mode_facts(info: Any) -> dict[str, str]:
     locks = {"transactions": "pessimistic by default"} if info.transactions == "pessimistic" else {}
     return {
         "acks": f"{info.acks}   (default of writes)",
@@ -243,7 +244,7 @@ _NAME = Argument("name", ArgumentType.KEYSPACE)
 
 
 if TYPE_CHECKING:
-    from kvstore.replication.leaderless.staleness import Measured
+    from kvstore.replication.leaderless.staleness import StalenessCounts
 
 ABOUT_COLUMNS = 14
 TEXT_COLUMNS = 100
@@ -282,7 +283,7 @@ def _paragraph(title: str, text: str, columns: int) -> Iterator[str]:
         yield f"  {(title if nth == 0 else '').ljust(ABOUT_COLUMNS + 2)}{line}"
 
 
-def _staleness_lines(measured: "Measured", columns: int) -> Iterator[str]:
+def _staleness_lines(measured: "StalenessCounts", columns: int) -> Iterator[str]:
     """Yield the staleness measured by quorum reads."""
     if not measured.reads:
         yield from _paragraph(
@@ -297,7 +298,7 @@ def _staleness_lines(measured: "Measured", columns: int) -> Iterator[str]:
     yield from _paragraph("  last hour", f"{text}.", columns)
 
 
-def _spread(measured: "Measured") -> Iterator[str]:
+def _spread(measured: "StalenessCounts") -> Iterator[str]:
     from kvstore.replication.leaderless.staleness import BOUNDS_MS, MORE
 
     for bound in [*map(str, BOUNDS_MS), MORE]:

@@ -137,7 +137,7 @@ def ls(context: Context, parsed: Parsed) -> CliResult:
         Column("nodes", Shape.STATE),
         Column("url"),
         Column("kept"),
-        Column("created", Shape.TIME, for_people=False),
+        Column("created", Shape.TIME, format_for_display=False),
         Column("data"),
     )
     return TableResult(columns=columns, rows=rows, empty="no local cluster; kvstore local up starts one", one="cluster",

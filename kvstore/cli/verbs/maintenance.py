@@ -31,8 +31,8 @@ PAIR_COLUMNS = (
     Column("pushed", Shape.NUMBER),
     Column("bytes", Shape.SIZE),
     Column("ms", Shape.NUMBER),
-    Column("skipped", Shape.NUMBER, for_people=False),
-    Column("failed", for_people=False),
+    Column("skipped", Shape.NUMBER, format_for_display=False),
+    Column("failed", format_for_display=False),
 )
 
 
@@ -99,7 +99,7 @@ SCRUB_COLUMNS = (
     Column("damaged", Shape.NUMBER),
     Column("mending", Shape.NUMBER),
     Column("ms", Shape.NUMBER),
-    Column("failed", for_people=False),
+    Column("failed", format_for_display=False),
 )
 
 

@@ -2,7 +2,7 @@
 
 import sys
 
-from kvstore.cli import help as helping
+from kvstore.cli import help as help_module
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, ReportResult, StyledLine, TextResult
@@ -19,7 +19,7 @@ WHERE_TO = {
 def show_help(context: Context, parsed: Parsed) -> CliResult:
     words = tuple(str(word) for word in parsed.words("topic"))
     where = Availability.SHELL if context.shell is not None else Availability.CLI
-    text = helping.help_about(words, context.registry, where, context.terminal.paint)
+    text = help_module.help_about(words, context.registry, where, context.terminal.paint)
     if text is None:
         raise CommandRefused(
             f"there is no help page for {' '.join(words)}", "help without arguments lists all commands and topics"

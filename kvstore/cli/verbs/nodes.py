@@ -117,12 +117,12 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
         findings.append(StyledLine(f"  and {found.omitted:,} more", "bad"))
     verdict = (
         StyledLine("OK: no problems found", "good")
-        if found.is_sound
+        if found.is_intact
         else StyledLine(f"{format_count(len(found.findings) + found.omitted, 'problem')} found", "bad")
     )
     document = {
         "dir": folder,
-        "sound": found.is_sound,
+        "sound": found.is_intact,
         "size_bytes": found.size_bytes,
         "rows": rows,
         "findings": [
@@ -135,7 +135,7 @@ def verify(context: Context, parsed: Parsed) -> CliResult:
         *findings,
         verdict,
     ]
-    return ReportResult(blocks=blocks, document=document, exit_code=0 if found.is_sound else DAMAGED)
+    return ReportResult(blocks=blocks, document=document, exit_code=0 if found.is_intact else DAMAGED)
 
 
 def accept_older(context: Context, parsed: Parsed) -> CliResult:

@@ -6,7 +6,7 @@ from itertools import islice
 from typing import Any
 
 from kvstore.cli.context import CommandRefused, Context
-from kvstore.cli.formats import for_people, format_count, json_bytes, span
+from kvstore.cli.formats import format_count, format_for_display, json_bytes, span
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.cli.verbs.data import pattern_hint
@@ -114,7 +114,7 @@ def _print_event(context: Context, event: Any) -> None:
     if len(event.siblings) > 1:
         parts.append(format_count(len(event.siblings), "sibling"))
     elif event.value is not None:
-        parts.append(for_people(COLUMNS[2], event.value, ""))
+        parts.append(format_for_display(COLUMNS[2], event.value, ""))
     context.terminal.print_line("  ".join(parts))
     context.terminal.flush()
 

@@ -136,7 +136,7 @@ class RequestDispatcher:
             return
         self.finish(batch)
         runtime, receipt = self._runtime, reply.receipt
-        runtime.timeout_monitor.budget.earn()
+        runtime.timeout_monitor.budget.deposit()
         stamp, served_by = receipt.stamp, receipt.node
         if stamp > runtime.latest_stamp:
             runtime.latest_stamp = stamp
@@ -156,7 +156,7 @@ class RequestDispatcher:
             return
         _withdraw(batch)
         self.finish(batch)
-        self._runtime.timeout_monitor.budget.earn()
+        self._runtime.timeout_monitor.budget.deposit()
         self._runtime.latest_stamp = max(self._runtime.latest_stamp, reply.receipt.stamp)
 
     def finish(self, batch: RequestBatch) -> None:

@@ -109,7 +109,7 @@ class ReadCall(KeysBatch):
             if self.spans:
                 read.spans = True
         level, bound_ms, quorum, session, as_of = self.mode
-        read.level = level  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
+        read.level = level  # type: ignore[assignment]  # the number of an enum; the stub expects the enum
         if bound_ms:
             read.max_staleness_ms = bound_ms
         if quorum:
@@ -251,7 +251,7 @@ class HistoryCall(RequestBatch):
         self.session = mode.session
         self.any_replica = mode.level == pb.READ_LEVEL_FOLLOWER
         self.history = pb.History(key=key, limit=limit, before=before, max_staleness_ms=mode.max_staleness_ms)
-        self.history.level = mode.level  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
+        self.history.level = mode.level  # type: ignore[assignment]  # the number of an enum; the stub expects the enum
 
     def fill(self, call: pb.Call) -> None:
         call.history.CopyFrom(self.history)

@@ -153,7 +153,7 @@ class RetryBudget:
     def __init__(self) -> None:
         self._left = BUDGET_MAX
 
-    def earn(self) -> None:
+    def deposit(self) -> None:
         """Add to the budget; called for each answered request."""
         if self._left < BUDGET_MAX:
             self._left += BUDGET_PER_RESPONSE

@@ -18,7 +18,7 @@ from kvstore.client.records import KeyspaceInfo, Partition
 from kvstore.core.errors import NotConnected, UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.core.text_format import some_of
+from kvstore.core.text_format import format_names
 from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
@@ -301,7 +301,7 @@ class ClusterMap:
         """Return the route of a keyspace. Raises UnknownKeyspace, which lists existing ones."""
         found = self.used_routes.get(name)
         if found is None and name not in self._unused:
-            raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {some_of(self._ids)}", name=name)
+            raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {format_names(self._ids)}", name=name)
         return found or self._use(ring_pb2.RingKeyspace.FromString(self._unused[name]))
 
     @property

@@ -118,7 +118,7 @@ class ScanCursor:
             limit=self._left,
             bytes_max=self._page_bytes,
             keys_only=what.keys_only,
-            level=self._mode.level,  # type: ignore[arg-type]  # the number of an enum; the stub wants the enum
+            level=self._mode.level,  # type: ignore[arg-type]  # the number of an enum; the stub expects the enum
             max_staleness_ms=self._mode.max_staleness_ms,
             read_quorum=self._mode.quorum,
             as_of=self._mode.as_of,

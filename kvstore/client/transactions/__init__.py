@@ -17,7 +17,7 @@ snapshot. The commit contains the version of each key and a digest of each range
 changed, nothing is written.
 
 *Pessimistic*: each key is locked before it is read or written, so the commit finds it unchanged. If two transactions
-want the same key, the older one gets it (wound-wait: Rosenkrantz, Stearns, Lewis 1978). This prevents deadlocks. A
+lock the same key, the older one gets it (wound-wait: Rosenkrantz, Stearns, Lewis 1978). This prevents deadlocks. A
 transaction that is run again keeps its age, which prevents starvation.
 
 At level `snapshot` the commit does not validate keys that were only read. Two transactions that each read what the

@@ -3,7 +3,7 @@
 All of them are *dot stores* with one causal context (Almeida, Shoker and Baquero, "Delta State Replicated Data Types",
 2018; for sets Bieniusa et al., "An Optimized Conflict-Free Replicated Set", 2012). Everything that an update adds is
 stored under the dot of that update; what is removed is deleted from the store. The context contains the dots that were
-seen, so a merge can tell the two cases apart: what one side has seen and does not hold was removed, what it has not
+seen, so a merge can distinguish the two cases: what one side has seen and does not hold was removed, what it has not
 seen is new to it. There are no tombstones. A removal drops exactly what was seen, so a concurrent add wins.
 
     updates.py      the updates, and their encoding, whose size does not depend on that of the value

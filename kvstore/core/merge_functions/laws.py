@@ -16,7 +16,14 @@ from typing import Any, Final, NamedTuple
 from zlib import crc32
 
 from kvstore.core.merge_functions.functions import Form, MergeFunction
-from kvstore.core.merge_functions.merger import STEPS_MAX, Failed, MergeResultTooLarge, MergeTimedOut, Steps, merged
+from kvstore.core.merge_functions.merger import (
+    STEPS_MAX,
+    Failed,
+    InstructionBudget,
+    MergeResultTooLarge,
+    MergeTimedOut,
+    merged,
+)
 
 _DERIVED_VALUES: Final = 20
 """Number of values derived from the samples."""
@@ -91,7 +98,7 @@ class _TestedFunction:
         self.merges = self.refused = self.steps = 0
 
     def merge(self, one: bytes, other: bytes) -> Result:
-        steps = Steps(STEPS_MAX)
+        steps = InstructionBudget(STEPS_MAX)
         self.merges += 1
         try:
             return merged(self.function, steps, one, other)

@@ -117,7 +117,7 @@ class Merger:
         recovered = max(0, wall - self._failed_steps_at) * _STEPS_RECOVERED_PER_MS
         self.failed_steps, self._failed_steps_at = max(0, self.failed_steps - recovered), wall
         budget = max(STEPS_MIN, min(STEPS_MAX, _FAILED_STEPS_MAX - self.failed_steps))
-        steps = Steps(budget)
+        steps = InstructionBudget(budget)
         try:
             value = merged_all(self.function, steps, values)
         except Failed as error:
@@ -205,7 +205,7 @@ class OutOfSteps(BaseException):
     """The budget is used up. Not an Exception, so that functions which catch those do not continue."""
 
 
-class Steps:
+class InstructionBudget:
     """The number of remaining instructions. One budget may serve several calls."""
 
     __slots__ = ("_place", "remaining")
@@ -256,7 +256,7 @@ class Steps:
         return self._count
 
 
-def merged(function: MergeFunction, steps: Steps, one: bytes, other: bytes) -> bytes:
+def merged(function: MergeFunction, steps: InstructionBudget, one: bytes, other: bytes) -> bytes:
     """Merge two values. Raises Failed."""
     form = function.form
     try:
@@ -270,7 +270,7 @@ def merged(function: MergeFunction, steps: Steps, one: bytes, other: bytes) -> b
     return result
 
 
-def merged_all(function: MergeFunction, steps: Steps, values: Iterable[bytes]) -> bytes:
+def merged_all(function: MergeFunction, steps: InstructionBudget, values: Iterable[bytes]) -> bytes:
     """Merge several values, one after the other. Raises Failed.
 
     Short values come first: usually one is long, and so it is merged only once. The order depends only on the values,
@@ -280,7 +280,7 @@ def merged_all(function: MergeFunction, steps: Steps, values: Iterable[bytes]) -
 
 
 def bytes_max(one: bytes, other: bytes) -> int:
-    """Return the largest allowed result of two values; it leaves room for spaces, escapes and longer forms of
+    """Return the largest allowed result of two values; it allows for spaces, escapes and longer forms of
     numbers.
     """
     return 4 * (len(one) + len(other)) + 64

@@ -34,7 +34,7 @@ its own row:
 
     row m(data of the group) := record(term, index, stamp, closed timestamp, last opened partition, last adoption)
 
-It says that all partitions are on disk up to this index. The log may be cut there, and a restart applies the entries
+It records that all partitions are on disk up to this index. The log may be cut there, and a restart applies the entries
 from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries that its
 rows contain. The stamp in the row is that of its index, not the latest one, because entries that are applied again must
 find the time as it was.
@@ -77,7 +77,7 @@ COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK
 NARROW_BYTES = 64 << 20
 NARROW_ROWS_MAX = 8
 """While the disk has less than NARROW_BYTES left, this many rows are built at once: their values may be large."""
-SCARCE_BYTES = 8 << 20
+LOW_SPACE_BYTES = 8 << 20
 """While the disk has less than this left, older versions are not written."""
 
 _APPLIED = Struct(">QQ")
@@ -96,7 +96,7 @@ class PartitionMeta(NamedTuple):
     closed_timestamp: int = 0
     """The closed timestamp: leaders may have served snapshots up to it (see `proposals.py`)."""
     past_from: int = 0
-    """The stamp from which on the past is complete, if less was kept than the keyspace's settings say."""
+    """The stamp from which on the past is complete, if less was kept than the keyspace's settings require."""
 
     def put(self, batch: DiskBatch, data: int) -> None:
         term, index = self.applied
@@ -171,7 +171,7 @@ class Flush:
         keys_before = self._keys_done
         if free_bytes < NARROW_BYTES:
             rows_max = min(rows_max, NARROW_ROWS_MAX)
-        if free_bytes < SCARCE_BYTES and self._writes_done < self._superseding:
+        if free_bytes < LOW_SPACE_BYTES and self._writes_done < self._superseding:
             self._drops_history = True
             self.after = self.after._replace(past_from=self.after.stamp)
         rows = self._put_history(batch, rows_max)

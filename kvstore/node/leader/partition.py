@@ -181,7 +181,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     @property
     def waits_for_all_replicas(self) -> bool:
-        """Whether writes are answered only after all replicas have them, unless they say otherwise."""
+        """Whether writes are answered only after all replicas have them, unless they set `acks`."""
         return self._default_acks == Acks.ALL
 
     # ── transactions ─────────────────────────────────────────────────────────────────────────────────────────────

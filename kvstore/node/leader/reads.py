@@ -69,14 +69,14 @@ class LeaderPartitionReads:
         """The number by which clients address the partition, and the Raft group that replicates it."""
         self._me, self._partition_place, self._clock, self._forward = me, where, clock, forward
         self._arrival_stamps: dict[int, int] = {}
-        """The latest applied stamp at the arrival of each read that wants a snapshot of the present and has to wait
+        """The latest applied stamp at the arrival of each read that needs a snapshot of the present and has to wait
         for one.
         """
         self.admission = Admission()
 
     @property
     def state(self) -> PartitionState | None:
-        """What the partition has applied; None while a snapshot is being installed."""
+        """The applied state of the partition; None while a snapshot is being installed."""
         return self.carrier.state_of(self.group)
 
     @property
@@ -228,7 +228,7 @@ class LeaderPartitionReads:
     def _with_stamp(
         self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest
     ) -> ReadRequest | PageRequest:
-        """Choose the stamp of a read that wants a snapshot of the present; it stays 0 if the read has to wait first.
+        """Choose the stamp of a read that needs a snapshot of the present; it stays 0 if the read has to wait first.
 
         Transactions that were prepared when the read came may have taken effect already, at a stamp that is ahead of
         this clock. That includes those on other keys, because the client may read these next, at the same stamp.

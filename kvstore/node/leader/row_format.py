@@ -9,7 +9,7 @@ everything superseded before some time is one range of `h`. A tombstone is a cur
 with its history.
 
 `behind` is how many superseded versions may follow this one. It is incremented at every overwrite, is too high once old
-versions were removed, and stops at `BEHIND_MAX`. Flags tell whether `expires` (milliseconds since 1970) and `committed`
+versions were removed, and stops at `BEHIND_MAX`. Flags show whether `expires` (milliseconds since 1970) and `committed`
 are there. `committed` is the stamp at which a transaction took effect, for all its writes, in every partition; `stamp`
 is later then. Reads of the past use `committed`, so that they never see half of a transaction. Superseding copies bytes
 and computes nothing, because it happens at every overwrite on every replica.

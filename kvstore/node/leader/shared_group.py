@@ -145,7 +145,7 @@ class SharedGroup(PartitionGroup):
 
     def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
         """Keep the last state of the group, because all its other partitions depend on it. Reads of the row fail."""
-        if self.raft.has_only_sound_state:
+        if self.raft.is_only_snapshot_source:
             out.damaged.append((self.group, str(error)))
         else:
             self.on_damage(out, error)

@@ -1,4 +1,4 @@
-"""Merkle tree of a leaderless replica (`replication/merkle.py`) over the records of its `QuorumState`.
+"""Merkle tree of a leaderless replica (`replication/merkle.py`) over the records of its `CausalState`.
 
 The state reports every change before it happens, which costs a write two hashes of records, one of the key and a few
 XORs. The tree is in memory only. After a start the records are counted once, page by page, in the order of their keys,
@@ -13,7 +13,7 @@ still be read, everything is counted again.
 
 from collections.abc import Collection, Sequence
 
-from kvstore.node.leaderless.state import Change, QuorumState
+from kvstore.node.leaderless.state import CausalState, Change
 from kvstore.placement.hashing import digest_change, key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.merkle import Tree
@@ -24,12 +24,12 @@ PAGE_BYTES = 1 << 20
 """Size of the records that are read at once, which takes some milliseconds."""
 
 
-class QuorumTree:
+class StateTree:
     """The tree over one state, which reports its changes to the tree from now on."""
 
     has_rows = False
 
-    def __init__(self, state: QuorumState, bits: int) -> None:
+    def __init__(self, state: CausalState, bits: int) -> None:
         self.tree = Tree(bits)
         self._state = state
         self._cursor: bytes | None = b""

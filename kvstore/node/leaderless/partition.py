@@ -24,8 +24,8 @@ from kvstore.core.text_format import quoted
 from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
-from kvstore.node.leaderless.merkle_tree import QuorumTree
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.merkle_tree import StateTree
+from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import (
     Acks,
     AdminResult,
@@ -111,8 +111,8 @@ class LeaderlessPartition(CausalPartition):
         self.voters: tuple[NodeId, ...] = where.partition.replicas
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
-        self.state = QuorumState(engine, group_metadata.data, lww=settings.lww)
-        counted = QuorumTree(self.state, bits_for(len(where.keyspace.partitions)))
+        self.state = CausalState(engine, group_metadata.data, lww=settings.lww)
+        counted = StateTree(self.state, bits_for(len(where.keyspace.partitions)))
         for entry in entry_log.load(engine, group, self.state.applied.index):
             self.state.replay(entry)
         self.tail = LogTail(self.state.applied.index)

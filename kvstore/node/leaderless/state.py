@@ -73,7 +73,7 @@ class RowTree(Protocol):
         ...
 
 
-class QuorumFlush:
+class CausalFlush:
     """One flush in progress: moves frozen records into the rows of `data`.
 
     `keys` are those of `records`, sorted, each once; `before` and `after` the metadata of the old and the new state.
@@ -157,7 +157,7 @@ READ_BYTES_MAX = 4_096
 DIGEST_BYTES = 8
 
 
-class QuorumState:
+class CausalState:
     """The records of one replica, over the rows of `data` in the engine. `lww`: a key keeps only its newest sibling.
 
     Reads of a damaged row raise Corruption, with the key among its facts, until another record replaces it. Damaged
@@ -188,7 +188,7 @@ class QuorumState:
         self.dirty_bytes = 0
         self.flushing_bytes = 0
         """Size of what the flush in progress writes. Part of it may already be on disk."""
-        self._flush: QuorumFlush | None = None
+        self._flush: CausalFlush | None = None
         self._flushing: dict[bytes, bytes] = {}
         self._read_cache: dict[bytes, bytes] = {}
         """Some records that were read from the engine lately, because a change reads its record more than once."""
@@ -476,7 +476,7 @@ class QuorumState:
         after = PartitionMeta(self.applied, self.stamp)
         self._rounds_flushing = self.gc_rounds
         tree = self.tree if self.tree is not None and self.tree.has_rows else None
-        self._flush = QuorumFlush(self._engine, self.data, self._dirty, self._keys.merged(), self._meta, after, tree)
+        self._flush = CausalFlush(self._engine, self.data, self._dirty, self._keys.merged(), self._meta, after, tree)
         self._flushing, self.flushing_bytes = self._dirty, self.dirty_bytes
         self._dirty, self._keys, self.dirty_rows, self.dirty_bytes = {}, SortedRuns(), 0, 0
         self._client_table.freeze()

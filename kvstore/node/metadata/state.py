@@ -14,7 +14,7 @@ from kvstore.core.errors import InvalidRequest, KeyspaceExists, UnknownKeyspace,
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
-from kvstore.core.text_format import quoted, some_of
+from kvstore.core.text_format import format_names, quoted
 from kvstore.node.config import LimitsConfig
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
@@ -388,8 +388,8 @@ def _with_trial(state: Metadata, trial: SpreadTrial | None) -> Metadata:
         state,
         epoch=state.epoch + 1,
         trial=trial,
-        spreads_kept=state.spreads_kept + (ended is not None and not ended.goes_back),
-        spreads_undone=state.spreads_undone + (ended is not None and ended.goes_back),
+        spreads_kept=state.spreads_kept + (ended is not None and not ended.is_reversal),
+        spreads_undone=state.spreads_undone + (ended is not None and ended.is_reversal),
     )
 
 
@@ -451,7 +451,7 @@ def _without_leader(state: Metadata, name: NodeId) -> Metadata:
         rest = tuple(leader for leader in keyspace.offline_leaders if leader.name != name)
         if rest != keyspace.offline_leaders:
             return _replace_keyspace(state, msgspec.structs.replace(keyspace, offline_leaders=rest))
-    known = some_of(leader.name for keyspace in keyspaces for leader in keyspace.offline_leaders)
+    known = format_names(leader.name for keyspace in keyspaces for leader in keyspace.offline_leaders)
     raise InvalidRequest(f"there is no offline leader {quoted(name)}; known: {known}", node=name)
 
 

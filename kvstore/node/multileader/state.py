@@ -5,8 +5,8 @@ Records are stored as in leaderless mode (`kvstore/node/leaderless/state.py`); o
 
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leaderless.merkle_tree import QuorumTree
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.merkle_tree import StateTree
+from kvstore.node.leaderless.state import CausalState
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import Policy
 from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, decode_step, replay
@@ -18,13 +18,13 @@ RECORDS_PER_COUNT = 1_000
 """Records that are counted at once, which takes some two milliseconds."""
 
 
-class MultileaderState(QuorumState):
-    """The records of one leader; see `QuorumState`."""
+class MultileaderState(CausalState):
+    """The records of one leader; see `CausalState`."""
 
     def __init__(self, engine: Engine, data: int, policy: Policy) -> None:
         super().__init__(engine, data, lww=False)  # only matters for logs of leaderless mode
         self._policy = policy
-        self._record_tree: QuorumTree
+        self._record_tree: StateTree
         self._tree_is_idle = True
 
     def build_tree(self) -> Tree | None:
@@ -33,7 +33,7 @@ class MultileaderState(QuorumState):
         The tree has a cost for every write, so it exists only while leaders compare their states.
         """
         if self.tree is None:
-            self._record_tree = QuorumTree(self, TREE_BITS)
+            self._record_tree = StateTree(self, TREE_BITS)
         self._tree_is_idle = False
         self._record_tree.count(RECORDS_PER_COUNT)
         return self._record_tree.tree if self._record_tree.is_complete else None

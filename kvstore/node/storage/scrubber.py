@@ -46,7 +46,7 @@ class ScrubStatus(msgspec.Struct, frozen=True):
     """Rows found damaged since the start."""
 
 
-class _Pass:
+class _ScrubPass:
     """One pass through all partitions."""
 
     def __init__(self, groups: Iterator[GroupId], began: Millis) -> None:
@@ -76,7 +76,7 @@ class Scrubber:
         self.wake_at = Millis(now + self._interval_ms) if self._interval_ms else NEVER
         """When to call `step`."""
         self._free_at = 0.0
-        self._pass: _Pass | None = None
+        self._pass: _ScrubPass | None = None
         self._waiting: list[int] = []
         self._passes = self._ended_at = self._rows = self._damaged = 0
 
@@ -95,14 +95,14 @@ class Scrubber:
         now = out.now.monotonic
         if self._pass is None:
             partitions = (each.group for keyspace in groups.metadata.keyspaces for each in keyspace.partitions)
-            self._pass = _Pass(chain([METADATA_GROUP], partitions), now)
+            self._pass = _ScrubPass(chain([METADATA_GROUP], partitions), now)
         size = self._slice(out, groups, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
         self.wake_at = Millis(int(self._free_at) + 1)
         if self._pass.is_complete:
             self._end(out, self._pass)
 
-    def _slice(self, out: StepOutput, groups: Replicas, run: _Pass) -> int:
+    def _slice(self, out: StepOutput, groups: Replicas, run: _ScrubPass) -> int:
         """Read some rows. Return their size."""
         bytes_before, rows_left = run.bytes, SLICE_ROWS
         while rows_left > 0 and run.bytes - bytes_before < SLICE_BYTES and not run.is_complete:
@@ -115,7 +115,7 @@ class Scrubber:
             rows_left -= TABLE_ROWS
         return run.bytes - bytes_before
 
-    def _read(self, out: StepOutput, groups: Replicas, run: _Pass, at: _Position, rows_max: int) -> int:
+    def _read(self, out: StepOutput, groups: Replicas, run: _ScrubPass, at: _Position, rows_max: int) -> int:
         """Read the next rows of a table. Return their number."""
         _, end = table_range(STATE_TABLES[at.table], at.data)
         rows = size = 0
@@ -140,7 +140,7 @@ class Scrubber:
         return rows
 
     @staticmethod
-    def _next_group(groups: Replicas, run: _Pass) -> None:
+    def _next_group(groups: Replicas, run: _ScrubPass) -> None:
         group = next(run.todo, None)
         run.is_complete = group is None
         if group is not None and (data := _data_of(groups, group)) is not None:
@@ -153,7 +153,7 @@ class Scrubber:
         start, _ = table_range(STATE_TABLES[at.table + 1], at.data)
         return at._replace(table=at.table + 1, start=start)
 
-    def _end(self, out: StepOutput, run: _Pass) -> None:
+    def _end(self, out: StepOutput, run: _ScrubPass) -> None:
         now: Instant = out.now
         self._pass = None
         self._passes += 1

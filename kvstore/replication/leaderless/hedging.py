@@ -29,7 +29,7 @@ RESERVE: Final = 100.0
 """The reserve: hedges that may be sent at once after a time without any."""
 
 
-class Hedged(msgspec.Struct):
+class HedgingCounts(msgspec.Struct):
     """Counts since the start of a node."""
 
     reads: int = 0
@@ -71,7 +71,7 @@ class Hedging:
         self._budget = RESERVE if percent else 0.0
         self.is_enabled = percent > 0
         self._latencies: dict[NodeId, ReplicaLatency] = {}
-        self.counts = Hedged()
+        self.counts = HedgingCounts()
 
     # ── latencies ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

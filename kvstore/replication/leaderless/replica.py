@@ -54,7 +54,7 @@ votes.
 """
 
 
-def never_slow(peer: NodeId, now: Millis) -> float:
+def no_slowness(peer: NodeId, now: Millis) -> float:
     """Return 0, the slowness of a node that responds as usual; the default where slowness is not measured."""
     return 0.0
 
@@ -78,7 +78,7 @@ class LeaderlessReplica:
         recovering: bool = False,
         anti_entropy: AntiEntropyDriver | None = None,
         fallback_nodes: tuple[NodeId, ...] = (),
-        slowness: Callable[[NodeId, Millis], float] = never_slow,
+        slowness: Callable[[NodeId, Millis], float] = no_slowness,
         hedging: Hedging | None = None,
     ) -> None:
         """`last` is the last entry of this replica's log; the table contains everything up to it. `actor` must never

@@ -24,7 +24,7 @@ RECORDED_KEYS_MAX: Final = 1_000
 """Maximum number of keys that are recorded since the start. The first ones are enough to find the cause."""
 
 
-class Measured(msgspec.Struct):
+class StalenessCounts(msgspec.Struct):
     """Counts of the reads in some period."""
 
     reads: int = 0
@@ -37,7 +37,7 @@ class Measured(msgspec.Struct):
     """
     oldest_ms: int = 0
 
-    def add(self, other: "Measured") -> None:
+    def add(self, other: "StalenessCounts") -> None:
         """Add the counts of another period."""
         self.reads += other.reads
         self.stale += other.stale
@@ -52,7 +52,7 @@ class Staleness:
     __slots__ = ("_minutes",)
 
     def __init__(self) -> None:
-        self._minutes: deque[tuple[int, Measured]] = deque()
+        self._minutes: deque[tuple[int, StalenessCounts]] = deque()
 
     def read(self, now: Millis, keys: int) -> None:
         """Record that `keys` keys were read from two replicas or more."""
@@ -66,19 +66,19 @@ class Staleness:
         minute.ages[bound] = minute.ages.get(bound, 0) + 1
         minute.oldest_ms = max(minute.oldest_ms, age_ms)
 
-    def last_hour(self, now: Millis) -> Measured:
+    def last_hour(self, now: Millis) -> StalenessCounts:
         """Return the sum of the past hour, in whole minutes."""
         self._drop_old_minutes(now)
-        total = Measured()
+        total = StalenessCounts()
         for _, minute in self._minutes:
             total.add(minute)
         return total
 
-    def _minute_at(self, now: Millis) -> Measured:
+    def _minute_at(self, now: Millis) -> StalenessCounts:
         number = now // _MINUTE_MS
         if not self._minutes or self._minutes[-1][0] != number:
             self._drop_old_minutes(now)
-            self._minutes.append((number, Measured()))
+            self._minutes.append((number, StalenessCounts()))
         return self._minutes[-1][1]
 
     def _drop_old_minutes(self, now: Millis) -> None:

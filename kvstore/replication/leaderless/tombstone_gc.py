@@ -74,7 +74,7 @@ class _Round:
         self.missing_votes: set[NodeId] = set()
         self.objections: dict[NodeId, str] = {}
         self.client_request: WhyNotGcRequested | None = None
-        """The client request that wants to know the result."""
+        """The client request that waits for the result."""
 
 
 class TombstoneCollector:
@@ -165,7 +165,7 @@ class TombstoneCollector:
             return
         if self.tombstones.next_at > now.wall:
             return
-        objections = dict(self._known_objections(replica))
+        objections = dict(self._known_blockers(replica))
         if objections:
             self.objections, self._next_at = objections, Millis(now.monotonic + _RETRY_DELAY_MS)
             return
@@ -173,7 +173,7 @@ class TombstoneCollector:
         if keys:
             self._propose(replica, now, keys, None, out)
 
-    def _known_objections(self, replica: "LeaderlessReplica") -> Iterator[tuple[NodeId, str]]:
+    def _known_blockers(self, replica: "LeaderlessReplica") -> Iterator[tuple[NodeId, str]]:
         """Yield the nodes that cannot agree, as far as this replica knows without a vote, with their reasons."""
         own = _reason_to_refuse(replica)
         if own:
@@ -194,7 +194,7 @@ class TombstoneCollector:
         ends_at = Millis(now.monotonic + replica.settings.store_timeout_ms)
         self._round = gc_round = _Round(replica.next_number(), number, keys, ends_at)
         gc_round.client_request = request
-        gc_round.objections.update(self._known_objections(replica))
+        gc_round.objections.update(self._known_blockers(replica))
         gc_round.missing_votes = {*replica.peers, *replica.fallback_nodes} - replica.down
         message = Propose(gc_round.id, number, list(keys), list(keys.values()))
         out.send_after_fsync += [(node, message) for node in sorted(gc_round.missing_votes)]

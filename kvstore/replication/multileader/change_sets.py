@@ -51,7 +51,7 @@ class Commit(msgspec.Struct, array_like=True, frozen=True, gc=False):
     left_out: int = 0
 
 
-class Logged(NamedTuple):
+class LoggedCommit(NamedTuple):
     """A commit in a log: its actor, its last number, and its bytes."""
 
     origin: int

@@ -16,7 +16,7 @@ import msgspec
 from kvstore.core.causality import Context, decode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
-from kvstore.replication.multileader.change_sets import Logged, Record, RecordTable, decode_commit
+from kvstore.replication.multileader.change_sets import LoggedCommit, Record, RecordTable, decode_commit
 from kvstore.replication.multileader.conflict_policies import Policy, encode_record
 
 TAIL_BYTES: Final = 1 << 20
@@ -37,7 +37,7 @@ class LoggedStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     vector: Context
     position: int
     whole_from: int
-    commits: list[Logged]
+    commits: list[LoggedCommit]
     records: list[Record] = []
 
 

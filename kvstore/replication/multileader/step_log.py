@@ -8,7 +8,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
-from kvstore.replication.multileader.change_sets import Change, Commit, Logged, Record, RecordTable, encode_commit
+from kvstore.replication.multileader.change_sets import Change, Commit, LoggedCommit, Record, RecordTable, encode_commit
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, concurrent, encode_record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.log import LoggedStep, encode_step
@@ -30,7 +30,7 @@ class StepLog:
         """The dependencies of this leader's latest commit, together with those of the commits before it."""
         self._changes: list[Change] = []
         """Writes of this leader."""
-        self._commits: list[Logged] = []
+        self._commits: list[LoggedCommit] = []
         """Commits of other leaders."""
         self._records: list[Record] = []
         """Records that were merged from another leader, or replaced, in this step; b"": none."""
@@ -95,7 +95,7 @@ class StepLog:
         replica.vector = {**replica.vector, commit.origin: commit.last}
         if len(replica.row_repair):
             replica.row_repair.on_changed([change.key for change in commit.changes], replica.vector)
-        self._commits.append(Logged(commit.origin, commit.last, data))
+        self._commits.append(LoggedCommit(commit.origin, commit.last, data))
 
     def _put(self, replica: "MultileaderReplica", key: bytes, versions: Versions) -> None:
         replica.table.put(key, encode_record(versions))
@@ -160,7 +160,7 @@ class StepLog:
         keys, self._keys = self._keys, []
         replica.reads.on_changed(replica.log.last, keys)
 
-    def _build_commit(self, replica: "MultileaderReplica") -> Logged:
+    def _build_commit(self, replica: "MultileaderReplica") -> LoggedCommit:
         """Return this leader's writes of this step as a commit."""
         changes, self._changes = self._changes, []
         actor, last = replica.actor, replica.counter
@@ -171,7 +171,7 @@ class StepLog:
         }
         commit = Commit(actor, last - len(changes) + 1, last, needs, changes)
         replica.vector = self._dependencies = {**replica.vector, actor: last}
-        return Logged(actor, last, encode_commit(commit))
+        return LoggedCommit(actor, last, encode_commit(commit))
 
 
 def _remember_all(replica: "MultileaderReplica", changes: list[Change]) -> None:
@@ -206,7 +206,7 @@ def _is_in_fetched_state(replica: "MultileaderReplica", sibling: Sibling) -> boo
 
 def _log(
     replica: "MultileaderReplica",
-    commits: list[Logged],
+    commits: list[LoggedCommit],
     records: list[Record],
     lacks: bool,
     vector: Context,

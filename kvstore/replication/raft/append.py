@@ -58,10 +58,10 @@ def append_and_send(
 
 
 def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, progress: Progress, out: Effects) -> None:
-    """Send a follower the entries that it lacks, as far as its pace and window allow."""
+    """Send a follower the entries that it lacks, as far as its state and window allow."""
     log, settings = replica.log, replica.settings
     last = log.last.index
-    if progress.pace is ProgressState.STREAM:
+    if progress.state is ProgressState.STREAM:
         while (
             progress.next <= last
             and len(progress.window) < settings.inflight_appends_max
@@ -71,7 +71,7 @@ def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, prog
                 snapshot.begin(replica, now, progress, out)
                 return
             progress.sent(now, *_send(replica, now, leadership, progress, out))
-    elif progress.pace is ProgressState.PROBE and progress.probed_at is None:
+    elif progress.state is ProgressState.PROBE and progress.probed_at is None:
         if progress.next <= log.start.index:
             snapshot.begin(replica, now, progress, out)
             return
@@ -114,7 +114,7 @@ def on_append_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: 
         on_match(replica, now, progress, reply.match, out)
     if reply.needs_snapshot is not None:
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
-    if progress.next <= replica.log.last.index or progress.pace is ProgressState.PROBE:
+    if progress.next <= replica.log.last.index or progress.state is ProgressState.PROBE:
         send_more(replica, now, leadership, progress, out)
     if out.committed and sum([len(entry.payload) for entry in out.committed]) >= replica.settings.announce_bytes_min:
         _announce_commit(replica, now, leadership, out)
@@ -127,7 +127,7 @@ def _announce_commit(replica: "RaftReplica", now: Millis, leadership: LeaderStat
     and its acknowledgement would wait until they are applied.
     """
     for progress in leadership.followers:
-        if progress.pace is ProgressState.STREAM and progress.next - 1 == replica.commit == replica.log.last.index:
+        if progress.state is ProgressState.STREAM and progress.next - 1 == replica.commit == replica.log.last.index:
             _send(replica, now, leadership, progress, out)
 
 
@@ -139,25 +139,25 @@ def on_match(replica: "RaftReplica", now: Millis, progress: Progress, match: Ind
         progress.accept(now, match)
         if match > replica.commit and not progress.recovering:
             commitment.advance(replica, now, out)
-        if progress.pace is ProgressState.SNAPSHOT:
+        if progress.state is ProgressState.SNAPSHOT:
             snapshot.close_if_caught_up(replica, progress, out)
         leader_transfer.send_timeout_now(replica, progress, out)
-    elif progress.pace is ProgressState.PROBE:
-        progress.change_pace(ProgressEvent.ACCEPTED)
+    elif progress.state is ProgressState.PROBE:
+        progress.transition(ProgressEvent.ACCEPTED)
 
 
 def _step_back(replica: "RaftReplica", progress: Progress, reply: AppendReply) -> None:
     """Go back to where the logs may match, since they differ at `rejected` (§5.3), and probe there."""
     if progress.recovering:
         progress.match = Index(0)
-    if reply.rejected <= progress.match or progress.pace is ProgressState.SNAPSHOT:
+    if reply.rejected <= progress.match or progress.state is ProgressState.SNAPSHOT:
         return  # outdated: the match is known by now
-    if progress.pace is ProgressState.PROBE and reply.rejected != progress.next - 1:
+    if progress.state is ProgressState.PROBE and reply.rejected != progress.next - 1:
         return  # outdated: an answer to an earlier probe, or to what was sent before it
-    if progress.pace is ProgressState.STREAM and reply.match < progress.match:
+    if progress.state is ProgressState.STREAM and reply.match < progress.match:
         # outdated: the follower has more since; otherwise each message after a lost one would restart the stream
         return
-    progress.change_pace(ProgressEvent.REJECTED)
+    progress.transition(ProgressEvent.REJECTED)
     log, hint = replica.log, reply.hint
     possible_match = log.last_possible_match(hint).index if hint.index >= log.start.index else hint.index
     progress.probed_at = None
@@ -312,7 +312,7 @@ def on_heartbeat_reply(
             read_index.conclude_round(replica, now, leadership, out)
     _repair_lost_appends(replica, now, progress, reply, out)
     quiesce.on_reply(replica, now, leadership, progress, reply, out)
-    if progress.next <= replica.log.last.index or progress.pace is ProgressState.PROBE:
+    if progress.next <= replica.log.last.index or progress.state is ProgressState.PROBE:
         send_more(replica, now, leadership, progress, out)
 
 
@@ -320,13 +320,13 @@ def _repair_lost_appends(
     replica: "RaftReplica", now: Millis, progress: Progress, reply: HeartbeatReply, out: Effects
 ) -> None:
     """Detect lost appends and replies from a follower's log position, and probe again from there."""
-    if reply.persisted > progress.match and progress.pace is not ProgressState.PROBE:
+    if reply.persisted > progress.match and progress.state is not ProgressState.PROBE:
         on_match(replica, now, progress, reply.persisted, out)
     if reply.needs_snapshot is not None:
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
     stalled = progress.window and now - progress.moved_at >= replica.settings.append_retry_ms
-    if progress.pace is ProgressState.STREAM and (reply.missing or stalled) and reply.sent_at > progress.lost_at:
-        progress.change_pace(ProgressEvent.LOST)
+    if progress.state is ProgressState.STREAM and (reply.missing or stalled) and reply.sent_at > progress.lost_at:
+        progress.transition(ProgressEvent.LOST)
         progress.lost_at = now  # everything sent until now is covered by this; replies to it must not restart the probe
         progress.next = Index(min(max(progress.match, reply.received), replica.log.last.index) + 1)
     elif progress.probed_at is not None and now - progress.probed_at >= replica.settings.heartbeat_ms:

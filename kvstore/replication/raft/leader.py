@@ -1,7 +1,7 @@
 """State that only a leader has: created when an election is won, dropped when the role is lost.
 
 `Progress` is the leader's view of one follower: how far its log goes, how to send to it, and when it last replied. Its
-pace changes as follows:
+state changes as follows:
 
               accepted                 behind our log
        +--------------------> STREAM ------------------+
@@ -13,7 +13,7 @@ pace changes as follows:
 
 PROBE sends one message and waits, since it is unknown where the logs match. STREAM sends ahead, as far as the window
 allows. SNAPSHOT waits until a snapshot has arrived, because the entries that the follower needs are compacted. (A
-follower whose state is damaged gets a snapshot beside the entries, at any pace: its log still counts.)
+follower whose state is damaged gets a snapshot beside the entries, in any state: its log still counts.)
 """
 
 from collections import deque
@@ -106,7 +106,7 @@ class ProgressState(Enum):
 
 
 class ProgressEvent(Enum):
-    """Events that change the pace."""
+    """Events that change the state."""
 
     ACCEPTED = "its log meets ours"
     REJECTED = "it lacks what we thought it had"
@@ -116,7 +116,7 @@ class ProgressEvent(Enum):
     GIVEN_UP = "it does not answer"
 
 
-_NEXT_PACE: dict[tuple[ProgressState, ProgressEvent], ProgressState] = {
+_TRANSITIONS: dict[tuple[ProgressState, ProgressEvent], ProgressState] = {
     (ProgressState.PROBE, ProgressEvent.ACCEPTED): ProgressState.STREAM,
     (ProgressState.STREAM, ProgressEvent.REJECTED): ProgressState.PROBE,
     (ProgressState.STREAM, ProgressEvent.LOST): ProgressState.PROBE,
@@ -155,12 +155,12 @@ class Progress:
         "moved_at",
         "needs_snapshot",
         "next",
-        "pace",
         "peer",
         "probed_at",
         "quiesced",
         "recovering",
         "replied_at",
+        "state",
         "transfer",
         "window",
         "window_bytes",
@@ -168,7 +168,7 @@ class Progress:
 
     def __init__(self, peer: NodeId, next_index: Index, now: Millis) -> None:
         self.peer = peer
-        self.pace = ProgressState.PROBE
+        self.state = ProgressState.PROBE
         self.match = Index(0)  # on the follower's disk and equal to the leader's log
         self.next = next_index  # the next to send
         self.commit = Index(0)  # the follower's commit index
@@ -189,12 +189,12 @@ class Progress:
         self.recovering = False  # it lost its disk and is not counted
         self.distrusted_at = Millis(-1)  # replies to messages sent until then may be from before that loss
 
-    def change_pace(self, event: ProgressEvent) -> None:
-        """Change the pace by the table, and clear the window."""
-        pace = _NEXT_PACE.get((self.pace, event))
-        if pace is None:
+    def transition(self, event: ProgressEvent) -> None:
+        """Change the state by the table, and clear the window."""
+        state = _TRANSITIONS.get((self.state, event))
+        if state is None:
             return
-        self.pace = pace
+        self.state = state
         self.window.clear()
         self.window_bytes = 0
         self.probed_at = None
@@ -217,8 +217,8 @@ class Progress:
             self.window_bytes -= window.popleft()[1]
         if self.next <= match:
             self.next = Index(match + 1)
-        if self.pace is ProgressState.PROBE:
-            self.change_pace(ProgressEvent.ACCEPTED)
+        if self.state is ProgressState.PROBE:
+            self.transition(ProgressEvent.ACCEPTED)
 
     def reset(self) -> None:
         """Reset what is known of a follower that lost its disk. Its match may go back to what it reports from now on.
@@ -232,7 +232,7 @@ class Progress:
 
     def status(self, down: bool) -> FollowerStatus:
         return FollowerStatus(
-            self.peer, self.pace.value, self.match, self.next, len(self.window), self.recovering, down
+            self.peer, self.state.value, self.match, self.next, len(self.window), self.recovering, down
         )
 
 

@@ -96,7 +96,7 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
     if preferred not in leadership.progress or leadership.lease_forfeited:
         return
     progress = leadership.progress[preferred]
-    has_kept_up = progress.pace is ProgressState.STREAM and progress.match >= leadership.preferred_upto
+    has_kept_up = progress.state is ProgressState.STREAM and progress.match >= leadership.preferred_upto
     leadership.preferred_upto = replica.log.last.index
     if not has_kept_up or not can_lead(replica, progress):
         leadership.preferred_since = now

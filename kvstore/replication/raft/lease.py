@@ -18,7 +18,7 @@ def broadcast_heartbeat(replica: "RaftReplica", now: Millis, leadership: LeaderS
     quiesce = leadership.quiescing_since is not None
     fresh = replica.has_lease(now)
     for progress in leadership.followers:
-        sent = progress.next - 1 if progress.pace is ProgressState.STREAM else progress.match
+        sent = progress.next - 1 if progress.state is ProgressState.STREAM else progress.match
         echo = progress.follower_clock if fresh else None
         message = Heartbeat(term, commit, Index(sent), now, context, quiesce, echo)
         out.send.append((progress.peer, message))
@@ -51,8 +51,8 @@ def on_lost_disk(replica: "RaftReplica", now: Millis, leadership: LeaderState, p
     """Stop counting a follower that lost its disk, until it is a voter again."""
     if not progress.recovering:
         progress.reset()
-        progress.change_pace(ProgressEvent.LOST)
-        if progress.pace is ProgressState.PROBE:
+        progress.transition(ProgressEvent.LOST)
+        if progress.state is ProgressState.PROBE:
             # its log may not be empty: probe before resending everything
             progress.next = Index(replica.log.last.index + 1)
         renew_lease(replica, now, leadership)

@@ -1,9 +1,9 @@
 """Quiescence: idle groups send no heartbeats until there is an event. Not in the thesis; the idea is CockroachDB's.
 
-An idle leader proposes it with its heartbeats. A follower that has everything stops its clock and says so in its reply;
-when all reachable followers have, the leader stops too. From then on the group costs nothing, has no lease, and relies
-on the liveness of nodes (`PeerUp`, `PeerDown`) instead of its own heartbeats. Any event wakes it. Safety does not
-depend on this module: quiescence can only cause delays.
+An idle leader proposes it with its heartbeats. A follower that has everything stops its clock and confirms in its
+reply; when all reachable followers have, the leader stops too. From then on the group costs nothing, has no lease, and
+relies on the liveness of nodes (`PeerUp`, `PeerDown`) instead of its own heartbeats. Any event wakes it. Safety does
+not depend on this module: quiescence can only cause delays.
 """
 
 from typing import TYPE_CHECKING

@@ -1,7 +1,7 @@
 """Recovery of a replica that lost its disk, or a part of its log: it becomes a voter again without a membership change.
 
 Before the loss it may have acknowledged entries and given votes. While it is RECOVERING it never votes or campaigns,
-its replies say so, and the leader replicates to it but does not count it (commit, lease, reads, check-quorum). To
+its replies are marked, and the leader replicates to it but does not count it (commit, lease, reads, check-quorum). To
 become a voter again it must
 
 (a) receive the current term of every other voter, adopt the largest and regard its own vote of that term as used;

@@ -123,7 +123,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def lease_ms(self) -> Millis:
-        """How long after sending a heartbeat a leader may rely on the followers that answered it (thesis §6.4.1)."""
+        """The time after a heartbeat for which a leader may rely on the followers that answered it (thesis §6.4.1)."""
         return Millis(self.election_timeout_ms_min * (100 - self.clock_drift_percent) // 100)
 
 
@@ -260,7 +260,7 @@ class RaftReplica:
         return others + (self.log.persisted >= index)
 
     @property
-    def has_only_sound_state(self) -> bool:
+    def is_only_snapshot_source(self) -> bool:
         """Leader: whether a follower needs a snapshot, and no other one is known to be able to send it."""
         followers = () if self.leader_state is None else self.leader_state.followers
         has_successor = any(progress.match and leader_transfer.can_lead(self, progress) for progress in followers)

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 def begin(replica: "RaftReplica", now: Millis, progress: Progress, out: Effects) -> None:
     """Start a snapshot for a follower whose entries are compacted, and stop sending entries until it has arrived."""
-    progress.change_pace(ProgressEvent.BEHIND)
+    progress.transition(ProgressEvent.BEHIND)
     _open(replica, now, progress, replica.log.start.index, out)
 
 
@@ -97,7 +97,7 @@ def close_if_caught_up(replica: "RaftReplica", progress: Progress, out: Effects)
     lost.
     """
     if (
-        progress.pace is ProgressState.SNAPSHOT
+        progress.state is ProgressState.SNAPSHOT
         and progress.needs_snapshot is None
         and progress.match >= replica.log.start.index
     ):
@@ -107,7 +107,7 @@ def close_if_caught_up(replica: "RaftReplica", progress: Progress, out: Effects)
 def close(progress: Progress, progress_event: ProgressEvent, out: Effects) -> None:
     """End the transfer to this follower."""
     progress.transfer = None
-    progress.change_pace(progress_event)
+    progress.transition(progress_event)
     out.snapshots_done.append(progress.peer)
 
 

@@ -47,7 +47,7 @@ from kvstore.server.grpc_api.cross_partition import Scan, TransactCall
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms, write_error
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
 from kvstore.server.grpc_api.retry import first_known, retry
-from kvstore.server.grpc_api.watch import Access, WatchCall
+from kvstore.server.grpc_api.watch import WatchBackend, WatchCall
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.v1 import kv_pb2 as pb
@@ -236,7 +236,7 @@ class KvService(kv_pb2_grpc.KvServicer):
     async def Watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[pb.WatchReply]:
         async with handle_errors(context):
             runtime = self._runtime
-            access = Access(
+            access = WatchBackend(
                 runtime.request,
                 partial(self._request, context),
                 lambda: runtime.node.open_requests.stopping,

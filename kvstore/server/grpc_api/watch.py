@@ -54,7 +54,7 @@ RETRY_DELAY_S_MAX: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class WatchBackend:
     """The functions of the node that a watch uses."""
 
     request_feed: Callable[[FeedRequest, int], Awaitable[Answer]]
@@ -68,7 +68,7 @@ class Access:
 class WatchCall:
     """One call of a client."""
 
-    def __init__(self, request: pb.WatchRequest, encoder: RecordEncoder, access: Access) -> None:
+    def __init__(self, request: pb.WatchRequest, encoder: RecordEncoder, access: WatchBackend) -> None:
         """Raises EmptyKey or KeyTooLarge."""
         self._request, self._encoder, self._access = request, encoder, access
         self._is_key = request.WhichOneof("what") == "key"

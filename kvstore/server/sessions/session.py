@@ -5,10 +5,10 @@ the end of that step.
 
 A client that does not read its replies cannot fill the node's memory. Above one limit of unread replies, no further
 message of that client is read. Above a higher limit (per client, or for all clients together), its reads are answered
-with Overloaded instead of their results. Replies to writes are small and are always kept, because only they tell
+with Overloaded instead of their results. Replies to writes are small and are always kept, because only they show
 whether the write happened.
 
-The handshake (`check_hello`) checks that the client wants this cluster. Simulated nodes use it, too.
+The handshake (`check_hello`) checks that the client expects this cluster. Simulated nodes use it, too.
 """
 
 from asyncio import TimerHandle
@@ -66,7 +66,7 @@ class SessionStream(Protocol):
         ...
 
     def resume_reading(self) -> None:
-        """Go on reading, because the session `is_reading` again."""
+        """Resume reading, because the session `is_reading` again."""
         ...
 
     def close(self, broken: str = "") -> None:

@@ -91,7 +91,7 @@ class Journal:
         return self.copying.size_bytes + self.pending.size_bytes
 
     def next_record(self, operations: Sequence[Operation]) -> bytes | None:
-        """Encode the next record. Return None if the file has no room for it before the next restart.
+        """Encode the next record. Return None if the file has no space for it before the next restart.
 
         Raises TypeError for keys or values that are not bytes.
         """

@@ -44,7 +44,7 @@ log = logging.getLogger("kvstore.server")
 ROWS_DELETED_ON_LOOP_MAX = 2_000  # by range deletes; about 2 ms
 OPERATIONS_ON_LOOP_MAX = 16_384  # a larger batch would block the event loop for 20 ms
 BYTES_ON_LOOP_MAX = 16 << 20  # the same
-NO_ROOM_RETRY_S_MIN, NO_ROOM_RETRY_S_MAX = 0.01, 0.25
+DISK_FULL_RETRY_S_MIN, DISK_FULL_RETRY_S_MAX = 0.01, 0.25
 
 
 class DataFile:
@@ -152,17 +152,17 @@ class DataFile:
         refused = self._commit_rows(job, rows, is_filled)
         if not (rows.urgent and _is_storage_full(refused)):
             return refused
-        wait_s = NO_ROOM_RETRY_S_MIN  # short, because pages that were just freed can be used after two more commits
+        wait_s = DISK_FULL_RETRY_S_MIN  # short, because pages that were just freed can be used after two more commits
         is_logged = False
         while _is_storage_full(refused):
-            if wait_s == NO_ROOM_RETRY_S_MAX and not is_logged:
+            if wait_s == DISK_FULL_RETRY_S_MAX and not is_logged:
                 is_logged = True
                 log.error("no space for accepted writes; they wait until there is some: %s", refused[0].error)
             with suppress(RuntimeError):  # the event loop was closed
                 self._loop.call_soon_threadsafe(self._engine.refresh)  # its read transaction pins freed pages
             if self._closing.wait(wait_s):
                 break
-            wait_s = min(2 * wait_s, NO_ROOM_RETRY_S_MAX)
+            wait_s = min(2 * wait_s, DISK_FULL_RETRY_S_MAX)
             refused = self._commit_rows(job, rows, is_filled=False)
         if is_logged and not _is_storage_full(refused):
             log.warning("there is space again: writes continue")

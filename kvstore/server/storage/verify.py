@@ -138,7 +138,7 @@ class VerifyReport:
         self.omitted = 0
 
     @property
-    def is_sound(self) -> bool:
+    def is_intact(self) -> bool:
         return not self.findings
 
     def add(self, place: str, problem: str) -> None:

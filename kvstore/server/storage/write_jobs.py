@@ -114,8 +114,8 @@ def next_job(waiting: deque[QueuedBatch], before: int) -> Job:
 def route(job: Job, engine: LmdbEngine, journal: Journal | None) -> None:
     """Prepare a job for the journal, or for the data file together with all that the journal holds.
 
-    Log writes go to the data file, too, if the journal has no room for them, or if the data file might have no space to
-    take them over later. In the second case they are refused now, and not after they were acknowledged.
+    Log writes go to the data file, too, if the journal has no space for them, or if the data file might have no space
+    to take them over later. In the second case they are refused now, and not after they were acknowledged.
     """
     batch = job.merge()
     if journal is None:

@@ -92,7 +92,7 @@ def _lock_file_in_memory(path: Path) -> Iterator[None]:
     """Let LMDB find a lock file that has no blocks on this disk; its name is there only while LMDB opens it.
 
     LMDB maps the file and writes to it with each transaction. If the disk is full, a page may get no block, and the
-    kernel ends the process with SIGBUS: where the file is sparse, and on btrfs at each write, since that wants a new
+    kernel ends the process with SIGBUS: where the file is sparse, and on btrfs at each write, since that needs a new
     block. Opening without the file (MDB_NOLOCK) is no way out: it has the table of readers, without which the writer
     uses pages again that an open snapshot reads. No other process needs the table: one at a time opens the folder.
     """

@@ -13,7 +13,7 @@ from chaos.models.kv import KvModel
 from chaos.models.multi_register import MultiRegisterModel
 from chaos.models.mutex import MutexModel
 from chaos.models.register import RegisterModel
-from chaos.readers import Reading, read_history
+from chaos.readers import ParsedHistory, read_history
 
 DATA = Path(__file__).parents[4] / "shared" / "data"
 SETS = ("porcupine", "knossos")
@@ -32,7 +32,7 @@ def cases() -> list[Any]:
     return found
 
 
-def model_for(verdict: dict[str, Any], reading: Reading) -> Model:
+def model_for(verdict: dict[str, Any], reading: ParsedHistory) -> Model:
     match verdict["model"]:
         case "cas-register":
             assert reading.initial_value == verdict["initial"], "the reader knows where its source starts"

@@ -6,7 +6,7 @@ import pytest
 
 from chaos import schedules
 from chaos.nemesis.catalog import FAULT_SETS, FAULTS, ClusterState, parse_choices
-from chaos.schedules import Planned, Schedule
+from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.ids import GroupId, NodeId
 
 NODES = [NodeId(f"n{number}") for number in range(1, 6)]
@@ -17,7 +17,7 @@ NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 def test_every_fault_of_the_catalog_fits_into_a_schedule(name: str, seed: int) -> None:
     state = ClusterState(NODES, {GroupId(3): NODES[1]} if seed % 2 else {}, Random(seed))
     strike = FAULTS[name].draw_action(state)
-    faults = tuple(Planned(float(at), fault) for at, fault in enumerate((*strike.faults, *strike.undo)))
+    faults = tuple(ScheduledFault(float(at), fault) for at, fault in enumerate((*strike.faults, *strike.undo)))
     assert faults
     assert schedules.parse(schedules.to_toml(Schedule(faults))).faults == faults
 

@@ -4,7 +4,7 @@ import asyncio
 from pathlib import Path
 
 from chaos.nemesis.nemesis import FaultInjector, follow_schedule
-from chaos.schedules import Planned, Schedule
+from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import NotConnected
 from kvstore.core.ids import NodeId
 from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, SlowDisk
@@ -41,7 +41,7 @@ async def test_a_scheduled_fault_is_sent_again_to_a_node_that_missed_it(tmp_path
     injector = FaultInjector(testbed)
     heal = Heal()
     following = asyncio.create_task(
-        follow_schedule(injector, Schedule((Planned(0.0, MENDED), Planned(0.1, heal)), 0.1))
+        follow_schedule(injector, Schedule((ScheduledFault(0.0, MENDED), ScheduledFault(0.1, heal)), 0.1))
     )
     await asyncio.sleep(0.05)
     testbed.is_up = True

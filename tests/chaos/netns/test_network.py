@@ -19,7 +19,7 @@ from kvstore.sim.faults import Mend, isolated
 
 pytestmark = pytest.mark.cluster
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 TOPOLOGY = Topology.plain(3, "below")
 NODES = [NodeId(place.id) for place in TOPOLOGY.nodes]
 
@@ -37,7 +37,7 @@ def network() -> Iterator[NamespaceNetwork]:
 def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: NamespaceNetwork) -> None:
     with (
         ProcessCluster.create(TOPOLOGY, homes=network.node_homes) as cluster,
-        Client(cluster.url, timeout=PATIENCE_S) as client,
+        Client(cluster.url, timeout=TIMEOUT_S) as client,
     ):
         version = client.put("key", b"before")
         leader = NodeId(client.read("key").receipt.node)
@@ -52,20 +52,20 @@ def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: Name
             found = [status_of(cluster.node(node).http) or {"peers": {}} for node in NODES]
             return sum(peer["up"] for status in found for peer in status["peers"].values()) == 6
 
-        assert wait_until(lambda: not reach_each_other(), PATIENCE_S)
+        assert wait_until(lambda: not reach_each_other(), TIMEOUT_S)
         network.inject(Mend(cut))
-        assert wait_until(reach_each_other, PATIENCE_S)
+        assert wait_until(reach_each_other, TIMEOUT_S)
         assert client.get("key") == b"meanwhile"
 
 
 def test_no_namespace_is_left_afterwards() -> None:
     try:
         with NamespaceNetwork(TOPOLOGY) as network:
-            door = network.interface
-            assert door in interfaces()
+            interface = network.interface
+            assert interface in interfaces()
     except ConfigError as error:
         pytest.skip(str(error))
-    assert wait_until(lambda: door not in interfaces(), PATIENCE_S)
+    assert wait_until(lambda: interface not in interfaces(), TIMEOUT_S)
 
 
 def interfaces() -> str:

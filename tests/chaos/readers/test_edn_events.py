@@ -3,14 +3,14 @@
 import pytest
 
 from chaos.history import Outcome
-from chaos.readers import MalformedHistory, Reading, read_history
+from chaos.readers import MalformedHistory, ParsedHistory, read_history
 
 
 def event(process: object, type_: str, f: str, value: object = "nil", rest: str = "") -> str:
     return f"{{:process {process}, :type :{type_}, :f :{f}, :value {value}{rest}}}"
 
 
-def read(*events: str) -> Reading:
+def read(*events: str) -> ParsedHistory:
     return read_history("[" + "\n".join(events) + "]")
 
 

@@ -5,10 +5,10 @@ from collections.abc import Hashable
 import pytest
 
 from chaos.history import Outcome
-from chaos.readers import MalformedHistory, Reading, read_history
+from chaos.readers import MalformedHistory, ParsedHistory, read_history
 
 
-def read(*events: str, tab: str = "\t") -> Reading:
+def read(*events: str, tab: str = "\t") -> ParsedHistory:
     return read_history("\n".join("INFO  jepsen.util - " + event.replace(" | ", tab) for event in events) + "\n")
 
 

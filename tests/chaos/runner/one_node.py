@@ -12,7 +12,7 @@ from kvstore.local.embedded import AsyncDatabase
 from kvstore.sim.faults import Fault, WipeDisk
 
 
-class Shared:
+class UnclosedClient:
     """A client that stays open when one of its users closes it."""
 
     def __init__(self, database: AsyncClient) -> None:
@@ -40,7 +40,7 @@ class OneNode:
         return time.monotonic() - self._began
 
     def client(self, near: NodeId | None = None) -> Any:
-        return Shared(self.database)
+        return UnclosedClient(self.database)
 
     async def inject(self, fault: Fault) -> None:
         if isinstance(fault, self._refuses):

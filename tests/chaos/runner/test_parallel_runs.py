@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from chaos.checkers.verdict import Answer
-from chaos.runner import run as play
+from chaos.runner import run as run_module
 from chaos.runner.parallel_runs import recording_of, run_together
 from chaos.runner.run import Run
 from chaos.workloads.crdt import Carts
@@ -18,7 +18,7 @@ from tests.chaos.runner.one_node import OneNode
 
 
 async def test_all_workloads_run_during_the_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(play, "QUIET_PHASE_S", 0.05)
+    monkeypatch.setattr(run_module, "QUIET_PHASE_S", 0.05)
     testbed = OneNode(tmp_path)
     async with testbed.database:
         runs = [

@@ -11,31 +11,31 @@ import pytest
 
 from chaos.checkers.verdict import Answer
 from chaos.history import Outcome
-from chaos.runner import run as play
+from chaos.runner import run as run_module
 from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.run import Run, RunResult
 from chaos.workloads.registry import workload_for
 from chaos.workloads.workload import WorkloadConfig
 from kvstore.core.errors import NotReady
 from kvstore.sim.faults import Heal, Pause, WipeDisk
-from tests.chaos.runner.one_node import OneNode, Shared
+from tests.chaos.runner.one_node import OneNode, UnclosedClient
 
 OPERATIONS = 300
 
 
 @pytest.fixture(autouse=True)
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(play, "QUIET_PHASE_S", 0.05)
+    monkeypatch.setattr(run_module, "QUIET_PHASE_S", 0.05)
 
 
-class Liar(Shared):
+class Liar(UnclosedClient):
     """Now and then a read gives what was there long ago."""
 
     def keyspace(self, name: str) -> Any:
         return LyingSpace(self._database.keyspace(name))
 
 
-class LyingSpace(Shared):
+class LyingSpace(UnclosedClient):
     first: dict[str, Any] = {}  # noqa: RUF012  # of all clients
     reads = 0
 
@@ -46,7 +46,7 @@ class LyingSpace(Shared):
         return first if LyingSpace.reads % 5 == 0 else record
 
 
-async def played(folder: Path, client: Callable[[Any], Any] = Shared) -> tuple[Run, RunResult]:
+async def played(folder: Path, client: Callable[[Any], Any] = UnclosedClient) -> tuple[Run, RunResult]:
     """Some registers."""
     testbed = OneNode(folder)
     testbed.client = lambda near=None: client(testbed.database)  # type: ignore[method-assign]

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from chaos.checkers.verdict import Answer
-from chaos.runner import run as play
+from chaos.runner import run as run_module
 from chaos.runner.run import Run
 from chaos.workloads.registry import WORKLOADS, kind_for, workload_for
 from chaos.workloads.workload import WorkloadConfig
@@ -21,7 +21,7 @@ FEW_LINES = 40
 
 @pytest.mark.parametrize("name, mode", [(kind.name, mode) for kind in WORKLOADS for mode in kind.modes])
 async def test_a_correct_store_is_valid(name: str, mode: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(play, "QUIET_PHASE_S", 0.0)
+    monkeypatch.setattr(run_module, "QUIET_PHASE_S", 0.0)
     testbed, enough, lines = OneNode(tmp_path), asyncio.Event(), count()
 
     def on_line(line: str) -> None:

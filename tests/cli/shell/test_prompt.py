@@ -166,7 +166,7 @@ def test_the_prompt_survives_a_cluster_that_is_gone(shell: ShellDriver) -> None:
 
 
 def toolbar_of(shell: ShellDriver, text: str, health: Health) -> str:
-    pieces = prompt.bottom_line(shell.shell, text, health, columns=80)
+    pieces = prompt.toolbar_line(shell.shell, text, health, columns=80)
     return "".join(piece[1] for piece in pieces) if pieces is not None else "none"
 
 

@@ -52,7 +52,7 @@ def happened_and_lost(cluster: FakeCluster, name: str) -> Callable[[pb.Call], An
     def serve(call: pb.Call) -> Answer:
         cluster.execute(cluster.nodes[name], cluster.groups[call.group], call)
         for link in list(cluster.nodes[name].links):
-            link.break_off(NotConnected("connection reset"))
+            link.disconnect_abruptly(NotConnected("connection reset"))
         return None
 
     return serve
@@ -256,7 +256,7 @@ def test_a_leader_that_only_the_client_cannot_reach_delays_one_request() -> None
         for node in cluster.nodes.values():
             node.always = lambda call: cluster.execute(leader, cluster.groups[call.group], call)
         leader.paused = True
-        leader.links[0].break_off(NotConnected("timed out"))
+        leader.links[0].disconnect_abruptly(NotConnected("timed out"))
         await db.put("a", b"0")
         for number in range(100):
             began = now()
@@ -882,7 +882,7 @@ def test_a_call_that_breaks_every_session_is_not_retried_for_ever() -> None:
 def test_a_single_node_that_ended_a_session_with_an_error_is_reconnected() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
-        cluster.nodes["n1"].links[0].break_off(RequestTooLarge("too large"))
+        cluster.nodes["n1"].links[0].disconnect_abruptly(RequestTooLarge("too large"))
         assert await db.get("a") == b"0"
 
     play(scenario, FakeCluster(nodes=1))
@@ -898,7 +898,7 @@ def test_a_session_that_broke_on_a_large_answer_restarts_with_smaller_calls() ->
         def limited(call: pb.Call) -> Answer | bool:
             if len(call.read.keys) <= 8:
                 return False
-            node.links[0].break_off(RequestTooLarge("sent message larger than max"))
+            node.links[0].disconnect_abruptly(RequestTooLarge("sent message larger than max"))
             return None
 
         node.always = limited

@@ -23,17 +23,17 @@ class FakeLockTable:
     exclusive: set[bytes] = field(default_factory=set)
     wounded: set[tuple[int, int]] = field(default_factory=set)
 
-    def take(self, key: bytes, wish: LockRequest, started: int) -> None:
+    def take(self, key: bytes, request: LockRequest, started: int) -> None:
         """Raises TransactionConflict if an older one has it."""
-        name, holders = (wish.client, wish.sequence), self.holders.setdefault(key, {})
+        name, holders = (request.client, request.sequence), self.holders.setdefault(key, {})
         others = {other: since for other, since in holders.items() if other != name}
-        if name in self.wounded or (others and (wish.exclusive or key in self.exclusive)):
+        if name in self.wounded or (others and (request.exclusive or key in self.exclusive)):
             if name in self.wounded or min(others.values()) < started:
                 raise TransactionConflict(f"{key!r} is held by an older transaction", key=key)
             self.wounded |= set(others)
             self.release(*others)
         holders[name] = started
-        if wish.exclusive:
+        if request.exclusive:
             self.exclusive.add(key)
 
     def release(self, *names: tuple[int, int]) -> None:
@@ -81,10 +81,10 @@ class TransactionalCluster(FakeCluster):
 
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
         if call.read.lock:
-            wish = msgspec.msgpack.decode(call.read.lock, type=LockRequest)
+            request = msgspec.msgpack.decode(call.read.lock, type=LockRequest)
             try:
                 for key in call.read.keys:
-                    self.locks.take(key, wish, wish.started or self.now)
+                    self.locks.take(key, request, request.started or self.now)
             except TransactionConflict as error:
                 return error
         return super().serve(node, call)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.core.merge_functions.merger import OutOfSteps, Steps
+from kvstore.core.merge_functions.merger import InstructionBudget, OutOfSteps
 
 
 def in_a_loop(one: Any, other: Any) -> Any:
@@ -46,7 +46,7 @@ ENDLESS = (in_a_loop, in_a_list, in_calls_from_c, catching_exceptions, hiding_th
 @pytest.mark.parametrize("function", ENDLESS)
 def test_an_endless_function_is_stopped(function: Callable[[Any, Any], Any]) -> None:
     tracing = sys.gettrace()
-    steps = Steps(5_000)
+    steps = InstructionBudget(5_000)
     with pytest.raises(OutOfSteps):
         steps.call(function, 1, 2)
     assert steps.remaining < 0 and sys.gettrace() is tracing
@@ -58,7 +58,7 @@ def test_steps_are_the_same_each_time_and_the_result_is_that_of_the_function() -
 
     used = []
     for _ in range(3):
-        steps = Steps(100_000)
+        steps = InstructionBudget(100_000)
         assert steps.call(work, 100, 2) == 9_900
         used.append(steps.remaining)
     assert len(set(used)) == 1 and 0 < used[0] < 100_000 - 100
@@ -99,13 +99,13 @@ COUNTED = {with_loops: 270, with_comprehensions: 203, with_calls: 403, with_the_
 
 @pytest.mark.parametrize("function", COUNTED)
 def test_steps_are_the_same_in_every_python_version(function: Callable[[Any, Any], Any]) -> None:
-    steps = Steps(10_000)
+    steps = InstructionBudget(10_000)
     steps.call(function, 100, 7)
     assert 10_000 - steps.remaining == COUNTED[function]
 
 
 def test_several_calls_share_one_budget() -> None:
-    steps = Steps(1_000)
+    steps = InstructionBudget(1_000)
     with pytest.raises(OutOfSteps):
         for _ in range(1_000):
             steps.call(lambda one, other: one + other, 1, 2)
@@ -114,5 +114,5 @@ def test_several_calls_share_one_budget() -> None:
 def test_an_exception_of_the_function_is_passed_on() -> None:
     tracing = sys.gettrace()
     with pytest.raises(ZeroDivisionError):
-        Steps(1_000).call(lambda one, other: one / other, 1, 0)
+        InstructionBudget(1_000).call(lambda one, other: one / other, 1, 0)
     assert sys.gettrace() is tracing

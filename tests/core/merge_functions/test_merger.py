@@ -25,9 +25,9 @@ from kvstore.core.merge_functions.merger import (
     STEPS_MIN,
     SURPLUS_SIBLINGS,
     Failed,
+    InstructionBudget,
     MergeFunctionRegistry,
     Merger,
-    Steps,
     merged_all,
 )
 
@@ -65,7 +65,7 @@ def test_a_function_that_exits_does_not_end_the_node() -> None:
         raise SystemExit(1)
 
     with pytest.raises(Failed, match="raises SystemExit"):
-        merged_all(merge_function("leave")(leave), Steps(1_000), [b"a", b"b"])
+        merged_all(merge_function("leave")(leave), InstructionBudget(1_000), [b"a", b"b"])
 
 
 def test_a_merged_value_expires_with_the_last_of_its_parts() -> None:

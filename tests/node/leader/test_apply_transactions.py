@@ -109,7 +109,7 @@ class RandomLog:
         if what < 0.15:
             replica.crash(survives=self.rng.random() < 0.5)
         elif what < 0.5:
-            replica.go_on_flushing(self.rng.choice([1, 1, 2, 9]))
+            replica.continue_flush(self.rng.choice([1, 1, 2, 9]))
         elif what < 0.55 and not replica.state.is_flushing:
             batch, is_full = DiskBatch(), self.rng.random() < 0.5
             replica.state.collect(batch, everything=is_full)
@@ -168,7 +168,7 @@ def test_an_update_is_redone_whose_value_was_deleted_since() -> None:
     for each in log[1:]:
         replica.state.apply(each)
     while replica.state.is_consistent:
-        replica.go_on_flushing(1)
+        replica.continue_flush(1)
         if replica.engine.get(value_prefix(DATA) + b"a") is None:
             replica.crash(survives=True)
     for each in log:

@@ -82,7 +82,7 @@ class Replica:
         self.engine.commit(batch)
         return [None if batch is None else [whole(one) for one in batch] for batch in answers]
 
-    def go_on_flushing(self, rows_max: int) -> None:
+    def continue_flush(self, rows_max: int) -> None:
         """One step: a piece of a slice is made, or the slice is written."""
         if self.slice is not None and (not self.state.has_slices or rows_max % 2):
             self.engine.commit(self.slice)
@@ -109,7 +109,7 @@ class Replica:
 
     def flush(self) -> None:
         while self.state.needs_flush or self.state.is_flushing:
-            self.go_on_flushing(3)
+            self.continue_flush(3)
 
 
 class Log:
@@ -252,7 +252,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
             assert len(reported) == len(expected)
             assert all(batch in (None, answers) for batch, answers in zip(reported, expected, strict=True))
         for _ in range(rng.choice((0, 0, 3, 12))):
-            replica.go_on_flushing(rng.randint(1, 4))
+            replica.continue_flush(rng.randint(1, 4))
         if rng.random() < 0.2 and not replica.state.is_flushing:
             replica.reclaim()
         state = replica.state
@@ -302,7 +302,7 @@ def test_the_row_of_a_group_has_the_time_of_its_index() -> None:
     replica.state.begin_flush()
     replica.apply(Entry(Term(1), Index(2), encode_entry(entries[1])))
     while replica.state.is_flushing:
-        replica.go_on_flushing(1)
+        replica.continue_flush(1)
     replica.open()
     assert (replica.state.applied.index, replica.state.stamp) == (1, first + 1)
 
@@ -369,7 +369,7 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
     assert _apply(replica, *entries[1])[1] is None
     _apply(replica, *entries[2])
     for _ in range(steps):
-        replica.go_on_flushing(1)
+        replica.continue_flush(1)
     replica.open()
     for shares in entries[replica.state.applied.index - 1 :]:
         _apply(replica, *shares)

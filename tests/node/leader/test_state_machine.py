@@ -151,9 +151,9 @@ class PartitionMachine(RuleBasedStateMachine):
     # ── disks ──
 
     @rule(which=st.integers(0, 1), steps=st.integers(1, 12), rows_max=st.integers(1, 4), pieces=st.integers(1, 4))
-    def go_on_flushing(self, which: int, steps: int, rows_max: int, pieces: int) -> None:
+    def continue_flush(self, which: int, steps: int, rows_max: int, pieces: int) -> None:
         for _ in range(steps):
-            self.replicas[which].go_on_flushing(rows_max, pieces)
+            self.replicas[which].continue_flush(rows_max, pieces)
 
     @rule(which=st.integers(0, 1), everything=st.sampled_from([False] * 9 + [True]))
     def collect(self, which: int, everything: bool) -> None:
@@ -170,18 +170,18 @@ class PartitionMachine(RuleBasedStateMachine):
           survives=st.booleans())  # fmt: skip
     def crash(self, which: int, steps: int, rows_max: int, pieces: int, survives: bool) -> None:
         """Anywhere in a flush; what was handed to the disk last may be lost."""
-        self.go_on_flushing(which, steps, rows_max, pieces)
+        self.continue_flush(which, steps, rows_max, pieces)
         self.replicas[which].crash(survives=survives)
         self._catch_up(self.replicas[which])
 
     @rule(which=st.integers(0, 1), before=st.integers(0, 20), applied=st.integers(1, 4), steps=st.integers(0, 20))
     def crash_again_before_it_has_caught_up(self, which: int, before: int, applied: int, steps: int) -> None:
         replica = self.replicas[which]
-        self.go_on_flushing(which, before, 1, 1)
+        self.continue_flush(which, before, 1, 1)
         replica.crash(survives=True)
         for entry in self.log[replica.state.applied.index :][:applied]:
             replica.state.apply(entry)
-        self.go_on_flushing(which, steps, 1, 1)
+        self.continue_flush(which, steps, 1, 1)
         replica.crash(survives=True)
         self._catch_up(replica)
 
@@ -363,7 +363,7 @@ def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_
         replica.state.apply(log[-1])
     replica.state.begin_flush()
     while replica.state.flush_end != replica.state.flushed and len(list(replica.engine.scan(b"v", b"w"))) < 5:
-        replica.go_on_flushing(1)
+        replica.continue_flush(1)
     replica.crash(survives=True)
     assert replica.state.applied.index == 0 and not replica.state.is_consistent
     for entry in log:

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.leaderless.merkle_tree import QuorumTree
-from kvstore.node.leaderless.state import QuorumState
+from kvstore.node.leaderless.merkle_tree import StateTree
+from kvstore.node.leaderless.state import CausalState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
@@ -34,8 +34,8 @@ class Replica:
         self.open()
 
     def open(self) -> None:
-        self.state = QuorumState(self.engine, DATA, lww=False)
-        self.tree = QuorumTree(self.state, BITS)
+        self.state = CausalState(self.engine, DATA, lww=False)
+        self.tree = StateTree(self.state, BITS)
 
     def put(self, key: bytes, record: bytes) -> None:
         self.state.put(key, record)

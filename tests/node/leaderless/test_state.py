@@ -24,9 +24,9 @@ from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader import client_table
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.raft_group import StateMachine
-from kvstore.node.leaderless import state as quorum_state
+from kvstore.node.leaderless import state as state_module
 from kvstore.node.leaderless.log import log_payload, read_payload
-from kvstore.node.leaderless.state import Change, QuorumState
+from kvstore.node.leaderless.state import CausalState, Change
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation
 from kvstore.replication.leaderless.record_store import RecordTable
@@ -93,7 +93,7 @@ class Replica:
         self.open()
 
     def open(self) -> None:
-        self.state = QuorumState(self.engine, DATA, lww=self.lww)
+        self.state = CausalState(self.engine, DATA, lww=self.lww)
         self.state.tree = self.tree = SumTree(self.engine)
         self.slice = DiskBatch()
         self.pieces = 0
@@ -121,7 +121,7 @@ class Replica:
         self.state.gc_rounds = rounds
         self.state.advance(LogPosition(Term(1), index))
 
-    def go_on_flushing(self, rows_max: int, pieces: int = 1) -> None:
+    def continue_flush(self, rows_max: int, pieces: int = 1) -> None:
         """Do one step: build a piece of a slice, submit the slice, write it, or report that to the state."""
         if self.engine.unsynced:
             self.engine.sync()
@@ -139,7 +139,7 @@ class Replica:
 
     def flush(self, rows_max: int = 3) -> None:
         while self.state.needs_flush or self.state.is_flushing:
-            self.go_on_flushing(rows_max)
+            self.continue_flush(rows_max)
 
     def crash(self, *, survives: bool = False) -> None:
         """The log is whole: no row reaches the disk before its entry."""
@@ -172,8 +172,8 @@ class QuorumMachine(RuleBasedStateMachine):
     @initialize(lww=st.booleans(), few=st.integers(0, 3))
     def begin(self, lww: bool, few: int) -> None:
         self.patch.setattr(client_table, "WINDOWS_MAX", few)
-        self.patch.setattr(quorum_state, "RUN_KEYS", 1 + few)
-        self.patch.setattr(quorum_state, "CHUNK_KEYS_MAX", 1 + few)
+        self.patch.setattr(state_module, "RUN_KEYS", 1 + few)
+        self.patch.setattr(state_module, "CHUNK_KEYS_MAX", 1 + few)
         self.lww = lww
         self.replica = Replica(lww=lww)
         self.known: dict[bytes, Versions] = {}
@@ -247,8 +247,8 @@ class QuorumMachine(RuleBasedStateMachine):
         self.next_stamp += int(windows * WINDOW_STAMPS)
 
     @rule(rows_max=st.integers(1, 4), pieces=st.integers(1, 3))
-    def go_on_flushing(self, rows_max: int, pieces: int) -> None:
-        self.replica.go_on_flushing(rows_max, pieces)
+    def continue_flush(self, rows_max: int, pieces: int) -> None:
+        self.replica.continue_flush(rows_max, pieces)
 
     @precondition(lambda self: self.unflushed_for > 9)
     @rule()
@@ -335,7 +335,7 @@ def test_a_crash_between_any_two_slices_costs_nothing_and_the_old_index_stays() 
         for number, record in enumerate(after):
             replica.take([record], [(7, number + 1, NOW + number)], shown=False)
         for _ in range(steps):
-            replica.go_on_flushing(rows_max=2)
+            replica.continue_flush(rows_max=2)
         replica.crash(survives=steps % 2 == 0)
         flushed = replica.state.flushed.index
         assert replica.state.applied.index == 11
@@ -356,7 +356,7 @@ def test_no_operation_is_remembered_without_its_record_if_the_log_is_lost() -> N
         for number, record in enumerate(records):
             replica.take([record], [(7 + number % 3, number, NOW)])
         for _ in range(steps):
-            replica.go_on_flushing(rows_max=1)
+            replica.continue_flush(rows_max=1)
         replica.log = replica.log[: replica.state.flushed.index]
         replica.crash()
         state = replica.state
@@ -371,7 +371,7 @@ def test_rows_younger_than_a_log_that_lost_its_end_are_merged_with_it() -> None:
     replica.take([(b"a", one(b"1", 1)), (b"b", one(b"1", 2))], [])
     replica.take([(b"a", one(b"2", 3))], [])
     for _ in range(4):
-        replica.go_on_flushing(rows_max=1)
+        replica.continue_flush(rows_max=1)
     assert list(rows_of(replica.engine)) == [b"a"], "one slice is on disk"
     assert not replica.state.flushed.index
     replica.log.pop()
@@ -385,7 +385,7 @@ def test_the_last_writer_wins_in_a_replay_too() -> None:
     replica = Replica(lww=True)
     replica.take([(b"a", one(b"later", 9, actor=THERE)), (b"b", one(b"x"))], [])
     for _ in range(4):
-        replica.go_on_flushing(rows_max=1)
+        replica.continue_flush(rows_max=1)
     replica.log[0] = Entry(Term(1), Index(1), log_payload([(b"a", encode(one(b"earlier", 2)))]))
     replica.crash()
     assert replica.state.known(b"a").values == [b"later"]
@@ -398,7 +398,7 @@ def test_pages_end_at_their_bound_and_are_never_empty() -> None:
     replica.take(records[:30], [])
     replica.flush()
     replica.take(records[20:40], [])
-    replica.go_on_flushing(rows_max=5)
+    replica.continue_flush(rows_max=5)
     replica.take(records[35:], [])
     wanted = {key: encode(versions) for key, versions in records}
     for limit in (0, 1, 7, 50, 51):
@@ -410,7 +410,7 @@ def test_pages_end_at_their_bound_and_are_never_empty() -> None:
 
 
 def test_a_page_has_a_limit_of_its_own(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quorum_state, "PAGE_ROWS_MAX", 3)
+    monkeypatch.setattr(state_module, "PAGE_ROWS_MAX", 3)
     replica.take(many(8), [])
     records, upto = replica.state.page(b"", b"", 0, 1 << 20)
     assert (len(records), upto) == (3, b"key:00003")
@@ -418,7 +418,7 @@ def test_a_page_has_a_limit_of_its_own(replica: Replica, monkeypatch: pytest.Mon
 
 
 def test_a_page_is_smaller_than_a_message(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quorum_state, "REQUEST_BYTES_MAX", 300)
+    monkeypatch.setattr(state_module, "REQUEST_BYTES_MAX", 300)
     replica.take([(key, one(b"v" * 100)) for key in KEYS], [])
     for _ in range(2):
         assert [len(replica.state.page(key, b"", 0, 1 << 20)[0]) for key in KEYS] == [2, 2, 2, 2, 1]
@@ -496,10 +496,10 @@ def test_the_tree_sees_the_record_on_its_way_to_the_disk_and_not_the_row(replica
 def test_a_log_that_has_the_record_of_a_damaged_row_repairs_it_at_a_start(replica: Replica) -> None:
     replica.take([(b"a", one(b"1")), (b"b", one(b"1"))], [])
     for _ in range(4):
-        replica.go_on_flushing(rows_max=1)
+        replica.continue_flush(rows_max=1)
     damage(replica.engine, value_prefix(DATA) + b"a")
     replica.engine.reopen()
-    state = QuorumState(replica.engine, DATA, lww=False)
+    state = CausalState(replica.engine, DATA, lww=False)
     with pytest.raises(Corruption):
         state.known(b"a")
     state.replay(replica.log[0])
@@ -539,7 +539,7 @@ def test_damaged_answers_fail_their_readers_and_stop_no_flush(replica: Replica) 
     replica.take([(b"a", one(b"1"))], [(7, 5, NOW + 1)])
     replica.flush()
     damage(replica.engine, outcome_key(DATA, 7, 0))
-    state = QuorumState(replica.engine, DATA, lww=False)
+    state = CausalState(replica.engine, DATA, lww=False)
     with pytest.raises(Corruption):
         state.outcome(7, 5)
     assert state.outcome(7, 256) is None

@@ -6,7 +6,7 @@ from kvstore.core.commands import Command, EntryPayload, Kind, batch_of, encode
 from kvstore.core.ids import Index, Millis, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.effects import PeerMessage
-from kvstore.node.open_requests import brings_data
+from kvstore.node.open_requests import needs_disk_space
 from kvstore.replication.leaderless.messages import Store, Stored
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.raft.messages import AppendRequest, VoteRequest
@@ -37,4 +37,4 @@ def logged(kind: Kind) -> bytes:
     ],
 )
 def test_votes_and_deletes_pass_and_data_does_not(message: PeerMessage, brings: bool) -> None:
-    assert brings_data(message) is brings
+    assert needs_disk_space(message) is brings

@@ -297,20 +297,20 @@ def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
 
 
 def test_the_disk_is_free_between_two_slices_unless_the_flush_lasts_too_long() -> None:
-    pace = SlicePacer(interval_ms=100)
-    pace.begin_slice(Millis(1_000))
-    pace.begin_slice(Millis(1_004))  # the next piece of it
-    pace.end_slice(Millis(1_010))
-    assert pace.pause_until == 1_010 + PAUSE_FACTOR * 10
-    pace.end_slice(Millis(1_020))
-    assert pace.pause_until == 1_010 + PAUSE_FACTOR * 10, "there was no other"
-    pace.begin_slice(Millis(1_040))
-    pace.end_slice(Millis(1_100))
-    assert pace.pause_until == 1_100, "there was always something to flush"
-    pace.on_idle()
-    pace.begin_slice(Millis(1_200))
-    pace.end_slice(Millis(1_201))
-    assert pace.pause_until == 1_201 + PAUSE_FACTOR
+    pacer = SlicePacer(interval_ms=100)
+    pacer.begin_slice(Millis(1_000))
+    pacer.begin_slice(Millis(1_004))  # the next piece of it
+    pacer.end_slice(Millis(1_010))
+    assert pacer.pause_until == 1_010 + PAUSE_FACTOR * 10
+    pacer.end_slice(Millis(1_020))
+    assert pacer.pause_until == 1_010 + PAUSE_FACTOR * 10, "there was no other"
+    pacer.begin_slice(Millis(1_040))
+    pacer.end_slice(Millis(1_100))
+    assert pacer.pause_until == 1_100, "there was always something to flush"
+    pacer.on_idle()
+    pacer.begin_slice(Millis(1_200))
+    pacer.end_slice(Millis(1_201))
+    assert pacer.pause_until == 1_201 + PAUSE_FACTOR
 
 
 def test_a_paused_flush_resumes_by_itself() -> None:

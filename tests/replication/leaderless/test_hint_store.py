@@ -32,7 +32,7 @@ class HintStoreHarness:
 
     def __init__(self, records_max: int = 1_000, bytes_max: int = 64 << 20, keys_per_s: int = 1_000_000) -> None:
         self.budget = HintBudget(records_max, bytes_max)
-        self.pace = ExchangeSettings(keys_per_s=keys_per_s)
+        self.exchange_settings = ExchangeSettings(keys_per_s=keys_per_s)
         self.settings = LeaderlessSettings(2, batch_records_max=10)
         self.now = 1_000
         self.log: dict[int, Entry] = {}
@@ -42,7 +42,7 @@ class HintStoreHarness:
     def start(self) -> None:
         self.hint_store = HintStore(
             me=N4, replicas=(N1, N2, N3), up=set(), settings=self.settings, budget=self.budget,
-            throttle=Throttle(self.pace), log_start=Index(self.log_start), rng=Random(7),
+            throttle=Throttle(self.exchange_settings), log_start=Index(self.log_start), rng=Random(7),
         )  # fmt: skip
         for index in sorted(self.log):
             self.hint_store.replay(self.log[index])

@@ -1,7 +1,7 @@
 """Staleness is counted by age, for an hour."""
 
 from kvstore.core.ids import Millis
-from kvstore.replication.leaderless.staleness import Measured, Staleness
+from kvstore.replication.leaderless.staleness import Staleness, StalenessCounts
 
 MINUTE = 60_000
 
@@ -26,6 +26,6 @@ def test_counts_older_than_an_hour_expire() -> None:
 
 
 def test_two_measurements_are_summed() -> None:
-    one, other = Measured(3, 1, {"10": 1}, 7), Measured(2, 2, {"10": 1, "more": 1}, 5)
+    one, other = StalenessCounts(3, 1, {"10": 1}, 7), StalenessCounts(2, 2, {"10": 1, "more": 1}, 5)
     one.add(other)
-    assert one == Measured(5, 3, {"10": 2, "more": 1}, 7)
+    assert one == StalenessCounts(5, 3, {"10": 2, "more": 1}, 7)

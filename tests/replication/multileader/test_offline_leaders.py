@@ -9,7 +9,7 @@ from kvstore.core.causality import Sibling, decode
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import RING, STAR
-from kvstore.replication.multileader import log_shipping as offline_leaders
+from kvstore.replication.multileader import log_shipping
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from kvstore.replication.multileader.effects import Refused
@@ -65,7 +65,7 @@ def test_offline_leaders_converge_when_disks_of_the_cluster_are_lost(seed: int) 
 
 
 def test_examples_in_docstrings_are_true() -> None:
-    assert doctest.testmod(offline_leaders).failed == 0
+    assert doctest.testmod(log_shipping).failed == 0
 
 
 def all_have(cluster: MultileaderCluster, key: bytes, value: bytes) -> bool:

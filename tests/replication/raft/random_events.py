@@ -16,7 +16,7 @@ from tests.raft_cluster import RaftCluster, RaftNode
 from tests.replication.raft.invariants import RaftInvariants
 
 WITHOUT_FAULTS = {"deliver": 300, "sync": 60, "pass_time": 90, "propose": 25, "read": 12}
-WILD = {
+FAULT_WEIGHTS = {
     "drop": 40,
     "repeat": 30,
     "crash": 4,
@@ -41,10 +41,10 @@ class RandomRun:
 
     def __init__(self, seed: int, rng: Random | None = None) -> None:
         self.rng = rng = rng or Random(f"storm {seed}")
-        restless = rng.random() < 0.25  # leaders change before their entries have reached all replicas
+        is_unstable = rng.random() < 0.25  # leaders change before their entries have reached all replicas
         self.settings = RaftSettings(
-            append_bytes_max=1 if restless else rng.choice((1, 40, 1 << 20)),
-            announce_bytes_min=1 if restless else 20,
+            append_bytes_max=1 if is_unstable else rng.choice((1, 40, 1 << 20)),
+            announce_bytes_min=1 if is_unstable else 20,
             inflight_appends_max=rng.choice((1, 3, 64)),
             uncommitted_bytes_max=rng.choice((200, 1 << 20)),
             snapshot_retry_ms=Millis(300),
@@ -62,12 +62,19 @@ class RandomRun:
             node.clock_rate = 1 + rng.random() * 0.1  # as far apart as `clock_drift_percent` allows
             node.clock_offset = rng.randrange(-500, 5_000)
             self._restart_clock(node)
-        chosen = {verb: weight for verb, weight in WILD.items() if rng.random() < 0.5}
+        chosen = {verb: weight for verb, weight in FAULT_WEIGHTS.items() if rng.random() < 0.5}
         self.weights = WITHOUT_FAULTS | chosen | ({"start": 12} if chosen.keys() & {"crash", "wipe"} else {})
         self.weights["propose"] = rng.choice((25, 25, 3))
         self.weights["read"] = rng.choice((12, 12, 1))
-        if restless:
-            self.weights |= {"topple": 30, "start": 40, "campaign": 60, "heal": 20, "surge": 15, "propose": 10}
+        if is_unstable:
+            self.weights |= {
+                "depose_new_leader": 30,
+                "start": 40,
+                "campaign": 60,
+                "heal": 20,
+                "surge": 15,
+                "propose": 10,
+            }
         self.verbs = tuple(self.weights)
         self.context = 0
         self.paused: dict[NodeId, int] = {}  # until when
@@ -185,7 +192,7 @@ class RandomRun:
             self.cluster.crash(node.name)
             self._report_liveness(PeerDown(node.name))
 
-    def topple(self) -> None:
+    def depose_new_leader(self) -> None:
         """A newly elected leader loses its outgoing messages, and crashes or is cut off."""
         leaders = [node for node in self._nodes() if node.alive.is_leader]
         if leaders:

@@ -13,7 +13,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.node import config
-from kvstore.server.fault_injection import disk as failpoints
+from kvstore.server.fault_injection import disk
 from kvstore.server.fault_injection.injector import FILE, NodeFaultInjector
 from kvstore.v1 import testing_pb2 as pb
 from kvstore.v1 import testing_pb2_grpc
@@ -182,7 +182,7 @@ async def test_stored_faults_apply_from_the_first_step_of_a_node(tmp_path: Path)
 
 def test_a_failpoint_fires_once_at_its_visit_also_if_it_is_set_again() -> None:
     died: list[int] = []
-    points = failpoints.Failpoints(lambda: died.append(1))
+    points = disk.Failpoints(lambda: died.append(1))
     failpoint = pb.Failpoint(number=7, point="before-send", visits=2)
     for _ in range(3):
         points.set_failpoints([failpoint])

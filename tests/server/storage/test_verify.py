@@ -83,7 +83,7 @@ def reported(report: VerifyReport) -> list[str]:
 def test_a_sound_directory(path: Path) -> None:
     report = verify_directory(path)
     assert reported(report) == []
-    assert report.is_sound
+    assert report.is_intact
     assert report.manifest is not None and report.manifest.node == "n1"
     assert report.size_bytes > 4096
     assert report.rows == {
@@ -118,7 +118,7 @@ def test_a_bad_row_of_every_table(path: Path, key: bytes, finding: str) -> None:
     report = verify_directory(path)
     (only,) = reported(report)
     assert only.startswith(finding)
-    assert not report.is_sound
+    assert not report.is_intact
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_a_log_that_begins_too_late(path: Path) -> None:
 
 def test_rows_of_a_compacted_log_that_are_still_there_are_no_finding(path: Path) -> None:
     change(path, lambda batch: put_metadata(batch, GROUP, GroupMetadata(1, LogPosition(Term(2), Index(25)))))
-    assert verify_directory(path).is_sound
+    assert verify_directory(path).is_intact
 
 
 def test_a_flipped_byte_in_the_file(path: Path) -> None:
@@ -190,7 +190,7 @@ def test_a_damaged_tree_is_reported_and_not_traversed(path: Path, pages: bool) -
 def test_a_file_that_was_cut_off(path: Path, kept: int) -> None:
     file = path / ENGINE_FOLDER / DATA_FILE
     file.write_bytes(file.read_bytes()[:kept])
-    assert not verify_directory(path).is_sound
+    assert not verify_directory(path).is_intact
 
 
 def test_manifests_that_are_missing_half_or_newer(path: Path) -> None:

@@ -73,7 +73,7 @@ class ReplicaView(Protocol):
 
     @property
     def tag(self) -> int:
-        """How new the records are, sent with them (`kvstore/replication/leaderless/tombstone_gc.py`)."""
+        """The GC epoch of the records, sent with them (`kvstore/replication/leaderless/tombstone_gc.py`)."""
 
     def accepts(self, tag: int) -> bool:
         """Return whether records with this tag may be merged."""

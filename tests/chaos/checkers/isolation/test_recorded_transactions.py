@@ -11,7 +11,7 @@ from chaos.checkers.isolation.check import IsolationVerdict, check_lists, check_
 from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
-from chaos.readers import Reading, read_history
+from chaos.readers import ParsedHistory, read_history
 from chaos.readers.sessions import read_cobra, read_dbcop
 
 DATA = Path(__file__).parents[5] / "shared" / "data"
@@ -151,7 +151,7 @@ def test_databases(path: Path, level: str, valid: bool) -> None:
     assert check_registers(read(path).operations, LEVELS[level]).answer is (Answer.VALID if valid else Answer.INVALID)
 
 
-def read(path: Path) -> Reading:
+def read(path: Path) -> ParsedHistory:
     if path.is_dir():
         return read_cobra([log.read_bytes() for log in sorted(path.glob("*.log"))])
     return read_dbcop(path.read_bytes()) if path.suffix == ".bincode" else read_history(path.read_text())

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from kvstore.core.ids import NodeId
-from kvstore.node.leaderless.merkle_tree import QuorumTree
+from kvstore.node.leaderless.merkle_tree import StateTree
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
@@ -31,9 +31,9 @@ def counts(carts: Carts, name: NodeId) -> Counts:
     return anti_entropy.counts
 
 
-def tree(carts: Carts, name: NodeId) -> QuorumTree:
+def tree(carts: Carts, name: NodeId) -> StateTree:
     found = host(carts, name).state.tree
-    assert isinstance(found, QuorumTree)
+    assert isinstance(found, StateTree)
     return found
 
 

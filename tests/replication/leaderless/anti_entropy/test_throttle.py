@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import Millis
-from kvstore.replication.leaderless import settings as pace
+from kvstore.replication.leaderless import settings
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
 
 BAD = [
@@ -43,4 +43,4 @@ def test_idle_time_is_not_saved_up() -> None:
 
 
 def test_examples_in_docstrings_are_true() -> None:
-    assert doctest.testmod(pace).failed == 0
+    assert doctest.testmod(settings).failed == 0
