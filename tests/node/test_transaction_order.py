@@ -172,7 +172,7 @@ class TransactionMachine(RuleBasedStateMachine):
 
     @rule(
         which=st.integers(0, 50),
-        fault_drawn=st.sampled_from(["heard", "heard", "heard", "heard", "unheard", "given up"]),
+        fault_drawn=st.sampled_from(["received", "received", "received", "received", "reply lost", "given up"]),
     )
     def deliver(self, which: int, fault_drawn: str) -> None:
         """`unheard`: it is applied, and will be sent again. `given up`: the same, but no coordinator waits."""
@@ -181,14 +181,14 @@ class TransactionMachine(RuleBasedStateMachine):
         message = self.messages.pop(which % len(self.messages))
         result = self.partitions[message.request.group].put(decode_logged(message.request.batch))
         coordinator = message.coordinator
-        if result is None or fault_drawn != "heard":
+        if result is None or fault_drawn != "received":
             self.messages.append(message)
         if coordinator is None:
             if result is not None:
                 self._on_result(message.transaction, result)
         elif fault_drawn == "given up" and coordinator.phase is message.phase:
             self._send(coordinator, coordinator.give_up(UNANSWERED))
-        elif fault_drawn == "heard" and result is not None and message.phase is not None:
+        elif fault_drawn == "received" and result is not None and message.phase is not None:
             self._send(coordinator, coordinator.on_answer(message.request.group, result, message.phase))
             self._look_at(coordinator)
 
@@ -249,7 +249,7 @@ class TransactionMachine(RuleBasedStateMachine):
             for group in self.partitions:
                 self.look_after_open_transactions(group)
             while self.messages:
-                self.deliver(0, "heard")
+                self.deliver(0, "received")
         for partition in self.partitions.values():
             assert not partition.replica.state.open
             partition.restart(survives=True)

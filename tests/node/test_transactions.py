@@ -250,7 +250,7 @@ def test_a_retry_gets_the_decision_at_once_while_participants_are_still_being_no
     assert bank.result(answer).status == Status.WRITTEN
 
 
-@pytest.mark.parametrize("is_anchor", [True, False], ids=["which decides", "which is to be told"])
+@pytest.mark.parametrize("is_anchor", [True, False], ids=["anchor", "participant"])
 def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anchor: bool) -> None:
     cluster, node = bank.cluster, bank.cluster.names[0]
     assert not isinstance(cluster.answer(node, CreateKeyspaceRequest(Settings("brief", partitions=1))), Failure)

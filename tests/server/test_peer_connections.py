@@ -162,7 +162,7 @@ async def test_only_the_end_of_a_peers_own_last_connection_is_its_end(cluster: I
     cluster.one.peer_connections.on_events = listen
     peer = cluster.one.node.liveness.peers[NodeId("n2")]
     async with dialled(cluster, GOOD_GREETING + HEARTBEAT):
-        await until(lambda: peer.up, "n2 was never heard")
+        await until(lambda: peer.up, "n2 never came up")
         async with dialled(cluster, GOOD_GREETING):
             await until(lambda: len(cluster.one.peer_connections.incoming) == 2, "the second connection never came")
         await until(lambda: len(cluster.one.peer_connections.incoming) == 1, "the second connection is still known")
@@ -289,7 +289,7 @@ async def test_nodes_with_different_lists_do_not_found_a_cluster_and_give_the_re
         await cluster.start("n2")
         await cluster.start("n3")
         await cluster.ready()
-        await until(lambda: not nodes["n1"].refused_peers, "what was mended is still told")
+        await until(lambda: not nodes["n1"].refused_peers, "the refusal is still reported")
     finally:
         await cluster.close()
 

@@ -1,4 +1,4 @@
-"""Formats are told apart by their content."""
+"""Formats are distinguished by their content."""
 
 import pytest
 

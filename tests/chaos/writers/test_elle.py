@@ -12,7 +12,7 @@ from chaos.writers.events import NotExpressible
 
 
 def history(rng: Random, writing: str) -> list[Operation]:
-    """Transactions that see a state of their own liking: mostly the newest, now and then an older one."""
+    """Transactions that see a drawn state: mostly the newest, now and then an older one."""
     states: list[dict[str, tuple[int, ...]]] = [{}]
     made = []
     for number in range(12):

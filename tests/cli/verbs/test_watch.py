@@ -87,7 +87,7 @@ def test_output_in_a_pipe(kvstore: CommandLine) -> None:
 
 
 def test_a_command_gets_each_event(kvstore: CommandLine, tmp_path: Any) -> None:
-    reported = tmp_path / "told"
+    reported = tmp_path / "reported"
     command = f'echo "$KVSTORE_EVENT $KVSTORE_KEY $(cat)" >> {reported}; test "$KVSTORE_EVENT" = put'
     run = kvstore("watch", "--exec", command)
     assert reported.read_text() == "put a 1\ndelete a \n"

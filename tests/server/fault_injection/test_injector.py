@@ -67,7 +67,7 @@ async def test_an_isolated_node_receives_nothing_until_the_network_is_healed(clu
     await until(lambda: not cluster.runtimes["n2"].node.liveness.peers[NodeId("n1")].up, "n2 still hears n1")
     counts = await hurt(cluster, "n1")
     assert counts["frames cut"] > 0 and counts["frames unheard"] > 0
-    await until(lambda: all(peer.up for peer in peers.values()), "n1 does not hear everybody again")
+    await until(lambda: all(peer.up for peer in peers.values()), "n1 still counts a peer as down")
 
 
 async def test_a_cut_may_be_one_way(cluster: InProcessCluster) -> None:

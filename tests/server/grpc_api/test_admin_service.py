@@ -147,7 +147,7 @@ async def test_replicas_are_compared_pair_by_pair(tmp_path: Path) -> None:
         await admin.CreateKeyspace(pb.CreateKeyspaceRequest(name="carts", mode="leaderless", partitions=2))
         await until(
             lambda: all(len(one.node.ring.keyspaces) == 2 for one in cluster.runtimes.values() if one.node.ring),
-            "not everybody heard of the keyspace",
+            "a node lacks the keyspace",
         )
         await cluster.kv("n1").Put(kv_pb2.PutRequest(keyspace="carts", key=b"key", value=b"v"))
         pairs = list((await admin.Repair(pb.RepairRequest(check=True))).pairs)
