@@ -7,7 +7,7 @@ from itertools import count
 from chaos.recording import FaultInterval
 from chaos.schedules import NO_NETWORK_FAULTS, ScheduledFault, counterpart
 from kvstore.sim.cluster import name_of
-from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkPartition, Weather
+from kvstore.sim.faults import ClientWeather, Fault, Heal, Partition, Weather
 
 NETWORK_FAULT_NAMES = {
     "delay_us_max": "delay",
@@ -83,7 +83,7 @@ def _affected_nodes(fault: Fault) -> tuple[str, ...]:
     """Return the nodes that a fault affects. Of a partition these are the nodes that lost the most links; none if
     all lost as many.
     """
-    if isinstance(fault, NetworkPartition):
+    if isinstance(fault, Partition):
         ends = [node for link in fault.links for node in link]
         most = max(map(ends.count, ends), default=0)
         affected = sorted({node for node in ends if ends.count(node) == most})

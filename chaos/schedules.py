@@ -40,7 +40,7 @@ from kvstore.sim.faults import (
     FullDisk,
     Mend,
     NetworkFaults,
-    NetworkPartition,
+    Partition,
     Pause,
     Restart,
     RestoreDisk,
@@ -54,9 +54,7 @@ from kvstore.sim.faults import (
 )
 from kvstore.sim.scheduler import TRUE_RATE
 
-_WORDS: dict[type, str] = {kind: kind.__name__ for kind in get_args(Fault)} | {NetworkPartition: "Partition"}
-FAULT_TYPES = {word: kind for kind, word in _WORDS.items()}
-"""The types of faults, by their name in a file."""
+FAULT_TYPES: dict[str, type] = {kind.__name__: kind for kind in get_args(Fault)}
 NO_NETWORK_FAULTS = NetworkFaults()
 FSYNC_US = (200, 3_000)
 """Shortest and longest time of an fsync on a healthy disk, in microseconds."""
@@ -97,7 +95,7 @@ HEALTHY = Conditions()
 def counterpart(fault: Fault, usual: Conditions = HEALTHY) -> Fault | None:
     """Return the fault that reverts a fault; None if the fault is instantaneous, or only Heal reverts it."""
     match fault:
-        case NetworkPartition():
+        case Partition():
             return Mend(fault)
         case Crash(nodes=nodes):
             return Restart(nodes)
@@ -133,7 +131,7 @@ def to_toml(schedule: Schedule, head: Iterable[str] = ()) -> str:
     for planned, until in _paired(schedule.faults):
         lines += ["", "[[fault]]", f"at = {_value(float(planned.at))}"]
         lines += [] if until is None else [f"until = {_value(float(until))}"]
-        lines += [f'do = "{_WORDS[type(planned.fault)]}"', *_fields(planned.fault)]
+        lines += [f'do = "{type(planned.fault).__name__}"', *_fields(planned.fault)]
     return "\n".join(lines).lstrip("\n") + "\n"
 
 
@@ -232,7 +230,7 @@ def _fault(row: Mapping[str, Any]) -> Fault:
             raise ConfigError(f"{name}: {_suggest(name, known)}")
     for part in fields(fault_type):
         if part.name not in row and part.default is MISSING and part.default_factory is MISSING:
-            raise ConfigError(f"{part.name}: required by {_WORDS[fault_type]} ({', '.join(known)})")
+            raise ConfigError(f"{part.name}: required by {fault_type.__name__} ({', '.join(known)})")
     forms = get_type_hints(fault_type)
     table = {
         name: value.encode("latin-1") if forms.get(name) is bytes and isinstance(value, str) else value
@@ -243,7 +241,7 @@ def _fault(row: Mapping[str, Any]) -> Fault:
         fault: Fault = msgspec.convert(table, fault_type, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
         wrong, _, where = str(error).partition(" - at ")
-        raise ConfigError(f"{where.strip('`$.') or _WORDS[fault_type]}: {wrong[0].lower()}{wrong[1:]}") from error
+        raise ConfigError(f"{where.strip('`$.') or fault_type.__name__}: {wrong[0].lower()}{wrong[1:]}") from error
     return fault
 
 

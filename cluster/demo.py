@@ -48,7 +48,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import read_topology
 from kvstore.local.clusters import unused_name
 from kvstore.local.embedded import open_database_async
-from kvstore.sim.faults import Crash, Fault, NetworkPartition, Pause, Restart, between
+from kvstore.sim.faults import Crash, Fault, Partition, Pause, Restart, between
 
 TOPOLOGY: Final = Path(__file__).with_name("five.toml")
 REPLICAS: Final = 3
@@ -175,7 +175,7 @@ class Demo:
         async with self.laptop.offline(), asyncio.TaskGroup() as tasks:
             self.progress.print_line("a laptop with an offline leader of the carts disconnects and keeps writing")
             tasks.create_task(self.fill_carts(is_back))
-            await self.inject_for_a_while(NetworkPartition("halves", between(alone, others)))
+            await self.inject_for_a_while(Partition("halves", between(alone, others)))
             is_back.set()
         self.progress.print_line("the laptop is back online")
         await self.wait_ready()

@@ -20,7 +20,7 @@ from kvstore.sim.faults import (
     LeaderTransfer,
     Link,
     NetworkFaults,
-    NetworkPartition,
+    Partition,
     Pause,
     SlowDisk,
     StallAt,
@@ -103,7 +103,7 @@ def _transfer(state: ClusterState) -> Fault:
     return LeaderTransfer(state.rng.choice(groups), state.rng.choice(("", *state.nodes)))
 
 
-def _partition(shape: Callable[[list[NodeId], Random, bool], NetworkPartition]) -> Draw:
+def _partition(shape: Callable[[list[NodeId], Random, bool], Partition]) -> Draw:
     return lambda state: shape(list(state.nodes), state.rng, state.holds())
 
 

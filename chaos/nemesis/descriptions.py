@@ -19,7 +19,7 @@ from kvstore.sim.faults import (
     LeaderTransfer,
     Link,
     Mend,
-    NetworkPartition,
+    Partition,
     Pause,
     Restart,
     RestoreDisk,
@@ -43,7 +43,7 @@ def describe(fault: Fault) -> str:
             return _describe_network(fault, f"on {len(links)} links" if links else "between nodes")
         case ClientWeather(nodes=nodes):
             return _describe_network(fault, f"between clients and {' '.join(nodes) or 'nodes'}")
-        case NetworkPartition(shape=shape, links=links):
+        case Partition(shape=shape, links=links):
             (band,) = intervals_of([ScheduledFault(0.0, fault)])
             shown = _sides(links) or " ".join((shape, *band.nodes))
             return f"the network is cut: {shown}" + ", and one node is connected to both" * (shape == "bridge")

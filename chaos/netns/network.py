@@ -23,7 +23,7 @@ from kvstore.core.ids import NodeId
 from kvstore.local.cluster import NodeLocation, ProcessCluster
 from kvstore.local.cluster_files import Topology
 from kvstore.local.injected_faults import InjectedFaults
-from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, NetworkPartition, Weather
+from kvstore.sim.faults import ClientWeather, Fault, Heal, Mend, Partition, Weather
 
 # The process prints a line when the namespace exists, and then waits for the end of its stdin, a pipe held only by us.
 _HOLD_COMMAND = ("unshare", "--net", "sh", "-c", "echo there && exec cat")
@@ -112,7 +112,7 @@ class NamespaceNetwork:
     def inject(self, fault: Fault) -> Fault | None:
         """Apply the part of a fault that concerns packets. Return the rest, which the nodes have to apply."""
         match fault:
-            case NetworkPartition() | Mend():
+            case Partition() | Mend():
                 self._apply(fault)
                 return None
             case Weather(network=network, links=links) if self.has_netem:
@@ -125,7 +125,7 @@ class NamespaceNetwork:
                 self._apply(None)
         return fault
 
-    def _apply(self, fault: NetworkPartition | Mend | Weather | ClientWeather | None) -> None:
+    def _apply(self, fault: Partition | Mend | Weather | ClientWeather | None) -> None:
         """Apply a fault; None heals everything."""
         before, after = self._conditions, deepcopy(self._conditions)
         after.heal_network() if fault is None else after.change(fault)

@@ -15,7 +15,7 @@ from kvstore.sim.faults import (
     Crash,
     Fault,
     Mend,
-    NetworkPartition,
+    Partition,
     Pause,
     Restart,
     Resume,
@@ -107,7 +107,7 @@ class ScenarioContext:
 
     # --- faults -------------------------------------------------------------------------------------------------------
 
-    def cut(self, partition: NetworkPartition) -> Callable[[], None]:
+    def cut(self, partition: Partition) -> Callable[[], None]:
         """Cut links. Return a function that restores them; it is called at the end of the scenario in any case."""
         self.inject(partition)
         return self._once(Mend(partition))
@@ -129,7 +129,7 @@ class ScenarioContext:
         return self.cut(isolated(node, self.cluster.names, holds))
 
     def one_way(self, links: list[tuple[NodeId, NodeId]], holds: bool) -> Callable[[], None]:
-        return self.cut(NetworkPartition("one-way", tuple(links), holds))
+        return self.cut(Partition("one-way", tuple(links), holds))
 
     def pause(self, node: NodeId) -> Callable[[], None]:
         self.inject(Suspend(node) if self._suspends else Pause(node))

@@ -18,7 +18,7 @@ from chaos.simulation.step_events import EventBus, StepEvent
 from chaos.simulation.traffic import Traffic
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import LeaderTransfer, NetworkPartition, Restart, between
+from kvstore.sim.faults import LeaderTransfer, Partition, Restart, between
 from kvstore.sim.scheduler import MILLI, Micros
 
 # --- scenarios --------------------------------------------------------------------------------------------------------
@@ -153,7 +153,7 @@ def campaign_without_link(context: ScenarioContext) -> ScenarioSteps:
     rival, *others = context.others(leader)
     context.drop_client_messages()
     yield Trigger(context.heartbeat_interval + 2 * context.round_trip_max)
-    context.cut(NetworkPartition("one link", between([leader], [rival])))
+    context.cut(Partition("one link", between([leader], [rival])))
     deliver = context.one_way([(rival, node) for node in others], holds=True)
     for _ in range(8):
         context.read(leader)  # the group must not quiesce, because that ends the lease
@@ -236,8 +236,8 @@ def recovery_without_entries(context: ScenarioContext, leader: NodeId) -> Scenar
     lost, *others = context.others(leader)
     behind = others[: (len(context.voters) - 1) // 2]
     current = context.others(lost, *behind)
-    context.cut(NetworkPartition("halves", between(behind, current)))
-    reconnect = context.cut(NetworkPartition("halves", between(behind, [lost])))
+    context.cut(Partition("halves", between(behind, current)))
+    reconnect = context.cut(Partition("halves", between(behind, [lost])))
     for successor in (lost, leader):  # each new leader commits an entry
         context.inject(LeaderTransfer(context.group, successor))
         yield context.when("leader elected", 1, by=successor)

@@ -22,7 +22,7 @@ from kvstore.sim.faults import (
     Link,
     Mend,
     NetworkFaults,
-    NetworkPartition,
+    Partition,
     RoomyDisk,
     SlowDisk,
     StallAt,
@@ -41,7 +41,7 @@ _REAL_FSYNC_US = 3_000
 _Condition = (
     Weather
     | ClientWeather
-    | NetworkPartition
+    | Partition
     | Mend
     | SlowDisk
     | FullDisk
@@ -80,7 +80,7 @@ class InjectedFaults(msgspec.Struct):
     """The faults of a cluster."""
 
     nodes: dict[NodeId, NodeFaults]
-    partitions: list[NetworkPartition] = []
+    partitions: list[Partition] = []
     weather: NetworkFaults = NetworkFaults()
     links: list[tuple[Link, NetworkFaults]] = []
     """Links with their own network conditions."""
@@ -102,7 +102,7 @@ class InjectedFaults(msgspec.Struct):
             case ClientWeather(network=network, nodes=nodes):
                 for node in nodes or self.nodes:
                     self.nodes[node].clients = network
-            case NetworkPartition():
+            case Partition():
                 self.partitions.append(fault)
             case Mend(partition=partition):
                 if partition in self.partitions:
@@ -143,7 +143,7 @@ class InjectedFaults(msgspec.Struct):
             raise InvalidRequest("a node cannot be on two sides of a partition")
         side_of = {node: number for number, side in enumerate(sides) for node in side}
         links = tuple((a, b) for a in self.nodes for b in self.nodes if side_of.get(a) != side_of.get(b))
-        self.partitions = [NetworkPartition("sides", links)] if links else []
+        self.partitions = [Partition("sides", links)] if links else []
 
     def heal_network(self) -> None:
         """Remove all partitions and network conditions, also between clients and nodes."""

@@ -36,7 +36,7 @@ from kvstore.sim.faults import (
     LeaderTransfer,
     Mend,
     NetworkFaults,
-    NetworkPartition,
+    Partition,
     Pause,
     Restart,
     RestoreDisk,
@@ -186,7 +186,7 @@ class Simulator:
                 self.network.set_conditions(network, links)
             case ClientWeather():
                 self.client_network.set_conditions(fault)
-            case NetworkPartition():
+            case Partition():
                 self.network.cut(fault)
             case Mend(partition=partition):
                 self.network.heal(partition)
@@ -272,7 +272,7 @@ def name_of(fault: Fault) -> str:
     """Return the name under which a fault is counted."""
     name = type(fault).__name__
     match fault:
-        case NetworkPartition(shape=shape):
+        case Partition(shape=shape):
             return f"Partition {shape}"
         case Crash(nodes=nodes, in_step=in_step):
             return ("Crash in step" if in_step else "Crash") + (" of several" if len(nodes) > 1 else "")

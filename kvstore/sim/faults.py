@@ -60,7 +60,7 @@ class ClientWeather:
 
 
 @dataclass(frozen=True, slots=True)
-class NetworkPartition:
+class Partition:
     """Cut these links. With `holds` frames are delivered after the cut, as TCP does, instead of being lost."""
 
     shape: str
@@ -72,7 +72,7 @@ class NetworkPartition:
 class Mend:
     """Undo a partition."""
 
-    partition: NetworkPartition
+    partition: Partition
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,7 +249,7 @@ class Heal:
 Fault = (
     Weather
     | ClientWeather
-    | NetworkPartition
+    | Partition
     | Mend
     | Crash
     | Stop
@@ -282,28 +282,28 @@ def between(some: list[NodeId], others: list[NodeId]) -> tuple[Link, ...]:
     return tuple(link for a in some for b in others if a != b for link in ((a, b), (b, a)))
 
 
-def halves(nodes: list[NodeId], rng: Random, holds: bool = False) -> NetworkPartition:
+def halves(nodes: list[NodeId], rng: Random, holds: bool = False) -> Partition:
     """Two sides of any size that cannot reach each other."""
     mixed = rng.sample(nodes, len(nodes))
     cut = rng.randint(1, len(nodes) - 1)
-    return NetworkPartition("halves", between(mixed[:cut], mixed[cut:]), holds)
+    return Partition("halves", between(mixed[:cut], mixed[cut:]), holds)
 
 
-def one_way(nodes: list[NodeId], rng: Random, holds: bool = False) -> NetworkPartition:
+def one_way(nodes: list[NodeId], rng: Random, holds: bool = False) -> Partition:
     """One node whose messages arrive but which receives none, or the reverse."""
     (victim, *rest) = rng.sample(nodes, len(nodes))
     links = [(victim, other) for other in rest]
-    return NetworkPartition("one-way", tuple(links if rng.random() < 0.5 else [(b, a) for a, b in links]), holds)
+    return Partition("one-way", tuple(links if rng.random() < 0.5 else [(b, a) for a, b in links]), holds)
 
 
-def bridge(nodes: list[NodeId], rng: Random, holds: bool = False) -> NetworkPartition:
+def bridge(nodes: list[NodeId], rng: Random, holds: bool = False) -> Partition:
     """Two sides that cannot reach each other, and one node that reaches both."""
     (_, *rest) = rng.sample(nodes, len(nodes))
     middle = len(rest) // 2
-    return NetworkPartition("bridge", between(rest[:middle], rest[middle:]), holds)
+    return Partition("bridge", between(rest[:middle], rest[middle:]), holds)
 
 
-def majority_ring(nodes: list[NodeId], rng: Random, holds: bool = False) -> NetworkPartition:
+def majority_ring(nodes: list[NodeId], rng: Random, holds: bool = False) -> Partition:
     """Every node reaches a majority, and no two nodes the same one: each reaches only its next neighbours on a ring."""
     mixed = rng.sample(nodes, len(nodes))
     reach = (len(nodes) // 2 + 1) // 2  # neighbours on each side that form a majority with the node itself
@@ -313,17 +313,17 @@ def majority_ring(nodes: list[NodeId], rng: Random, holds: bool = False) -> Netw
         for j, b in enumerate(mixed)
         if reach < min((i - j) % len(mixed), (j - i) % len(mixed))
     ]
-    return NetworkPartition("majority-ring", tuple(cut), holds)
+    return Partition("majority-ring", tuple(cut), holds)
 
 
-def isolated(victim: NodeId, nodes: list[NodeId], holds: bool = False) -> NetworkPartition:
+def isolated(victim: NodeId, nodes: list[NodeId], holds: bool = False) -> Partition:
     """One node that no other reaches, and that reaches no other."""
-    return NetworkPartition("isolated", between([victim], [node for node in nodes if node != victim]), holds)
+    return Partition("isolated", between([victim], [node for node in nodes if node != victim]), holds)
 
 
-def chain(nodes: list[NodeId], rng: Random, holds: bool = False) -> NetworkPartition:
+def chain(nodes: list[NodeId], rng: Random, holds: bool = False) -> Partition:
     """Every node reaches only its two neighbours in a line."""
     mixed = rng.sample(nodes, len(nodes))
     kept = {link for a, b in pairwise(mixed) for link in ((a, b), (b, a))}
     cut = tuple((a, b) for a in mixed for b in mixed if a != b and (a, b) not in kept)
-    return NetworkPartition("chain", cut, holds)
+    return Partition("chain", cut, holds)

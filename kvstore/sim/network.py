@@ -17,7 +17,7 @@ from random import Random
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import Incarnation, NodeId
 from kvstore.node.effects import Addressed, FrameArrived, LinkLost
-from kvstore.sim.faults import ClientWeather, Link, NetworkFaults, NetworkPartition
+from kvstore.sim.faults import ClientWeather, Link, NetworkFaults, Partition
 from kvstore.sim.scheduler import SECOND, Micros, Scheduler, between, happens
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 
@@ -50,17 +50,17 @@ class Network:
         """Returns the delay of a frame in place of the configured one, for models of delays."""
         self.counts: Counter[str] = Counter()
         self._cut_links: set[Link] = set()
-        self._partitions: list[NetworkPartition] = []
+        self._partitions: list[Partition] = []
         self._held: dict[Link, list[FrameArrived]] = {}
         self._latest: dict[Link, Micros] = {}
 
     # --- partitions ---------------------------------------------------------------------------------------------------
 
-    def cut(self, partition: NetworkPartition) -> None:
+    def cut(self, partition: Partition) -> None:
         self._partitions.append(partition)
         self._cut_links.update(partition.links)
 
-    def heal(self, partition: NetworkPartition) -> None:
+    def heal(self, partition: Partition) -> None:
         """Undo one partition. Held frames are sent on, unless another partition still cuts their link."""
         if partition not in self._partitions:
             return

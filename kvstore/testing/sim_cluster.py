@@ -36,7 +36,7 @@ from kvstore.sim.faults import (
     Fault,
     Mend,
     NetworkFaults,
-    NetworkPartition,
+    Partition,
     Pause,
     Restart,
     Resume,
@@ -141,7 +141,7 @@ class SimCluster(Cluster):
         self._cluster = Simulator(_settings(nodes, seed, settings or {}), trace=Trace(on_line))
         self._loop = VirtualLoop(self._cluster.scheduler)
         self._clients: list[SimClient | AsyncSimClient] = []
-        self._partition: NetworkPartition | None = None
+        self._partition: Partition | None = None
         self._end_states: dict[NodeId, str] = {}
         """For nodes that were ended by this object: killed or stopped."""
         make_node = _with_functions((*BUILT_IN, *merge_functions))
@@ -261,7 +261,7 @@ class SimCluster(Cluster):
         links = [link for nth, part in enumerate(parts) for other in parts[nth + 1 :] for link in between(part, other)]
         self._remove_partition()
         if links:
-            self._partition = NetworkPartition("sides", tuple(links))
+            self._partition = Partition("sides", tuple(links))
             self.inject(self._partition)
 
     def _remove_partition(self) -> None:

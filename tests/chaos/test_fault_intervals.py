@@ -10,7 +10,7 @@ from kvstore.sim.faults import (
     LeaderTransfer,
     Mend,
     NetworkFaults,
-    NetworkPartition,
+    Partition,
     Pause,
     Restart,
     between,
@@ -44,7 +44,7 @@ def test_each_fault_lasts_until_it_is_undone() -> None:
 
 
 def test_a_symmetric_partition_names_no_node() -> None:
-    (interval,) = intervals_of([ScheduledFault(1.0, NetworkPartition("halves", between([N1, N2], [N3, NodeId("n4")])))])
+    (interval,) = intervals_of([ScheduledFault(1.0, Partition("halves", between([N1, N2], [N3, NodeId("n4")])))])
     assert interval.nodes == ()
 
 

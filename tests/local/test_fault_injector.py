@@ -121,7 +121,7 @@ def pause(trial: Trial) -> None:
     assert trial.cluster.state(N2) == "paused"
     trial.inject(faults.Resume(N2))
     trial.inject(faults.Pause(N1))
-    trial.inject(faults.NetworkPartition("one way", ((N1, N2),)))  # it cannot be reached now
+    trial.inject(faults.Partition("one way", ((N1, N2),)))  # it cannot be reached now
     assert trial.cluster.state(N1) == "paused"
     trial.inject(faults.Resume(N1))
     assert trial.sees(lambda: trial.counts(N1, "frames cut"))
@@ -140,9 +140,9 @@ def test_a_fault_that_one_node_refuses_is_applied_to_no_other() -> None:
         assert trial.counts(N1, "frames cut") == before
 
 
-@about(faults.NetworkPartition, faults.Mend)
+@about(faults.Partition, faults.Mend)
 def partition(trial: Trial) -> None:
-    cut = faults.NetworkPartition("one way", ((N1, N2), (N1, N3)))
+    cut = faults.Partition("one way", ((N1, N2), (N1, N3)))
     trial.inject(cut)
     assert trial.sees(lambda: not trial.is_connected(N2, N1) and not trial.is_connected(N3, N1))
     assert trial.is_connected(N1, N2), "the other way is open"

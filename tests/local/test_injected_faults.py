@@ -17,7 +17,7 @@ from kvstore.sim.faults import (
     FullDisk,
     Mend,
     NetworkFaults,
-    NetworkPartition,
+    Partition,
     SlowDisk,
     StallAt,
     Weather,
@@ -40,14 +40,14 @@ def test_healthy_links_ports_and_disks_have_no_faults(now: InjectedFaults) -> No
 
 
 def test_sender_and_receiver_both_block_a_cut_link(now: InjectedFaults) -> None:
-    now.change(NetworkPartition("one way", ((N1, N2),)))
+    now.change(Partition("one way", ((N1, N2),)))
     assert now.message_for(N1) == pb.Faults(links=[pb.LinkFaults(peer=N2, is_cut=True)])
     assert now.message_for(N2) == pb.Faults(links=[pb.LinkFaults(peer=N1, is_deaf=True)])
     assert now.message_for(N3) == pb.Faults()
 
 
 def test_a_link_works_when_its_last_partition_is_healed(now: InjectedFaults) -> None:
-    some, others = isolated(N1, NODES, holds=True), NetworkPartition("one way", ((N1, N2),))
+    some, others = isolated(N1, NODES, holds=True), Partition("one way", ((N1, N2),))
     now.change(some)
     assert now.message_for(N1).links[0] == pb.LinkFaults(peer=N2, is_cut=True, holds=True)
     now.change(others)

@@ -6,12 +6,12 @@ import pytest
 
 from kvstore.core.ids import NodeId
 from kvstore.sim import faults
-from kvstore.sim.faults import Link, NetworkPartition
+from kvstore.sim.faults import Link, Partition
 
 NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 
 
-def received_by(partition: NetworkPartition, node: NodeId, nodes: list[NodeId] = NODES) -> set[NodeId]:
+def received_by(partition: Partition, node: NodeId, nodes: list[NodeId] = NODES) -> set[NodeId]:
     cut: set[Link] = set(partition.links)
     return {other for other in nodes if other == node or (other, node) not in cut}
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.core.ids import Incarnation, Millis, NodeId
 from kvstore.node.effects import NODE_LEVEL, Addressed, FrameArrived, LinkLost, NodeHeartbeat
-from kvstore.sim.faults import NetworkFaults, NetworkPartition
+from kvstore.sim.faults import NetworkFaults, Partition
 from kvstore.sim.network import HELD_FRAMES_MAX, Network
 from kvstore.sim.scheduler import SECOND, Scheduler, Trace
 from kvstore.wire.frames import encode_frame
@@ -116,7 +116,7 @@ def test_frames_are_encoded_and_decoded_unchanged() -> None:
 
 def test_a_cut_link_loses_new_frames_and_those_in_flight() -> None:
     lab = Lab(NetworkFaults(delay_us_min=1_000, delay_us_max=1_000))
-    partition = NetworkPartition("test", ((A, B),))
+    partition = Partition("test", ((A, B),))
     lab.send(1)
     lab.network.cut(partition)
     lab.send(1, first=1)
@@ -130,7 +130,7 @@ def test_a_cut_link_loses_new_frames_and_those_in_flight() -> None:
 
 def test_a_holding_cut_delivers_a_limited_number_of_frames_later() -> None:
     lab = Lab(NetworkFaults())
-    partition = NetworkPartition("test", ((A, B),), holds=True)
+    partition = Partition("test", ((A, B),), holds=True)
     lab.network.cut(partition)
     lab.send(HELD_FRAMES_MAX + 50)
     assert lab.run() == []
@@ -140,7 +140,7 @@ def test_a_holding_cut_delivers_a_limited_number_of_frames_later() -> None:
 
 def test_a_link_cut_twice_must_be_healed_twice() -> None:
     lab = Lab(NetworkFaults())
-    first, second = NetworkPartition("one", ((A, B),)), NetworkPartition("two", ((A, B), (A, C)))
+    first, second = Partition("one", ((A, B),)), Partition("two", ((A, B), (A, C)))
     lab.network.cut(first)
     lab.network.cut(second)
     lab.network.heal(first)
@@ -159,7 +159,7 @@ def test_a_reset_loses_the_frame_and_notifies_the_receiver() -> None:
 
 def test_a_reset_is_not_delivered_through_a_cut() -> None:
     lab = Lab(NetworkFaults())
-    lab.network.cut(NetworkPartition("test", ((A, B),)))
+    lab.network.cut(Partition("test", ((A, B),)))
     lab.network.reset(A, B)
     lab.run()
     assert lab.lost_links == []

@@ -16,7 +16,7 @@ from kvstore.sim.faults import (
     Heal,
     LeaderTransfer,
     Mend,
-    NetworkPartition,
+    Partition,
     Restart,
     Resume,
     RoomyDisk,
@@ -28,11 +28,11 @@ N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 
 
 def test_partitions_are_described_by_their_sides() -> None:
-    cut = NetworkPartition("halves", between([N1], [N2, N3]))
+    cut = Partition("halves", between([N1], [N2, N3]))
     assert describe(cut) == "the network is cut: n1 | n2 n3"
-    bridge = NetworkPartition("bridge", between([N1], [N3]))
+    bridge = Partition("bridge", between([N1], [N3]))
     assert describe(bridge) == "the network is cut: n1 | n3, and one node is connected to both"
-    assert describe(NetworkPartition("one-way", ((N1, N2), (N1, N3)))) == "the network is cut: one-way n1"
+    assert describe(Partition("one-way", ((N1, N2), (N1, N3)))) == "the network is cut: one-way n1"
     assert [describe(fault) for fault in (Mend(cut), Crash((N1, N2)), Restart((N1,)))] == [
         "the network is healed", "kill -9 n1 n2", "n1 restarted"
     ]  # fmt: skip

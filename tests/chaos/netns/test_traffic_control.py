@@ -6,7 +6,7 @@ from chaos.netns.layout import CLIENTS, NetworkLayout
 from chaos.netns.traffic_control import cut_links, netem_options, queue_commands, remaining_faults, rule_commands
 from kvstore.core.ids import NodeId
 from kvstore.local.injected_faults import InjectedFaults
-from kvstore.sim.faults import ClientWeather, Mend, NetworkFaults, NetworkPartition, Weather, isolated
+from kvstore.sim.faults import ClientWeather, Mend, NetworkFaults, Partition, Weather, isolated
 
 N1, N2, N3 = NODES = [NodeId(f"n{number}") for number in (1, 2, 3)]
 LAYOUT = NetworkLayout("198.18.7", tuple(NODES))
@@ -16,7 +16,7 @@ SLOW = NetworkFaults(delay_us_min=20_000, delay_us_max=100_000)
 def test_a_cut_makes_black_holes_one_way_at_a_time() -> None:
     conditions = InjectedFaults.none(NODES)
     whole = cut_links(conditions)
-    deaf, alone = NetworkPartition("one-way", ((N2, N1),)), isolated(N1, [N1, N2])
+    deaf, alone = Partition("one-way", ((N2, N1),)), isolated(N1, [N1, N2])
     conditions.change(deaf)
     one_way = cut_links(conditions)
     assert rule_commands(LAYOUT, whole, one_way) == ["rule add blackhole iif n2 to 198.18.7.1"]
