@@ -357,3 +357,24 @@ def test_the_archive_of_a_cancelled_migration_hides_no_gap():
     cluster.run(1_000)
     gone = cluster.answer(cluster.leader_of(key), FeedRequest(cluster.group_of(key), cursor))
     assert isinstance(gone, Failure) and gone.code == "FeedCompacted"
+
+
+def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
+    """What is left at the seal is flushed while the partition is closed."""
+    cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=60_000, flush_slice_rows=2))
+    cluster.run(3_000)
+    *fast, slow = cluster.nodes.values()
+    slow._hand_over_member.step = lambda *args, **options: None
+    before = carriers(cluster)
+    begin(cluster)
+    cluster.run(500)
+    for number in range(100):
+        write(cluster, cluster.put(b"key:%d" % number, b"v"))
+    cluster.run(200)
+    assert metadata(cluster).hand_over.stage == Stage.PREPARING
+    for node in fast:
+        state = node.groups.raft_group(cluster.group_of(KEY)).state
+        assert state.dirty_rows <= node.flush_scheduler.hurried_rows and not state.is_flushing
+    del slow._hand_over_member.step
+    cluster.run(2_000)
+    assert metadata(cluster).hand_over is None and carriers(cluster) != before

@@ -8,7 +8,7 @@ node whose ring on disk is older opens the replica again.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import AdoptPartition, Seal
@@ -37,6 +37,9 @@ from kvstore.storage.keys import hard_state_key
 if TYPE_CHECKING:
     from kvstore.node.node import Node
 
+ROUNDS_MAX: Final = 4
+"""A replica is prepared after this many flushes, even if many writes are left for the one that closes the partition."""
+
 
 class HandOverMember:
     """Checks in every step of a hand-over whether this node has done its part of the present stage."""
@@ -46,15 +49,18 @@ class HandOverMember:
         self._stage = (0, Stage.PREPARING)
         self._is_reported = False
         self._flush_until: Index | None = None
-        """PREPARING: what the source had applied when the stage began."""
+        """PREPARING: what the source had applied when the present round began."""
+        self._rounds = 0
 
     def step(self, out: StepOutput, hand_over: HandOver, *, repeat: bool) -> None:
         """`repeat`: report again, because a report may be lost, or the leader of group 0 may have changed."""
         if self._stage != (hand_over.number, hand_over.stage):
             self._stage, self._is_reported, self._flush_until = (hand_over.number, hand_over.stage), False, None
+            self._rounds = 0
         node = self._node
         source, target = node.groups.host(hand_over.source), node.groups.host(hand_over.target)
-        if (self._is_reported and not repeat) or not isinstance(target, SharedGroup):
+        may_report = repeat or not self._is_reported
+        if not isinstance(target, SharedGroup) or not (may_report or hand_over.stage == Stage.PREPARING):
             return
         seal = None
         if hand_over.stage == Stage.ADOPTING:
@@ -66,12 +72,16 @@ class HandOverMember:
         else:
             seal = self._flushed_seal(out, hand_over, source)
             is_done = seal is not None
-        if is_done:
+        if is_done and may_report:
             self._is_reported = True
             self._report(out, HandOverReport(node.me, hand_over.number, hand_over.stage, seal))
 
     def _is_prepared(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup, target: SharedGroup) -> bool:
-        """Write all that can be written before the seal, so that the partition is closed only for a moment."""
+        """Write all that can be written before the seal, so that the partition is closed only for a moment.
+
+        Writes continue meanwhile. So another round begins whenever many have collected, also while this replica waits
+        for the others.
+        """
         state, partition = source.state, hand_over.partition
         if state is None or source.state_of(partition) is None or not (source.is_healthy and target.is_healthy):
             return False
@@ -80,10 +90,14 @@ class HandOverMember:
         if self._flush_until is None:
             self._flush_until = state.applied.index
         is_archived = archive_next_piece(out.batch, source, partition, self._flush_until + source.offset_of(partition))
+        is_busy = state.dirty_rows > self._node.flush_scheduler.hurried_rows
         if state.flushed.index < self._flush_until:
-            self._node.flush_scheduler.flush_now(source)
-            return False
-        return is_archived
+            self._node.flush_scheduler.flush_now(source, is_urgent=is_busy or self._rounds > 0)
+        elif is_archived and is_busy:
+            self._flush_until, self._rounds = None, self._rounds + 1
+        elif is_archived:
+            return True
+        return self._rounds >= ROUNDS_MAX
 
     def _flushed_seal(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup) -> Seal | None:
         seal = source.seals().get(hand_over.partition)

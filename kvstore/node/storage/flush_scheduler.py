@@ -27,6 +27,8 @@ BACKLOG_PER_ROW: Final = 16
 """A piece gets one more row for this many writes above that …"""
 EXTRA_ROWS_MAX: Final = 5_000
 """… up to this number, which takes some 10 ms."""
+HURRIED_SLICES: Final = 5
+"""A piece that requests wait for gets as many more rows as this number of slices, within the same limit."""
 SLICE_BYTES_MAX: Final = 2 << 20
 """A slice of this size gets no more pieces: a commit needs space for all of it before it frees any."""
 SPARSE_INTERVALS_MAX: Final = 4
@@ -100,6 +102,8 @@ class FlushScheduler:
         self._pauses = SlicePacer(config.flush_interval_ms)
         self._is_hurried = False
         """Whether this step must not pause."""
+        self.hurried_rows = min(EXTRA_ROWS_MAX, HURRIED_SLICES * config.flush_slice_rows)
+        """Rows that such a step adds to its piece."""
         self._is_short_of_space = False
         """Whether groups are flushed before they are due, because their rows are large for the disk or the memory."""
         self._excess_share = 0.0
@@ -124,7 +128,9 @@ class FlushScheduler:
         self._is_active |= self._is_short_of_space
 
     def flush_now(self, host: Host, *, is_urgent: bool = False) -> None:
-        """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause."""
+        """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause, and
+        builds a large piece.
+        """
         self._is_hurried, self._is_active = is_urgent, True
         if host.state is not None and host.state.needs_flush:
             self._waiting.pop(host.group, None)
@@ -174,7 +180,7 @@ class FlushScheduler:
             if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(groups)):
                 return
         self._pauses.begin_slice(out.now.monotonic)
-        if self._has_replaced_state(groups) or self._build_piece(out, groups):
+        if self._has_replaced_state(groups) or self._build_piece(out, groups, is_hurried):
             self._write_slice(out)
 
     def _may_wait_longer(self, host: Host | None, now: Millis) -> bool:
@@ -212,11 +218,10 @@ class FlushScheduler:
                 return True
         return False
 
-    def _build_piece(self, out: StepOutput, groups: Replicas) -> bool:
+    def _build_piece(self, out: StepOutput, groups: Replicas, is_hurried: bool) -> bool:
         """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
-        rows_left = min(self._piece_rows, self._rows_left) + min(
-            EXTRA_ROWS_MAX, self._backlog(groups) // BACKLOG_PER_ROW
-        )
+        extra_rows = self._backlog(groups) // BACKLOG_PER_ROW + (self.hurried_rows if is_hurried else 0)
+        rows_left = min(self._piece_rows, self._rows_left) + min(EXTRA_ROWS_MAX, extra_rows)
         for group in list(self._due):
             host = groups.host(group)
             if host is None or host.state is None or not (host.state.has_slices or host.state.needs_flush):
