@@ -7,6 +7,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader import shared_state, transactions
+from kvstore.node.leader.client_table import ClientTable
 from kvstore.node.leader.shared_state import SharedEntry, SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
@@ -103,6 +104,16 @@ RULES = (
         "A transaction that is applied again has the outcome that partitions ahead have recorded.",
         replace_with(transactions, "_redo_together", _decide_again),
         mode="transactions",
+    ),
+    Rule(
+        "outcomes-outlast-the-group-flush",
+        "A partition that is ahead of its group keeps the outcomes that a replay of the group needs.",
+        wrap_with(PartitionState, "begin_flush", lambda begin_flush: lambda self, *_: begin_flush(self)),
+    ),
+    Rule(
+        "replay-finds-earlier-outcomes",
+        "An entry that is applied again finds the outcome of its time, also if a later entry has replaced it.",
+        wrap_with(ClientTable, "recorded", lambda recorded: lambda self, *args: recorded(self, *args[:2])),
     ),
     Rule(
         "all-shares-or-none",

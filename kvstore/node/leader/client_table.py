@@ -23,8 +23,8 @@ thesis (§6.3) explains why a store needs this for linearizability.
 An unknown operation may be new or forgotten. Clients number their operations in order. So if its number is not above
 the largest forgotten one of its client, it is forgotten, or as old as if it were. The last forgotten row of a client
 stays for `CLIENT_WINDOW_STAMPS`, to keep that number. Such an operation is refused before it gets into the log
-(`check_age`). Replicas rely on that: one in the log would be applied again, and a replica that replays it after a crash
-might decide otherwise than the others.
+(`check_age`). If a log has one all the same, every replica executes it again. The earlier answer stays in the rows,
+because a replica that replays the entries in between after a crash needs it (`recorded`).
 """
 
 from bisect import bisect_left
@@ -37,7 +37,7 @@ from struct import Struct
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import SEQUENCE_MAX, StampRun, Status
 from kvstore.core.errors import Corruption, OperationExpired
-from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.storage.engine import DiskBatch, Engine
@@ -80,17 +80,21 @@ Part = tuple[int, int, int, int, int]
 """A run of answers, or one answer: the sequence of the first operation, the number of operations after it, their
 status, and `stamp` and `decided` of the last one.
 """
+RowAnswers = tuple[dict[int, Answer], dict[int, list[Answer]]]
+"""The last answer to each operation of a row, and the earlier ones of those that have several."""
 _decided = itemgetter(4)
 
 
 class Recent:
     """Answers to one client that are not in rows yet."""
 
-    __slots__ = ("runs", "single")
+    __slots__ = ("replaced", "runs", "single")
 
     def __init__(self) -> None:
         self.single: dict[int, Answer] = {}
         """Answers that are in no run, or were decided after it."""
+        self.replaced: tuple[Part, ...] = ()
+        """Earlier answers to operations in `single`."""
         self.runs: list[Run] = []
         """Sequences increase, and so do stamps."""
 
@@ -108,11 +112,12 @@ class Recent:
 
     def parts(self, *, with_runs: bool) -> Iterator[Part]:
         """Yield the answers for table `o`, split where its rows end, in the order in which they were decided."""
-        if not with_runs:
-            return self._parts_of_single()
         if not self.single:
-            return self._parts_of_runs()
-        return merge(self._parts_of_runs(), self._parts_of_single(), key=_decided)
+            return self._parts_of_runs() if with_runs else iter(())
+        single = self._parts_of_single()
+        if self.replaced:
+            single = merge(sorted(self.replaced, key=_decided), single, key=_decided)
+        return merge(self._parts_of_runs(), single, key=_decided) if with_runs else single
 
     def _parts_of_runs(self) -> Iterator[Part]:
         for end, count, stamp in self.runs:
@@ -153,7 +158,9 @@ class Window:
     def record_answer(self, sequence: int, answer: Answer) -> None:
         """Record the answer to any operation."""
         single = self.recent.single
-        single.pop(sequence, None)  # the earlier answer counts as forgotten; the new one goes last
+        earlier = single.pop(sequence, None)  # the new answer goes last
+        if earlier is not None and earlier[-1] < answer[-1]:
+            self.recent.replaced += ((sequence, 0, earlier[0], earlier[1], earlier[-1]),)
         single[sequence] = answer
         if sequence > self.sequence_max:
             self.sequence_max = sequence
@@ -177,7 +184,7 @@ class ClientTable:
         """Clients with runs for table `q`, and how many of these were put."""
         self._slice_rows: dict[bytes, bytes] = {}
         """Rows that were put since a slice was last on disk."""
-        self._rows_read: dict[bytes, dict[int, Answer]] = {}
+        self._rows_read: dict[bytes, RowAnswers] = {}
         """Some rows read since the last flush. The operations that are looked up after a start come in order."""
         self._sweep_from = b""
         self._next_sweep_at = 0
@@ -220,7 +227,7 @@ class ClientTable:
 
     def find(self, client: int, sequence: int, stamp: int) -> Answer | None:
         """Return the answer to an operation, unless it is forgotten at `stamp`. Raises Corruption."""
-        answer = self.recorded(client, sequence)
+        answer = self.recorded(client, sequence, stamp)
         if answer is None or not stamp - WINDOW_STAMPS <= answer[-1] < stamp:
             return None  # forgotten; or from an interrupted flush, and about to be decided again
         return answer
@@ -245,13 +252,23 @@ class ClientTable:
             self.check_age(client, sequence, stamp - WINDOW_STAMPS)
         return answer
 
-    def recorded(self, client: int, sequence: int) -> Answer | None:
-        """Return the answer to an operation, of any age. Raises Corruption."""
+    def recorded(self, client: int, sequence: int, stamp: int = STAMP_MAX) -> Answer | None:
+        """Return the last answer to an operation, of any age. Raises Corruption.
+
+        After a crash the rows may have answers of later entries. If another one counted at `stamp`, that is returned.
+        """
         window, flushing = self._windows.get(client), self._flushing.get(client)
         answer = window.recent.get(sequence) if window is not None else None
         if answer is None and flushing is not None:
             answer = flushing.get(sequence)
-        return answer or self._row(client, sequence - sequence % ROW_SEQUENCES).get(sequence)
+        if answer is not None:
+            return answer
+        answers, replaced = self._row(client, sequence - sequence % ROW_SEQUENCES)
+        answer = answers.get(sequence)
+        if answer is None or answer[-1] <= stamp:
+            return answer
+        counted = [each for each in replaced.get(sequence, ()) if stamp - WINDOW_STAMPS <= each[-1] <= stamp]
+        return max(counted, key=itemgetter(-1), default=answer)
 
     def check_retry(self, client: int, sequence: int, stamp: int) -> None:
         """Refuse a retry whose first answer may be forgotten at that stamp: it could be executed twice.
@@ -288,21 +305,23 @@ class ClientTable:
             self._data, client, SEQUENCE_MAX, table
         ) + b"\0"
 
-    def _row(self, client: int, start: int) -> dict[int, Answer]:
+    def _row(self, client: int, start: int) -> RowAnswers:
         key = outcome_key(self._data, client, start)
-        answers = self._rows_read.get(key)
-        if answers is None:
+        if key not in self._rows_read:
             answers = self._read_runs(client, start) if self._has_run_table else {}
+            replaced: dict[int, list[Answer]] = {}
             record = self._engine.get(key)
             for first, more, status, stamp, decided in () if record is None else _parts_in(key, record):
                 if more:
                     answers.update((first + i, (status, stamp - more + i)) for i in range(more + 1))
-                else:
-                    answers[first] = (status, stamp, decided) if decided != stamp else (status, stamp)
+                    continue
+                if first in answers:
+                    replaced.setdefault(first, []).append(answers[first])
+                answers[first] = (status, stamp, decided) if decided != stamp else (status, stamp)
             if len(self._rows_read) >= ROWS_READ_MAX:
                 self._rows_read = {}
-            self._rows_read[key] = answers
-        return answers
+            self._rows_read[key] = answers, replaced
+        return self._rows_read[key]
 
     def _read_runs(self, client: int, start: int) -> dict[int, Answer]:
         """Return what table `q` has for the sequences of one row of table `o`."""

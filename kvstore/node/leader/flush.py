@@ -361,7 +361,7 @@ class GroupFlush:
             state.apply_buffered(self._puts.pop(partition))
         state.advance(*self.after[:3])
         state.advance_flushed(*self._before[:3])
-        state.begin_flush()
+        state.begin_flush(self._before.stamp)
 
     def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
         """Put the next rows into a batch. Return their number, at least 1."""

@@ -24,7 +24,7 @@ from kvstore.core.commands import (
 )
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import Corruption
-from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import (
@@ -105,6 +105,11 @@ class PartitionState(PartitionRows):
         """The last entry with batches of this partition, or a later one."""
         self._sorted_keys = SortedRuns()
         self._flush: Flush | None = None
+        self._replay_stamp = 0
+        """The stamp of the last complete flush. Until the present one is complete, a crash leaves the entries after it
+        to be applied again, and they need their answers. If this partition is ahead of its group, other partitions need
+        its answers to their joint transactions.
+        """
         self._collect_from = b""
         """Up to where history was examined since a slice was last on disk."""
         self.deferred_free = DeferredFree()
@@ -312,8 +317,8 @@ class PartitionState(PartitionRows):
         """Whether there is something to flush. An interrupted flush has to be redone first."""
         return self.applied != self.flushed and not self.is_flushing and self.is_consistent and not self.is_frozen
 
-    def begin_flush(self) -> None:
-        """Begin a flush of everything applied so far."""
+    def begin_flush(self, group_stamp: int = STAMP_MAX) -> None:
+        """Begin a flush of everything applied so far. `group_stamp`: from where a shared group would replay its log."""
         assert not self.is_flushing, "one flush at a time"
         after = PartitionMeta(
             self.applied, self.stamp, closed_timestamp=self.closed_timestamp, past_from=self._meta.past_from
@@ -329,6 +334,7 @@ class PartitionState(PartitionRows):
             self._history.versions if self._history.is_kept else 1,
             expiring=self.is_expiring,
         )
+        self._replay_stamp = min(self._meta.stamp, group_stamp)
         self._expiries.freeze()
         self._flushing_seal = self.seal
         self._flushing = self._dirty
@@ -355,9 +361,7 @@ class PartitionState(PartitionRows):
         assert self._flush is not None, "no flush is in progress"
         self._collect_from = self.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
         self.remove_expired(batch, rows_max)
-        # The stamp is that of the last complete flush: until this one is complete, a crash leaves entries to be redone,
-        # which need their answers, and a clock that has jumped since would make these look forgotten.
-        self.client_table.sweep(batch, self._meta.stamp, SWEEP_ROWS_MIN + rows_max // 8)
+        self.client_table.sweep(batch, self._replay_stamp, SWEEP_ROWS_MIN + rows_max // 8)
         if self.client_table.has_slices:
             rows = self.client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
             if self.client_table.has_slices:

@@ -110,7 +110,7 @@ def _write(state: "PartitionState", writes: list[Command], stamp: int, committed
 
 def redo_prepare(state: "PartitionState", share: PrepareRequest, stamp: int) -> Answer | None:
     """Repeat what `apply_prepare` did when it was first applied, as far as the rows do not have it."""
-    answer = state.client_table.recorded(share.client, share.sequence)
+    answer = state.client_table.recorded(share.client, share.sequence, stamp)
     if answer == (_WRITTEN, stamp) or _has_later_decision(state, share, answer, stamp):
         _accept(state, share, _missing_writes(state, share, stamp), stamp)
     return answer
@@ -276,7 +276,7 @@ def _finish_share(each: JointShare, writes: list[Command] | ValidationFailure, c
 
 def _redo_together(shares: list[JointShare], decided: JointShare) -> list[Answer | None]:
     """Repeat what the entry did when it was first applied, as recorded by a partition whose rows have it."""
-    answer = decided.state.client_table.recorded(decided.share.client, decided.share.sequence)
+    answer = decided.state.client_table.recorded(decided.share.client, decided.share.sequence, decided.stamp)
     if answer is None or answer[-1] != decided.stamp:
         return [None] * len(shares)  # it had to wait, or was decided before
     committed = shares[0].stamp if answer[0] == _WRITTEN else 0

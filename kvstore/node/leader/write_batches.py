@@ -71,7 +71,7 @@ def redo_batch(state: "PartitionState", batch: WriteBatch, stamp: int) -> list[A
     """
     answers = []
     for own, command in enumerate(batch.commands, stamp):
-        answer = state.client_table.recorded(batch.client, command.sequence)
+        answer = state.client_table.recorded(batch.client, command.sequence, own)
         if answer is None:
             return None
         if answer[0] == Status.WRITTEN and answer[1] == own and state.row_stamp(command.key) < own:

@@ -37,6 +37,8 @@ from kvstore.core.log_entries import (
 )
 from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
 from kvstore.node.leader import memtable, shared_state
+from kvstore.node.leader.client_table import WINDOW_STAMPS
+from kvstore.node.leader.flush import load_meta
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
@@ -115,8 +117,8 @@ class Replica:
 class Log:
     """Random entries of a group, and the model of each open partition."""
 
-    def __init__(self, rng: Random) -> None:
-        self.rng, self.entries = rng, list[Entry]()
+    def __init__(self, rng: Random, pause_max: int = 30 * SECOND) -> None:
+        self.rng, self.entries, self.pause_max = rng, list[Entry](), pause_max
         self.answers: list[list[list[tuple[int, int, int]]]] = []
         self.models: dict[int, PartitionModel] = {}
         self.opened = self.sequence = 0
@@ -126,7 +128,7 @@ class Log:
 
     def append(self) -> None:
         rng = self.rng
-        self.stamp += rng.choice((1, 1, SECOND, 30 * SECOND))
+        self.stamp += rng.choice((1, 1, SECOND, self.pause_max))
         changes = self._changes()
         share = rng.choice((0.1, 0.6))
         first, shares, answers = self.stamp, list[Share](), list[list[tuple[int, int, int]]]()
@@ -276,6 +278,27 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
     _check_rows(replica)
 
 
+@pytest.mark.parametrize("seed", range(6))
+def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(seed: int) -> None:
+    """No leader admits them. They are executed again, so an operation has two answers, and a replay needs both."""
+    rng = Random(seed)
+    log, replica, steady = Log(rng, WINDOW_STAMPS * 2 // 3), Replica(), Replica()
+    answers = []
+    for _ in range(60):
+        log.append()
+        answers.append(steady.apply(log.entries[-1]))
+        for entry in log.entries[replica.state.applied.index :]:
+            pairs = zip(replica.apply(entry), answers[entry.index - 1], strict=True)
+            assert all(reported in (None, expected) for reported, expected in pairs)
+        for number in map(GroupId, log.models):
+            ours, theirs = replica.state.partition(number), steady.state.partition(number)
+            assert [ours.read(key) for key in KEYS] == [theirs.read(key) for key in KEYS]
+        if rng.random() < 0.3:
+            for _ in range(rng.randint(1, 30)):
+                replica.go_on_flushing(rng.randint(1, 4))
+            replica.open()
+
+
 def _check_rows(replica: Replica) -> None:
     """Once dropped states are deleted, each row belongs to a partition or to the group."""
     while replica.snapshots.has_deletions:
@@ -351,6 +374,20 @@ def test_puts_are_not_buffered_for_a_partition_that_is_sealed_or_dropped() -> No
         assert replica.state.can_buffer(*_puts(3))
         _apply(replica, changes=[change])
         assert not replica.state.can_buffer(*_puts(3))
+
+
+def test_puts_are_not_buffered_for_a_partition_whose_flush_has_to_be_redone() -> None:
+    replica = _two_partitions()
+    _apply(replica, _share_of_puts(1))
+    replica.flush()
+    many = Share(GroupId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
+    _apply(replica, many)
+    while not load_meta(replica.engine, replica.state.partition(GroupId(1)).data).redo_until:
+        replica.go_on_flushing(1)
+    replica.open()
+    assert not replica.state.can_buffer(*_puts(3))
+    _apply(replica, many)
+    assert replica.state.can_buffer(*_puts(3))
 
 
 @pytest.mark.parametrize("steps", range(2, 14, 2))

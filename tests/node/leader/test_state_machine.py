@@ -68,7 +68,6 @@ class PartitionMachine(RuleBasedStateMachine):
         self.batches: list[bytes] = []
         self.sequences = dict.fromkeys(CLIENTS, 0)
         self.next_stamp = 20 * WINDOW_STAMPS
-        self.unflushed_for = 0
         self.moments: list[tuple[int, dict[bytes, Row | None]]] = []
         """What a reader would have found after each entry, and the stamp of that."""
 
@@ -140,13 +139,7 @@ class PartitionMachine(RuleBasedStateMachine):
 
     @rule(jump=st.sampled_from([SECOND, 10 * SECOND, WINDOW_STAMPS // 3, 2 * WINDOW_STAMPS]))
     def let_time_pass(self, jump: int) -> None:
-        """Stamps follow the wall clock, and no flush is later than the outcome window."""
         self.next_stamp += jump
-        self.unflushed_for += jump
-        if self.unflushed_for > WINDOW_STAMPS // 2:
-            self.unflushed_for = 0
-            for replica in self.replicas:
-                replica.flush()
 
     # ── disks ──
 
