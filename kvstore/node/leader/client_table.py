@@ -59,9 +59,9 @@ ROWS_READ_MAX = 16
 PARTS_PER_ROW = 4
 """Writing this many parts takes about as long as writing the row of one value."""
 SWEEP_ROWS_MIN = 16
-"""Rows of old answers that each slice of a flush examines, besides one for every 8 of its own rows: more than it
-adds.
-"""
+"""Rows of old answers that each piece of a flush examines, besides one for every 8 of its own rows …"""
+SWEPT_PER_ROW = 3
+"""… and this many for each row of answers that was put. So at most one row in three is outdated."""
 WINDOW_STAMPS = OUTCOME_WINDOW_MS << COUNTER_BITS
 SWEEP_STAMPS = WINDOW_STAMPS // 64
 """Pause between two rounds over the rows, since hardly anything becomes outdated in between."""
@@ -186,6 +186,8 @@ class ClientTable:
         """Rows that were put since a slice was last on disk."""
         self._rows_read: dict[bytes, RowAnswers] = {}
         """Some rows read since the last flush. The operations that are looked up after a start come in order."""
+        self._rows_put = 0
+        """Since the last sweep."""
         self._sweep_from = b""
         self._next_sweep_at = 0
         """The stamp from which another round over the rows is worthwhile."""
@@ -408,6 +410,7 @@ class ClientTable:
             self._run_queue.append((client, start + len(taken)))
         key = outcome_key(self._data, client, taken[-1][0], OUTCOME_RUNS)
         batch.put(key, seal(b"".join(starmap(_RUN.pack, taken))))
+        self._rows_put += 1
         return len(taken)
 
     def _put_rows(self, batch: DiskBatch, client: int, parts: list[Part]) -> None:
@@ -424,6 +427,7 @@ class ClientTable:
         records = list(map(seal, bodies))
         self._slice_rows.update(zip(keys, records, strict=True))
         batch.put_all(keys, records)
+        self._rows_put += len(keys)
 
     def _unsealed(self, row: bytes) -> bytes:
         """Return the content of a row; nothing if it is damaged beyond repair. Raises Corruption."""
@@ -434,8 +438,13 @@ class ClientTable:
                 raise
             return b""
 
+    def rows_to_sweep(self, flushed_rows: int) -> int:
+        """Return how many rows a piece of a flush has to `sweep`, so that they are removed as fast as they come."""
+        return SWEEP_ROWS_MIN + flushed_rows // 8 + SWEPT_PER_ROW * self._rows_put
+
     def sweep(self, batch: DiskBatch, stamp: int, rows_max: int) -> None:
         """Examine the next few rows, and delete those forgotten at `stamp`. A client's last row is kept longer."""
+        self._rows_put = 0
         if stamp < self._next_sweep_at:
             return
         for table in self._tables:

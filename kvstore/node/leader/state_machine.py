@@ -48,7 +48,6 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.leader.client_table import (
     PARTS_PER_ROW,
-    SWEEP_ROWS_MIN,
     Answer,
     Answers,
     ClientTable,
@@ -361,7 +360,7 @@ class PartitionState(PartitionRows):
         assert self._flush is not None, "no flush is in progress"
         self._collect_from = self.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
         self.remove_expired(batch, rows_max)
-        self.client_table.sweep(batch, self._replay_stamp, SWEEP_ROWS_MIN + rows_max // 8)
+        self.client_table.sweep(batch, self._replay_stamp, self.client_table.rows_to_sweep(rows_max))
         if self.client_table.has_slices:
             rows = self.client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
             if self.client_table.has_slices:

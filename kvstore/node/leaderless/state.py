@@ -35,7 +35,7 @@ from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader.client_table import PARTS_PER_ROW, SWEEP_ROWS_MIN, WINDOW_STAMPS, Answer, ClientTable, expired
+from kvstore.node.leader.client_table import PARTS_PER_ROW, WINDOW_STAMPS, Answer, ClientTable, expired
 from kvstore.node.leader.flush import PartitionMeta, load_meta
 from kvstore.node.leaderless.log import LoggedStep, load_rounds, log_payload, put_rounds, read_step
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
@@ -499,7 +499,7 @@ class CausalState:
         """
         assert self._flush is not None, "no flush is in progress"
         # The stamp is that of the last complete flush, because a crash may undo later ones.
-        self._client_table.sweep(batch, self._meta.stamp, SWEEP_ROWS_MIN + rows_max // 8)
+        self._client_table.sweep(batch, self._meta.stamp, self._client_table.rows_to_sweep(rows_max))
         flush = self._flush
         rows = flush.put_rows(batch, rows_max)
         if not flush.has_rows:

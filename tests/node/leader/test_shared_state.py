@@ -40,6 +40,7 @@ from kvstore.node.leader import memtable, shared_state
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.flush import load_meta
 from kvstore.node.leader.shared_state import SharedState
+from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import (
@@ -328,6 +329,22 @@ def test_the_row_of_a_group_has_the_time_of_its_index() -> None:
         replica.continue_flush(1)
     replica.open()
     assert (replica.state.applied.index, replica.state.stamp) == (1, first + 1)
+
+
+@pytest.mark.parametrize(("clients", "puts"), [(1, 60), (120, 1)])
+def test_the_rows_stop_growing_under_a_steady_load_on_the_same_keys(clients: int, puts: int) -> None:
+    """An entry and a flush each minute. History lasts for two minutes, outcomes for 15, and their removal keeps up."""
+    replica, sizes = Replica(), []
+    _apply(replica, changes=[OpenPartitions(1, 1, PartitionSettings(1, 16, 120, 1 << 20))])
+    for minute in range(1, 61):
+        stamp, keys = minute * 60 * SECOND, [b"%d" % key for key in range(puts)]
+        batches = [encode(PutBatch(client + 1, 0, minute * puts, keys, keys)) for client in range(clients)]
+        entry = GroupEntry(stamp, stamp + clients * puts, 0, [Share(1, stamp, batches)])
+        replica.apply(Entry(Term(1), Index(minute + 1), encode_entry(entry)))
+        while replica.state.needs_flush or replica.state.is_flushing:
+            replica.go_on_flushing(PIECE_ROWS_MAX)
+        sizes.append(replica.engine.size_bytes())
+    assert max(sizes[45:]) <= 1.05 * max(sizes[:45]) and max(sizes) <= 2 * sizes[15]
 
 
 def _two_partitions() -> Replica:
