@@ -153,13 +153,13 @@ class Traffic:
             for lane in range(load.lanes):
                 workload = self.workloads[(number + lane) % len(self.workloads)]
                 self._start_work(workload, f"c{number}.{lane}", client, load.pause_ms)
-        for node in nodes if load.reader_pause_ms else ():
+        for number, node in enumerate(nodes if load.reader_pause_ms else ()):
             # it reads from its own node only, so that stale reads from a former leader are noticed
             client = self._client(f"reader at {node}", node, is_pinned=True, timeout_s=READER_TIMEOUT_S)
-            for workload in self.workloads:
-                self._start_work(
-                    workload, f"{workload.name} reader at {node}", client, load.reader_pause_ms, is_read_only=True
-                )
+            workload = self.workloads[number % len(self.workloads)]
+            self._start_work(
+                workload, f"{workload.name} reader at {node}", client, load.reader_pause_ms, is_read_only=True
+            )
         for number in range(load.sessions):
             home = nodes[number % len(nodes)]
             client = self._client(f"s{number}", home, is_pinned=self.config.is_leaderless)
@@ -201,8 +201,11 @@ class Traffic:
             await workload.turn(me)
 
     async def _watch(self, client: AsyncClient, prefix: str) -> None:
-        """Watch keys, with a new watch now and then that continues from the cursor. The invariants check each feed."""
-        cursor, db = "", client.keyspace(KEYSPACE)
+        """Watch keys, with a new watch now and then that continues from the cursor. The invariants check each feed.
+
+        The client pauses after each response, as the others do, so that changes accumulate, and may be compacted.
+        """
+        cursor, db, paused_until = "", client.keyspace(KEYSPACE), 0.0
         while not self.closed:
             try:
                 watch = db.watch(prefix=prefix, since=cursor or None)
@@ -211,6 +214,9 @@ class Traffic:
                         cursor = event.cursor
                         if self.closed:
                             return
+                        if self.testbed.now() > paused_until:
+                            await asyncio.sleep(self._rng.expovariate(1 / self.config.load.pause_ms) / 1000)
+                            paused_until = self.testbed.now()
             except (KvError, TimeoutError) as error:
                 if isinstance(error, KvError):
                     cursor = ""
