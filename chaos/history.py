@@ -22,7 +22,7 @@ import enum
 import json
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from operator import attrgetter
 
 Instant = int | float
@@ -148,8 +148,8 @@ class HistoryRecorder:
             raise ValueError(f"operation {handle} cannot complete at {now}, before its invocation: {begun}")
         self._open.remove(handle)
         returned_at = None if outcome is Outcome.UNKNOWN else now
-        self._operations[handle] = replace(
-            begun, output=output, returned_at=returned_at, outcome=outcome, receipt=receipt
+        self._operations[handle] = Operation(
+            begun.process, begun.kind, begun.key, begun.input, output, begun.invoked_at, returned_at, outcome, receipt
         )
         if self._on_line is not None:
             event = {"event": outcome.value, "id": handle, "output": encoded(output), "at": now}

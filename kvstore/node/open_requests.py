@@ -77,6 +77,8 @@ FEEDS_MAX = 100_000
 FEEDS_CHECK_INTERVAL_MS = 5_000
 """Milliseconds between checks for change feed requests that are past their deadline."""
 
+_EXPIRED = Failure.of(DeadlineExceeded("no answer within the deadline; a write may have happened: ask for its outcome"))
+
 
 class OpenRequests:
     """The open requests of a node. It refuses requests that the node must not accept, and each is answered once."""
@@ -269,9 +271,8 @@ class OpenRequests:
         if now - self._feeds_checked_at >= FEEDS_CHECK_INTERVAL_MS:
             self._feeds_checked_at = now
             late += [handle for handle, deadline in self._feeds.items() if deadline <= now]
-        error = DeadlineExceeded("no answer within the deadline; a write may have happened: ask for its outcome")
         for handle in late:
-            out.reply(handle, Failure.of(error))
+            out.reply(handle, _EXPIRED)
 
 
 def check_partition(keys: list[bytes], place: Place) -> None:

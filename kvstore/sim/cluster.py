@@ -162,9 +162,12 @@ class Simulator:
     @property
     def ring(self) -> Ring | None:
         """The newest ring that any node knows."""
-        rings = [machine.node.ring for machine in self.up() if machine.node is not None]
-        known = [ring for ring in rings if ring is not None]
-        return max(known, key=lambda ring: ring.epoch) if known else None
+        newest = None
+        for machine in self.machines.values():
+            ring = None if machine.node is None else machine.node.groups.ring
+            if ring is not None and (newest is None or ring.epoch > newest.epoch):
+                newest = ring
+        return newest
 
     def leader_of(self, group: GroupId) -> NodeId | None:
         """Return the leader of a group; if several nodes have that role, the one with the latest term."""

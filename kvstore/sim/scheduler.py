@@ -20,8 +20,8 @@ Micros = int
 SECOND = 1_000_000
 MILLI = 1_000
 _Entry = tuple[Micros, int, Callable[..., None], tuple[Any, ...]]
-_HASH_BATCH = 4_096
-"""Numbers that are collected before they are hashed."""
+_HASH_BATCH = 2_048
+"""Events that are collected before they are hashed."""
 
 
 class Trace:
@@ -88,7 +88,7 @@ class Scheduler:
             self.now, sequence, act, args = heappop(heap)
             self.events += 1
             unhashed += (self.now, sequence)
-            if len(unhashed) >= _HASH_BATCH:
+            if not sequence % _HASH_BATCH:
                 self.trace.hash_events()
             act(*args)
             if until is not None and until():
