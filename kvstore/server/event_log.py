@@ -25,6 +25,7 @@ class ClusterEventLog:
         self._reported_keys: set[tuple[int, bytes]] = set()
         self._disk_state = (True, False)
         """Whether the disk has enough space, and whether it is full."""
+        self._metadata_damage = ""
 
     def log_peers(self, node: "Node") -> None:
         """Log peers that came up or went down."""
@@ -53,6 +54,13 @@ class ClusterEventLog:
         if state != self._disk_state:
             self._disk_state = state
             log.warning("%s", problem or "the disk has free space again")
+
+    def log_metadata(self, node: "Node") -> None:
+        """Log that the metadata on disk is damaged, and that a peer has replaced it."""
+        damage = node.groups.metadata_group.damage if node.identity.founded else ""
+        if damage != self._metadata_damage:
+            self._metadata_damage = damage
+            log.warning("%s", damage or "the damaged metadata was replaced by a copy")
 
     def log_siblings(self, node: "Node") -> None:
         """Log keys that have reached the warning level of siblings, each once."""

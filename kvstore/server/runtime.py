@@ -344,5 +344,6 @@ class NodeRuntime:
         self._event_log.log_leaderships(self.node)
         self._event_log.log_siblings(self.node)
         self._event_log.log_disk(self.node)
+        self._event_log.log_metadata(self.node)
         self.engine.close_old_snapshots()
         self._periodic_timer = self.loop.call_later(PERIODIC_WORK_S, self._run_periodic_work)

@@ -39,6 +39,14 @@ def test_leadership_is_logged_when_it_changes(caplog: pytest.LogCaptureFixture) 
     assert caplog.messages == ["leads 1 of 2 groups", "leads 2 of 2 groups", "leads 0 of 2 groups"]
 
 
+def test_damaged_metadata_is_logged_and_so_is_its_repair(caplog: pytest.LogCaptureFixture) -> None:
+    event_log, founded = ClusterEventLog(), SimpleNamespace(founded=True)
+    for damage in ("a row fails its checksum", "a row fails its checksum", "", ""):
+        groups = SimpleNamespace(metadata_group=SimpleNamespace(damage=damage))
+        event_log.log_metadata(cast(Node, SimpleNamespace(identity=founded, groups=groups)))
+    assert caplog.messages == ["a row fails its checksum", "the damaged metadata was replaced by a copy"]
+
+
 def test_a_disk_that_fills_is_logged_before_and_when_it_is_full(caplog: pytest.LogCaptureFixture) -> None:
     event_log, gib = ClusterEventLog(), 1 << 30
     for free_bytes, full in ((5 * gib, False), (gib // 2, False), (gib // 4, False), (0, True), (5 * gib, False)):
