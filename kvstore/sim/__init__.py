@@ -6,7 +6,7 @@ reads a clock, draws unseeded random numbers or does I/O, so a seed gives the sa
 version.
 
     scheduler.py             the event heap, virtual time in microseconds, and the trace whose hash identifies a run;
-                             random streams; the clocks of a machine: offset, jump and drift
+                             random streams; the clocks of a machine (offset, jump and drift), and its timer
     network.py               messages between machines, and between clients and nodes: delay, loss, reordering,
                              repetition, corruption, partitions, limited bandwidth
     disk.py                  a disk whose fsync takes time, and which loses what is not synced

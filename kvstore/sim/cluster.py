@@ -219,7 +219,7 @@ class Simulator:
             case ClockJump(node=node, by_ms=by_ms):
                 self.machines[node].clock.wall_offset += by_ms * MILLI
             case ClockDrift(node=node, rate=rate):
-                self.machines[node].set_clock_rate(rate)
+                self.machines[node].timer.set_clock_rate(rate)
             case WipeDisk(node=node):
                 self.machines[node].wipe()
             case CopyDisk(node=node):
@@ -263,7 +263,7 @@ class Simulator:
             machine.disk.free_space()
             machine.disk.fails_next = False
             machine.clear_failpoints()
-            machine.reset_clocks()
+            machine.timer.reset_clocks()
             machine.resume()
             if machine.is_stopping:
                 machine.end()

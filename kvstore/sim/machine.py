@@ -5,7 +5,7 @@ empty the inbox, read the clocks, step the node. So the instant of a step is nev
 process can be stopped between reading the clocks and the last of its effects, for any time.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
 
 from kvstore.core.errors import Corruption, NotConnected
@@ -38,7 +38,7 @@ from kvstore.sim.disk import Disk
 from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.sim.network import Network
 from kvstore.sim.recorded_environment import Failpoint, RecordedEnvironment, find_failpoint
-from kvstore.sim.scheduler import MILLI, SECOND, Micros, RandomStreams, Scheduler, SimClock
+from kvstore.sim.scheduler import MILLI, SECOND, Micros, RandomStreams, Scheduler, SimClock, WakeUpTimer
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -149,16 +149,12 @@ class Machine:
         self.stepped_at: Micros = 0
         """When the clocks were read for the latest step."""
         self._scheduler, self._streams, self._network = scheduler, streams, network
-        self._rate = clock.rate
         self._rng = streams.stream(f"machine {self.name}")
         self._step_us_min, self._step_us_choices = step_us[0], step_us[1] - step_us[0] + 1
         self._inbox: list[Event] = []
         self._open_requests: dict[int, tuple[Request, Callable[[Answer | None], None], Micros]] = {}
         self._is_due = False
-        self._requested_wake_up: Millis | None = None
-        """The time by the monotonic clock from which `_wake_at` was computed; None after a change of that clock."""
-        self._wake_at: Micros | None = None
-        self._alarm_at: Micros | None = None
+        self.timer = WakeUpTimer(scheduler, clock, self._on_timer)
         self._remaining_effects: RecordedEnvironment | None = None
         self._stop_in_step: Callable[[], None] | None = None
         self._ends_at: Micros | None = None
@@ -269,7 +265,7 @@ class Machine:
         self.paused = False
         self._inbox = []
         self._is_due = False
-        self._wake_at = self._alarm_at = None
+        self.timer.cancel()
         self._remaining_effects = self._stop_in_step = self._ends_at = self._stalled_in = self._suspended_at = None
         self.clear_failpoints()
         open_requests, self._open_requests = self._open_requests, {}
@@ -304,7 +300,10 @@ class Machine:
             return
         self.paused = False
         self._log("resumes")
-        suspended_us = self._wake()
+        suspended_us = 0 if self._suspended_at is None else self.now - self._suspended_at
+        if self._suspended_at is not None:
+            self._suspended_at = None
+            self.timer.postpone(suspended_us)
         remaining, self._remaining_effects = self._remaining_effects, None
         if remaining is not None:
             remaining.carry_out(self, len(remaining.effects))
@@ -312,18 +311,6 @@ class Machine:
             self._enqueue(TimePassed())
         elif self._inbox:
             self._schedule_step()
-
-    def _wake(self) -> Micros:
-        """End a suspension, and postpone the timers by its duration. Return that duration."""
-        if self._suspended_at is None:
-            return 0
-        suspended_us, self._suspended_at = self.now - self._suspended_at, None
-        self.clock.suspended(suspended_us)
-        self._requested_wake_up = None
-        if self._wake_at is not None:
-            self._wake_at, self._alarm_at = self._wake_at + suspended_us, None
-            self._set_alarm()
-        return suspended_us
 
     def set_failpoint(self, failpoint: Failpoint) -> None:
         """Set a failpoint. All failpoints are removed when the process ends."""
@@ -368,6 +355,10 @@ class Machine:
         if self.node is not None:
             self._enqueue(RowsWritten(ticket))
 
+    def _on_timer(self) -> None:
+        if not self._is_due and not self.paused:
+            self._enqueue(TimePassed())
+
     def _enqueue(self, event: Event) -> None:
         self._inbox.append(event)
         if not self._is_due:
@@ -399,7 +390,8 @@ class Machine:
         if self.node is not node:
             return  # the observer stopped the process
         if self._scheduler.trace.on_line is not None:
-            self._log_step(events, effects)
+            for line in _describe_step(events, effects):
+                self._log(line)
         if self._stop_in_step is not None:
             self._step_partially(effects, self._stop_in_step)
             return
@@ -432,7 +424,7 @@ class Machine:
                 self._remaining_effects = recorded
                 self.pause()
                 self._stalled_in = self.starts
-                self._scheduler.after(ms * MILLI, self._wake_up, self.starts)
+                self._scheduler.after(ms * MILLI, self._end_stall, self.starts)
 
     def _on_disk_failpoint(self, point: str) -> Micros:
         """Handle a failpoint of the disk: the writing thread stops there, the others continue."""
@@ -448,7 +440,7 @@ class Machine:
             self._log(f"dies {failpoint.point}")
             self.crash(torn=True)
 
-    def _wake_up(self, start_number: int) -> None:
+    def _end_stall(self, start_number: int) -> None:
         if start_number == self._stalled_in:
             self.resume()
 
@@ -499,65 +491,29 @@ class Machine:
             self.start()
 
     def set_wake_up(self, when: Millis | None) -> None:
-        if when is not None and when == self._requested_wake_up and self._alarm_at is not None:
-            return  # most steps do not change it
-        self._requested_wake_up = when
-        self._wake_at = None if when is None else self.clock.when(when, self._scheduler.now)
-        self._set_alarm()
-
-    def set_clock_rate(self, rate: int) -> None:
-        """Change the rate of the monotonic clock and move the pending alarm accordingly."""
-        wanted = self.clock.monotonic(self._wake_at) if self._wake_at is not None else None
-        self.clock.set_rate(rate, self.now)
-        self._requested_wake_up = None
-        self.set_wake_up(wanted)
-
-    def reset_clocks(self) -> None:
-        """Reset the rate and the wall clock; the monotonic clock continues from its current value."""
-        self.clock.wall_offset = 0
-        if self.clock.rate != self._rate:
-            self.set_clock_rate(self._rate)
-
-    def _set_alarm(self) -> None:
-        """Keep one alarm in the heap, early enough for the next wake-up."""
-        wake_at = self._wake_at
-        if wake_at is None or (self._alarm_at is not None and self._alarm_at <= wake_at):
-            return
-        self._alarm_at = wake_at
-        self._scheduler.post(wake_at, self._on_alarm, self.starts, wake_at)
-
-    def _on_alarm(self, start_number: int, at: Micros) -> None:
-        if start_number != self.starts or at != self._alarm_at or self.node is None:
-            return
-        self._alarm_at = None
-        if self._wake_at is None or self.paused:
-            return
-        if self._wake_at > at:
-            self._set_alarm()
-        elif not self._is_due:
-            self._enqueue(TimePassed())
-
-    # --- trace --------------------------------------------------------------------------------------------------------
+        self.timer.set(when)
 
     def _log(self, text: str) -> None:
         self._scheduler.trace.log(self.now, f"{self.name} {text}")
 
-    def _log_step(self, events: list[Event], effects: Effects) -> None:
-        for event in events:
-            if isinstance(event, FrameArrived):
-                for group, message in event.messages:
-                    self._log(f"<- {event.sender} [{group}] {message}")
-            elif not isinstance(event, TimePassed):
-                self._log(f"<- {event}")
-        for peer, messages in effects.send.items():
-            for group, message in messages:
-                self._log(f"-> {peer} [{group}] {message}")
-        if effects.batch is not None:
-            self._log(f"=> disk #{effects.ticket}, {len(effects.batch.operations)} writes")
-        if effects.rows is not None:
-            self._log(f"=> rows #{effects.rows_ticket}, {len(effects.rows.operations)} writes")
-        for handle, answer in effects.replies:
-            self._log(f"=> client #{handle} {answer}")
+
+def _describe_step(events: list[Event], effects: Effects) -> Iterator[str]:
+    """Yield the lines of a step for the trace."""
+    for event in events:
+        if isinstance(event, FrameArrived):
+            for group, message in event.messages:
+                yield f"<- {event.sender} [{group}] {message}"
+        elif not isinstance(event, TimePassed):
+            yield f"<- {event}"
+    for peer, messages in effects.send.items():
+        for group, message in messages:
+            yield f"-> {peer} [{group}] {message}"
+    if effects.batch is not None:
+        yield f"=> disk #{effects.ticket}, {len(effects.batch.operations)} writes"
+    if effects.rows is not None:
+        yield f"=> rows #{effects.rows_ticket}, {len(effects.rows.operations)} writes"
+    for handle, answer in effects.replies:
+        yield f"=> client #{handle} {answer}"
 
 
 class NullObserver:

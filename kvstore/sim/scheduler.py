@@ -1,4 +1,4 @@
-"""Scheduler: the event heap with virtual time; the trace that identifies a run; random numbers and clocks.
+"""Scheduler: the event heap with virtual time; the trace that identifies a run; random numbers, clocks, timers.
 
 Random numbers come in streams, one generator per concern, so that an extra draw in one place changes nothing elsewhere.
 
@@ -184,3 +184,71 @@ class SimClock:
         """Return the first true instant, not before now, at which the monotonic clock reaches that time."""
         at = self._since - (self._base - monotonic * MILLI) * TRUE_RATE // self.rate
         return at if at > now else now
+
+
+class WakeUpTimer:
+    """The timer of a process, which is set by the monotonic clock of its machine.
+
+    Nearly every step sets it, mostly to the same time or a later one. So one alarm stays in the heap, and is renewed if
+    it fires too early.
+    """
+
+    __slots__ = ("_alarm_at", "_clock", "_generation", "_on_due", "_requested", "_scheduler", "_usual_rate", "due_at")
+
+    def __init__(self, scheduler: Scheduler, clock: SimClock, on_due: Callable[[], None]) -> None:
+        self._scheduler, self._clock, self._on_due = scheduler, clock, on_due
+        self._usual_rate = clock.rate
+        self.due_at: Micros | None = None
+        self._requested: Millis | None = None
+        """The time from which `due_at` was computed; None after a change of the clock."""
+        self._alarm_at: Micros | None = None
+        self._generation = 0
+        """Rises with each `cancel`, so that earlier alarms are ignored."""
+
+    def set(self, when: Millis | None) -> None:
+        """Call `on_due` at this time of the monotonic clock, in place of the earlier one; None: never."""
+        if when is not None and when == self._requested and self._alarm_at is not None:
+            return
+        self._requested = when
+        self.due_at = None if when is None else self._clock.when(when, self._scheduler.now)
+        self._set_alarm()
+
+    def cancel(self) -> None:
+        self._generation += 1
+        self.due_at = self._alarm_at = None
+
+    def postpone(self, suspended_us: Micros) -> None:
+        """Handle the end of a suspension of the machine, during which timers stood still."""
+        self._clock.suspended(suspended_us)
+        self._requested = None
+        if self.due_at is not None:
+            self.due_at, self._alarm_at = self.due_at + suspended_us, None
+            self._set_alarm()
+
+    def set_clock_rate(self, rate: int) -> None:
+        """Change the rate of the monotonic clock, and move the timer accordingly."""
+        wanted = self._clock.monotonic(self.due_at) if self.due_at is not None else None
+        self._clock.set_rate(rate, self._scheduler.now)
+        self._requested = None
+        self.set(wanted)
+
+    def reset_clocks(self) -> None:
+        """Reset the rate and the wall clock; the monotonic clock continues from its current value."""
+        self._clock.wall_offset = 0
+        if self._clock.rate != self._usual_rate:
+            self.set_clock_rate(self._usual_rate)
+
+    def _set_alarm(self) -> None:
+        due_at = self.due_at
+        if due_at is not None and (self._alarm_at is None or due_at < self._alarm_at):
+            self._alarm_at = due_at
+            self._scheduler.post(due_at, self._on_alarm, self._generation, due_at)
+
+    def _on_alarm(self, generation: int, at: Micros) -> None:
+        if generation != self._generation or at != self._alarm_at:
+            return
+        self._alarm_at = None
+        if self.due_at is not None and self.due_at <= at:
+            self._on_due()
+        else:
+            self._set_alarm()

@@ -60,7 +60,7 @@ def test_a_suspended_machine_keeps_its_inbox_and_postpones_its_timers() -> None:
     cluster = formed(steps, nodes=1)
     machine = cluster.machines[cluster.names[0]]
     cluster.run_for(SECOND)
-    due = machine._wake_at
+    due = machine.timer.due_at
     assert due is not None
     cluster.inject(Suspend(machine.name))
     begin = cluster.now
