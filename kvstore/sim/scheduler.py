@@ -140,7 +140,7 @@ WALL_EPOCH: Micros = 1_750_000_000 * TRUE_RATE
 class SimClock:
     """Both clocks of one machine. They survive its processes and run on while it is suspended or a process is stopped.
 
-    >>> clock = Clock(start=5_000_000)
+    >>> clock = SimClock(start=5_000_000)
     >>> clock.set_rate(1_100_000, now=0)
     >>> clock.monotonic(1_000_000)
     6100
