@@ -60,8 +60,8 @@ class PendingOperation(Protocol):
 class OperationIdAllocator:
     """Allocates operation ids. Client ids are unique: 63 random bits.
 
-    >>> names = OperationIdAllocator(ClientId(7))
-    >>> names.allocate(3), names.allocate(1)
+    >>> ids = OperationIdAllocator(ClientId(7))
+    >>> ids.allocate(3), ids.allocate(1)
     (1, 4)
     """
 
@@ -83,14 +83,9 @@ class OperationIdAllocator:
         self.last += count
         return first
 
-    def add_pending(self, waiting: PendingOperation) -> None:
-        """Count the numbers from `waiting.first` on as unanswered until `waiting.finished`.
-
-        Must be called in the order of `first`.
-        """
-        assert not self._unanswered or self._unanswered[-1].first < waiting.first, (
-            "writes must be opened in order of their numbers"
-        )
+    def assign(self, waiting: PendingOperation, count: int) -> None:
+        """Give a request `count` numbers, from its `first` on. They count as unanswered until it is `finished`."""
+        waiting.first = self.allocate(count)
         self._unanswered.append(waiting)
 
     def add_parts(self, parts: Iterable[PendingOperation]) -> None:
@@ -178,10 +173,8 @@ class WriteCall(KeysBatch):
             return
         if self.open_batches is not None:
             self.seal()
-        count = len(self.keys)
-        self.first = first = self.operation_ids.allocate(count)
-        self._numbers = range(first, first + count)
-        self.operation_ids.add_pending(self)
+        self.operation_ids.assign(self, len(self.keys))
+        self._numbers = range(self.first, self.first + len(self.keys))
 
     def resume(self, keys: list[bytes], values: list[bytes], first: int) -> None:
         """Take over puts that were sent before with the operation numbers from `first` on."""
@@ -214,10 +207,11 @@ class WriteCall(KeysBatch):
 
     def _sort_by_partition(self) -> None:
         """Sort the writes by partition: nodes handle adjacent writes of a partition together. Writes of one key keep
-        their order.
+        their order. Writes that are scattered over many partitions stay as they are: few would become adjacent.
         """
         partitions = self.partitions or self.route.partitions_of(self.keys)
-        self.keep(sorted(range(len(partitions)), key=partitions.__getitem__))
+        if 1 < len(set(partitions)) <= len(partitions) // 2:
+            self.keep(sorted(range(len(partitions)), key=partitions.__getitem__))
 
     def _part(self, group: GroupId, positions: list[int]) -> Self:
         part = type(self)(self.route, group, self.deadline, self.mode, self.operation_ids, self.full)

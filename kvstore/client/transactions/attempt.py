@@ -365,9 +365,8 @@ class Attempt:
     # --- locks --------------------------------------------------------------------------------------------------------
 
     def _allocate_id(self) -> OpenOperation:
-        operation_ids = self.runtime.operation_ids
-        self._operation = OpenOperation(operation_ids.allocate(1))
-        operation_ids.add_pending(self._operation)
+        self._operation = OpenOperation()
+        self.runtime.operation_ids.assign(self._operation, 1)
         return self._operation
 
     def _id_for_locks(self) -> OpenOperation:

@@ -50,8 +50,8 @@ class OpenOperation:
 
     __slots__ = ("finished", "first")
 
-    def __init__(self, first: int) -> None:
-        self.first, self.finished = first, False
+    def __init__(self) -> None:
+        self.first, self.finished = 0, False
 
 
 class LockedReads(MultiGetCall):

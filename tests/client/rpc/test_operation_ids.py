@@ -33,10 +33,9 @@ def test_answered_below_is_the_smallest_open_number(steps: list[int | None], rng
         if step is None and waiting:
             rng.choice(waiting).finished = True
         elif step is not None:
-            first = names.last + 1
-            one = Waiting(first)
-            names.add_pending(one)
-            names.allocate(step)
+            one, first = Waiting(0), names.last + 1
+            names.assign(one, step)
+            assert (one.first, names.last) == (first, first + step - 1)
             waiting.append(one)
         waiting = [one for one in waiting if not one.finished]
         assert names.answered_below() == min((one.first for one in waiting), default=names.last + 1)
