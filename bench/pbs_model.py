@@ -166,7 +166,7 @@ class Prediction:
     """The prediction for one model with R and W, from many trials.
 
     >>> law = Exponential(1.0)
-    >>> predicted = Prediction(Model(name="-", w=law, a=law, r=law, s=law), 2, 2, trials=100, seed=1)
+    >>> predicted = Prediction(DelayModel(name="-", w=law, a=law, r=law, s=law), 2, 2, trials=100, seed=1)
     >>> predicted.consistent_at(0.0), predicted.visible_ms(0.999)
     (1.0, 0.0)
     """
