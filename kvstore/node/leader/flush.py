@@ -15,6 +15,9 @@ no harm:
 
 The last slice writes the new applied index, and clears `redo_until`.
 
+New keys supersede nothing. So a flush that has each key once begins with the values, and continues until it meets a key
+that is on disk. A bulk load then looks its keys up in their order, just before it writes the same pages.
+
 History is limited by time, which removes many versions in one range, and by count, which would cost a look at every
 version of a key at each of its writes. So versions that exceed the count before they reach the disk are not written.
 Those on disk are examined only when `behind` in the current row shows that there may be `SLACK` times too many, which
@@ -79,6 +82,9 @@ NARROW_ROWS_MAX = 8
 """While the disk has less than NARROW_BYTES left, this many rows are built at once: their values may be large."""
 LOW_SPACE_BYTES = 8 << 20
 """While the disk has less than this left, older versions are not written."""
+
+NEW_KEYS_MIN = 256
+"""A smaller flush does not begin with its values: the attempt would cost more than it can save."""
 
 _APPLIED = Struct(">QQ")
 _STAMP = Struct(">Q")
@@ -158,6 +164,8 @@ class Flush:
         """Number of writes whose predecessors may have to be kept."""
         self._may_exceed_count = max(table.numbers, default=0) >= versions
         """Whether some keys have as many writes in the table as versions are kept."""
+        self._may_be_new = NEW_KEYS_MIN <= self._superseding == len(table.newest) and not table.deletes
+        """Whether no key was found yet that supersedes a version."""
         self._keys_done = 0
         self._writes_done = 0
         self._drops_history = False
@@ -174,8 +182,10 @@ class Flush:
         if free_bytes < LOW_SPACE_BYTES and self._writes_done < self._superseding:
             self._drops_history = True
             self.after = self.after._replace(past_from=self.after.stamp)
-        rows = self._put_history(batch, rows_max)
-        rows += self._put_values(batch, rows_max - rows)
+        rows = self._put_new_values(batch, rows_max) if self._may_be_new else 0
+        if not rows:
+            rows = self._put_history(batch, rows_max)
+            rows += self._put_values(batch, rows_max - rows)
         if self._writes_done == self._superseding and self._keys_done == len(self.keys):
             self.is_done = True
             self.after.put(batch, self._data)
@@ -184,6 +194,19 @@ class Flush:
             self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data)
         return rows
 
+    def _put_new_values(self, batch: DiskBatch, rows_max: int) -> int:
+        """Put the next values if none of their keys is on disk. Otherwise return 0: the history has to come first."""
+        keys = self.keys[self._keys_done : self._keys_done + rows_max]
+        row_keys = list(map(self._prefix.__add__, keys))
+        self._may_be_new = self._engine.get_many(row_keys).count(None) == len(keys)
+        if not self._may_be_new:
+            return 0
+        self._put_rows(batch, keys, row_keys, list(map(self.table.newest.__getitem__, keys)), [0] * len(keys))
+        self._keys_done += len(keys)
+        if self._keys_done == len(self.keys):
+            self._writes_done = self._superseding
+        return len(keys)
+
     def _put_history(self, batch: DiskBatch, rows_max: int) -> int:
         table, begin = self.table, self._writes_done
         self._writes_done = end = min(self._superseding, begin + rows_max)
@@ -191,6 +214,9 @@ class Flush:
             return 0
         keys, stamps = table.keys[begin:end], table.stamps[begin:end]
         records = self._superseded(keys, table.older[begin:end])
+        if self._keys_done:  # these keys were new, and their rows may be on disk by now
+            last = self.keys[self._keys_done - 1]
+            records = [record if key > last else None for key, record in zip(keys, records, strict=True)]
         if self._may_exceed_count:
             for place, (key, number) in enumerate(zip(keys, table.numbers[begin:end], strict=True)):
                 if self._exceeds_count(key, number):
@@ -234,11 +260,18 @@ class Flush:
         begin, end = self._keys_done, min(len(self.keys), self._keys_done + rows_max)
         before = self.keys[begin - 1] if begin else b""
         keys = [key for key in dict.fromkeys(self.keys[begin:end]) if key != before]  # some were written repeatedly
-        table, prefix = self.table, self._prefix
-        places = list(map(table.newest.__getitem__, keys))
+        places = list(map(self.table.newest.__getitem__, keys))
         behind = self._behind_each(batch, keys, places)
+        self._put_rows(batch, keys, list(map(self._prefix.__add__, keys)), places, behind)
+        self._keys_done = end
+        return end - begin
+
+    def _put_rows(
+        self, batch: DiskBatch, keys: list[bytes], row_keys: list[bytes], places: list[int], behind: list[int]
+    ) -> None:
+        """Put the writes at these places of the table as the current rows of their keys."""
+        table = self.table
         stamps, values = list(map(table.stamps.__getitem__, places)), list(map(table.values.__getitem__, places))
-        row_keys = [prefix + key for key in keys]
         expiries = [table.expiries.get(place, 0) for place in places] if self._expiring else None
         if expiries is not None:
             self._put_expiries(batch, keys, row_keys, expiries)
@@ -251,8 +284,6 @@ class Flush:
             row_keys = [row_key for row_key, value in zip(row_keys, values, strict=True) if value is not None]
             rows = [row for row, value in zip(rows, values, strict=True) if value is not None]
         batch.put_all(row_keys, rows)
-        self._keys_done = end
-        return end - begin
 
     def _put_expiries(self, batch: DiskBatch, keys: list[bytes], row_keys: list[bytes], expiries: list[int]) -> None:
         """Update the rows of table `e`, as the module docstring describes."""

@@ -177,8 +177,11 @@ class PutBuffer:
     def count(self, partition: GroupId) -> int:
         return len(self.puts.get(partition, ())) // 4
 
-    def unchecked(self, client: int, runs: Iterable[Run]) -> list[GroupId]:
-        return sorted(set(map(_PARTITION_OF, runs)) - self._checked[client])
+    def unchecked(self, client: int, runs: Sequence[Run]) -> list[GroupId]:
+        checked = self._checked[client]
+        if checked.issuperset(map(_PARTITION_OF, runs)):
+            return []  # the usual case
+        return sorted(set(map(_PARTITION_OF, runs)) - checked)
 
     def set_checked(self, partition: GroupId, client: int, sequence_max: int) -> None:
         """Record that a partition writes all puts of a client after this sequence."""

@@ -61,6 +61,7 @@ class PartitionMachine(RuleBasedStateMachine):
         self.patch.setattr(client_table, "WINDOWS_MAX", windows)  # so few clients are remembered between flushes
         self.patch.setattr(state_machine, "RUN_WRITES", 2 + windows)
         self.patch.setattr(flush, "SLACK", slack)
+        self.patch.setattr(flush, "NEW_KEYS_MIN", 1 + windows)
         self.model = PartitionModel()
         self.replicas = [Replica(history), Replica(history)]
         self.log: list[Entry] = []
@@ -363,6 +364,31 @@ def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_
         answers = replica.state.apply(entry)
         assert [answer[0] for answer in answers[0]] == [0] * 10
     assert all(replica.state.read(b"%d" % i) == (22 * WINDOW_STAMPS + i, b"2") for i in range(10))
+
+
+@pytest.mark.parametrize("crash_after", [None, 12, 24, 36, 48])
+@pytest.mark.parametrize("old_key", [b"a", b"d", b"z"])
+def test_a_flush_begins_with_new_keys_and_keeps_the_history_of_an_old_one(
+    monkeypatch: pytest.MonkeyPatch, old_key: bytes, crash_after: int | None
+) -> None:
+    monkeypatch.setattr(flush, "NEW_KEYS_MIN", 2)
+    replica, keys, log = Replica((16, 600)), [b"e", b"a", b"f", b"d", b"c", b"b"], []
+    for index, written_keys in ((1, [old_key]), (2, keys)):
+        batch = PutBatch(7, 0, 100 * index, written_keys, [b"%d" % index] * len(written_keys))
+        log.append(Entry(Term(1), Index(index), encode(EntryPayload(index * SECOND, [encode(batch)]))))
+    replica.state.apply(log[0])
+    replica.flush()
+    replica.state.apply(log[1])
+    if crash_after is not None:
+        for _ in range(crash_after):
+            replica.continue_flush(1)
+        replica.crash(survives=True)
+        for entry in log[replica.state.applied.index :]:
+            replica.state.apply(entry)
+    replica.flush(1)
+    assert len(list(replica.engine.scan(*table_range(HISTORY, DATA)))) == (old_key in keys)
+    for key in keys:
+        assert [value for _, value, _ in replica.state.versions_of(key)] == [b"2", b"1"][: 1 + (key == old_key)]
 
 
 TABLES = (VALUE, HISTORY, EXPIRY)
