@@ -89,7 +89,7 @@ class FaultRecorder:
         match request.what:
             case "churn":
                 self._traffic.churn()
-            case "read" | "snapshot read" | "write" if not self._traffic.config.is_leaderless:
+            case "read" | "snapshot read" | "write" if not self._traffic.config.is_causal:
                 machine = self._cluster.machines[request.node]
                 machine.request(self._cluster.new_handle(), _request(request), REQUEST_TIMEOUT_MS, lambda answer: None)
             case what:

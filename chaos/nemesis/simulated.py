@@ -208,7 +208,7 @@ class SimNemesis(Nemesis):
             self.recorder.inject(fault)
 
     async def _run_scenario(self) -> None:
-        if self._config.is_leaderless and not self._traffic.is_set_up:
+        if self._config.is_causal and not self._traffic.is_set_up:
             return
         over: asyncio.Future[None] = self._testbed.loop.create_future()
 
@@ -225,7 +225,7 @@ class SimNemesis(Nemesis):
         node = self._limits.node_with_bit_rot or state.victim()
         if not self._limits.may_flip_bits(node):
             return
-        tables = b"v" if self._config.is_leaderless else self.rng.choice(BIT_ROT_TABLES)
+        tables = b"v" if self._config.is_causal else self.rng.choice(BIT_ROT_TABLES)
         for _ in range(self.rng.choice((1, 1, 5))):
             self.recorder.inject(BitRot(node, tables))
 

@@ -346,7 +346,7 @@ class ScenarioRunner:
         _RunningScenario(self, *self._create(name), over).proceed(None)
 
     def _create(self, name: str) -> tuple[ScenarioContext, ScenarioSteps]:
-        if self._config.is_leaderless:
+        if self._config.is_causal:
             key_context = KeyScenarioContext(
                 self._cluster, self._config, self._limits, self._rng, self._recorder, self._traffic
             )

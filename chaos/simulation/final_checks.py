@@ -48,7 +48,7 @@ class FinalChecks:
         self._check_with_minority_down()
         cluster.inject(Heal())
         self._check_progress("after the last fault")
-        if self._config.is_leaderless:  # the history names a tombstone only when the call of its delete has ended
+        if self._config.is_causal:  # the history names a tombstone only when the call of its delete has ended
             self._await_clients()
         self._check_convergence("after the last fault")
         self._await_pending()
@@ -119,7 +119,7 @@ class FinalChecks:
 
     async def _write_probe(self, db: AsyncSpace[bytes], key: str) -> None:
         """Send a write that every healthy group accepts."""
-        await db.put(key, b"probe", acks=None if self._config.is_leaderless else "majority")
+        await db.put(key, b"probe", acks=None if self._config.is_causal else "majority")
 
     def _key_of(self, group: GroupId, role: str) -> str:
         """Return a key of the group that begins with this word."""

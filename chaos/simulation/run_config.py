@@ -89,10 +89,10 @@ configuration.
 """
 
 SUSPENSIONS_STREAM = "suspensions 14710"
-"""As above."""
+"""Label of the random stream, chosen like `DEVICE_FAULTS_STREAM`."""
 
 ROLLBACKS_STREAM = "rollbacks 3"
-"""The same."""
+"""Label of the random stream, chosen like `DEVICE_FAULTS_STREAM`."""
 
 MULTI_NODE_FAULT_KINDS = (
     "partition", "isolate-leader", "kill-several", "wipe", "transfer", "scenario", "bitflip", "bad-link", "narrow-link",
@@ -170,20 +170,20 @@ class RunConfig:
     newest_level: int = format_levels.FIRST_LEVEL
     """The newest format level that the nodes read. From level 2 on, groups carry many partitions."""
     upgrade_ms: int = 0
-    """For how long after the begin of the faults the nodes read only level 1."""
+    """For how long after the start of the faults the nodes read only level 1."""
     hand_over_pause_ms: int = 0
     """Mean time between two requests for a hand-over; 0: none."""
 
     @property
-    def is_leaderless(self) -> bool:
+    def is_causal(self) -> bool:
         """Whether any replica takes writes: in modes leaderless and multileader."""
         return self.keyspace.mode != "leader"
 
     def __str__(self) -> str:
         cluster, raft, load, keyspace = self.cluster, self.cluster.raft, self.load, self.keyspace
         sloppy = " sloppy" if keyspace.sloppy else ""
-        quorums = f" R {keyspace.r} W {keyspace.w}{sloppy} {keyspace.conflicts}" if self.is_leaderless else ""
-        if self.is_leaderless:
+        quorums = f" R {keyspace.r} W {keyspace.w}{sloppy} {keyspace.conflicts}" if self.is_causal else ""
+        if self.is_causal:
             quorums += f", {cluster.leaderless if keyspace.mode == 'leaderless' else cluster.multileader}"
         if keyspace.mode == "multileader":
             quorums += f", {keyspace.topology} {keyspace.hub}".rstrip()

@@ -162,7 +162,7 @@ class Traffic:
             )
         for number in range(load.sessions):
             home = nodes[number % len(nodes)]
-            client = self._client(f"s{number}", home, is_pinned=self.config.is_leaderless)
+            client = self._client(f"s{number}", home, is_pinned=self.config.is_causal)
             self._start_work(self._sessions, f"s{number}", client, load.pause_ms)
         for number in range(load.lockers):
             client = self._client(f"l{number}", nodes[number % len(nodes)])

@@ -168,8 +168,8 @@ def conflict_metrics(status: ConflictsStatus) -> Iterator[Metric]:
     yield CounterMetricFamily("kvstore_conflicts_pushed_out", pushed_out, value=status.pushed_out)
 
 
-def group_metrics(replicas: Replicas) -> Iterator[Metric]:
-    """Metrics of the Raft group that carries each partition in leader mode, and the hand-overs between groups."""
+def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
+    """Return the metrics of the Raft group that carries each partition in leader mode, and of hand-overs."""
     groups = GaugeMetricFamily(
         "kvstore_partition_group", "1 for the Raft group that carries a partition.", labels=["partition", "group"]
     )
@@ -359,7 +359,7 @@ class NodeCollector(Collector):
         yield from conflict_metrics(conflicts_status(node))
         yield from transaction_metrics(transactions_status(node))
         yield from self._groups()
-        yield from group_metrics(node.groups)
+        yield from raft_group_metrics(node.groups)
         yield from leaderless_metrics(node.groups.leaderless_partitions())
         yield from hedging_metrics(node.groups.hedging.counts)
         yield from multileader_metrics(node.groups.multileader_partitions())

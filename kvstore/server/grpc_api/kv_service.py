@@ -1,6 +1,6 @@
 """The gRPC service Kv: the Session stream of this project's clients, and calls for other languages.
 
-A session has two tasks: one reads its requests from the stream, another one writes its replies.
+A session (`server/sessions/session.py`) has two tasks on its stream: one reads requests, the other writes replies.
 """
 
 import asyncio
@@ -185,7 +185,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         async with handle_errors(context):
             encoder = self._encoder(request.keyspace)
             condition = encoder.write_condition(request.key, False, _if_version(request), request.context)
-            if encoder.is_leaderless and not (request.context or request.HasField("if_version")):
+            if encoder.is_causal and not (request.context or request.HasField("if_version")):
                 current = await self._current_context(context, request)
                 if isinstance(current, Receipt):
                     return pb.WriteReply(receipt=encode_receipt(current))
@@ -196,13 +196,13 @@ class KvService(kv_pb2_grpc.KvServicer):
         async with handle_errors(context):
             encoder, update = self._encoder(request.keyspace), decode_update(request)
             condition = encoder.write_condition(request.key, False, None, request.context)
-            if encoder.is_leaderless and update.verb == Verb.REMOVE and not request.context:
+            if encoder.is_causal and update.verb == Verb.REMOVE and not request.context:
                 current = await self._current_context(context, request)
                 if isinstance(current, Receipt):
                     return pb.WriteReply(receipt=encode_receipt(current))
                 condition = (*condition[:2], current)
             command = Command(0, _UPDATE, request.key, updates.encode(update), *condition)
-            once = encoder.is_leaderless and not update.is_repeatable
+            once = encoder.is_causal and not update.is_repeatable
             return await self._write(context, request, command, once=once)
 
     async def _current_context(self, context: Context, request: pb.DeleteRequest | pb.UpdateRequest) -> bytes | Receipt:
@@ -264,7 +264,7 @@ class KvService(kv_pb2_grpc.KvServicer):
             queries = [
                 OutcomeRequest(partition.group, operation.client, operation.sequence, node)
                 for partition in partitions
-                for node in (partition.replicas if encoder.is_leaderless else ("",))
+                for node in (partition.replicas if encoder.is_causal else ("",))
             ]
             found = await first_known(queries, lambda one: self._request(context, one))
             if found is None:
@@ -354,7 +354,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         written = await self._request(context, write, once=once)
         if not isinstance(written, Written):
             # a repeated plain write cannot overwrite a write of another client in between: the two are siblings
-            is_plain = encoder.is_leaderless and command.kind != _UPDATE
+            is_plain = encoder.is_causal and command.kind != _UPDATE
             repeatable = not once and (is_plain or request.operation.client != 0)
             raise write_error(_expect_failure(written), repeatable=repeatable)
         version = encoder.written(command.key, decode_results(written.results)[0])
@@ -418,7 +418,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         if result.status != Status.WRITTEN:
             return pb.OutcomeReply(outcome=pb.OutcomeReply.OUTCOME_REFUSED)
         version = ""
-        if not encoder.is_leaderless:
+        if not encoder.is_causal:
             version = str(Version(encoder.timeline, group, Stamp(result.stamp)))
         elif key and result.context:
             version = encoder.version(key, result.stamp, result.context)

@@ -58,7 +58,8 @@ class RecordEncoder:
     timeline: TimelineId
 
     @property
-    def is_leaderless(self) -> bool:
+    def is_causal(self) -> bool:
+        """Whether any replica takes writes: in modes leaderless and multileader."""
         return self.keyspace.settings.mode != "leader"
 
     def group_of(self, key: bytes) -> GroupId:
@@ -66,13 +67,13 @@ class RecordEncoder:
 
     def rows(self, found: bytes) -> list[KeyState]:
         """Decode the result of a read, in the order of its keys."""
-        if self.is_leaderless:
+        if self.is_causal:
             return [self.versions(known) if known else EMPTY_VERSIONS for known in _KNOWN.decode(found)]
         return list(_ROWS.decode(found))
 
     def page(self, rows: bytes) -> list[tuple[bytes, KeyState]]:
         """Decode a page of a scan. In a leaderless keyspace it includes deleted keys."""
-        if self.is_leaderless:
+        if self.is_causal:
             return [(key, self.versions(known)) for key, known in _KNOWN_PAGE.decode(rows)]
         return [(row.key, StoredValue(row.stamp, row.value, row.expires)) for row in _PAGE.decode(rows)]
 
@@ -146,7 +147,7 @@ class RecordEncoder:
     def version(self, key: bytes, stamp: int, context: bytes = NOTHING_SEEN) -> str:
         """Return the token of a version of a key."""
         group = self.group_of(key)
-        if not self.is_leaderless:
+        if not self.is_causal:
             return str(Version(self.timeline, group, Stamp(stamp)))
         return str(CausalVersion(self.timeline, group, Stamp(stamp), key_hash(key), context))
 
@@ -190,7 +191,7 @@ class RecordEncoder:
         return Condition.STAMP.value, version.stamp, b""
 
     def _decode_context(self, key: bytes, token: str) -> bytes:
-        if not self.is_leaderless:
+        if not self.is_causal:
             raise WrongMode(f"keyspace {self.keyspace.name!r} has a leader: use if_version, not context")
         version = Version.parse(token)
         if not isinstance(version, CausalVersion):

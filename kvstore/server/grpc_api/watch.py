@@ -281,7 +281,7 @@ class WatchCall:
             yield position, rows
 
     def _decode(self, source: Source, feed: bytes) -> Iterator[tuple[bytes, list[tuple[bytes, FeedChange | Versions]]]]:
-        if not self._encoder.is_leaderless:
+        if not self._encoder.is_causal:
             for position, changes in decode_changes(feed):
                 yield position, [(change.key, change) for change in changes]
             return
