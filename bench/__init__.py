@@ -11,6 +11,7 @@
     python -m bench idle          memory and CPU of idle nodes, with few and with many keyspaces
     python -m bench fill          cost per put, longest stall, disk space and memory while a keyspace grows
     python -m bench soak          memory over time under mixed load
+    python -m bench simulator     the CPU time of a simulated cluster, beside that of another checkout
     python -m bench floor         the cost of fsync, LMDB, TCP and gRPC on this machine
 
 Method, so that the figures can be compared:
@@ -60,6 +61,8 @@ Method, so that the figures can be compared:
     idle.py                      `bench idle`
     fill.py                      `bench fill`
     soak.py                      `bench soak`
+    simulator.py                 `bench simulator`
+    simulated_load.py            the program that it measures; a separate process
     baseline.py                  `bench floor`
     baseline_echo.py             the echo servers for `floor`; a separate process
 """

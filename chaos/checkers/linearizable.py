@@ -5,10 +5,10 @@ So each key is searched alone. The search is exponential at worst. `steps_max` b
 step), and `out_of_time` lets the caller bound the time, since this module reads no clock. Beyond a bound the verdict is
 unknown.
 
-A counterexample is the shortest prefix of a history that is not linearizable.
-The search prunes, so it may reject a history long before it reaches the call that does not fit. The counterexample is
-therefore found by searching prefixes of the history: everything that had returned by some moment must have happened,
-everything then open may have. If a prefix is not linearizable, no longer one is.
+A counterexample is the shortest prefix of a history that is not linearizable. The search prunes, so it may reject a
+history long before it reaches the call that does not fit. The counterexample is therefore found by searching prefixes
+of the history: everything that had returned by some moment must have happened, everything then open may have. If a
+prefix is not linearizable, no longer one is.
 """
 
 from collections.abc import Callable, Hashable, Iterable

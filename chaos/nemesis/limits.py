@@ -1,7 +1,7 @@
 """Fault limits: allow damage to disks only as far as the replicas can cover it. More damage loses data without a bug.
 
 A node that lost its disk does not count as a copy until it is a voter of all its groups again; until then no other disk
-may be lost. In leaderless and multi-leader keyspaces a write may be on one disk alone; that disk may be damaged only
+may be lost. In leaderless and multileader keyspaces a write may be on one disk alone; that disk may be damaged only
 when the other replicas, together, have everything that is on it. Bits flip on one machine only, and then only that
 machine's disk may be lost: one copy may be bad, not two.
 """

@@ -175,7 +175,7 @@ class LeaderlessFinalChecks(LeaderlessConvergence):
 
 
 class MultileaderFinalChecks(LeaderlessFinalChecks):
-    """Final checks of multi-leader registers: with last writer wins, dropped values must be in a ledger."""
+    """Final checks of multileader registers: with last writer wins, dropped values must be in a ledger."""
 
     def _check_values(self) -> None:
         super()._check_values()

@@ -1,4 +1,4 @@
-"""Run configurations of multi-leader keyspaces: all topologies, long partitions, and logs that are too short."""
+"""Run configurations of multileader keyspaces: all topologies, long partitions, and logs that are too short."""
 
 from dataclasses import replace
 from random import Random

@@ -1,4 +1,4 @@
-"""Reads from a machine's disk which writes of a multi-leader group its leader would have applied after a start."""
+"""Reads from a machine's disk the writes of a multileader group that its leader would have applied after a restart."""
 
 from kvstore.core.causality import Context, descends, joined
 from kvstore.core.ids import GroupId, NodeId

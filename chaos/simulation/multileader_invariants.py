@@ -1,4 +1,4 @@
-"""Invariants of multi-leader groups, checked at every step: a commit is applied after its causes, and only once.
+"""Invariants of multileader groups, checked at every step: a commit is applied after its causes, and only once.
 
 The causes of a commit are not taken from its own metadata: they are everything that its leader had applied when the
 commit was made. The rows that a leader reads from its disk at a start must be exactly the result of the writes that it
@@ -104,7 +104,7 @@ class CommitIndex:
 
 
 class MultileaderInvariants(Invariants):
-    """Adds the invariants of multi-leader groups to `Invariants`."""
+    """Adds the invariants of multileader groups to `Invariants`."""
 
     def __init__(self) -> None:
         super().__init__()

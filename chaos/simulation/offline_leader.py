@@ -51,7 +51,7 @@ class OfflineLeaderDriver:
     def __init__(self, traffic: "Traffic") -> None:
         self._traffic, self._rng = traffic, traffic.cluster.streams.stream(NAME)
         invariants = traffic.cluster.observer
-        assert isinstance(invariants, MultileaderInvariants), "only multi-leader keyspaces have offline leaders"
+        assert isinstance(invariants, MultileaderInvariants), "only multileader keyspaces have offline leaders"
         self._machine = OfflineMachine(traffic.cluster, NAME, OfflineLeaderInvariants(invariants, traffic.groups))
 
     async def run(self) -> None:

@@ -1,16 +1,16 @@
 """What the formats of other checkers share: a sequence of events, registers with small numbers, and EDN text.
 
-A sequence of events is their only notion of time.
-In our histories two operations that touch at one instant are concurrent, so invocations at an instant come before
-returns. A process that returns and calls again at the same instant would then have two open calls. The first such
-process at an instant may do both between the other invocations and returns, which changes nothing. Any further one
-continues under a new number, and so does a process whose call never returned.
+*Events.* Their order is the only notion of time that these checkers have. In our histories two operations that touch at
+one instant are concurrent, so invocations at an instant come before returns. A process that returns and calls again at
+the same instant would then have two open calls. The first such process at an instant may do both between the other
+invocations and returns, which changes nothing. Any further one continues under a new number, and so does a process
+whose call never returned.
 
-Writes values as EDN text. `chaos.readers.edn` reads them.
+*Registers.* Some checkers know only small numbers as values of registers, and neither deletes nor absent keys. Values
+are numbered in the order in which they appear. 0 is the initial value of the register, which also stands for an absent
+key.
 
-Some checkers know only small numbers as values of registers, and neither deletes nor absent keys.
-Values are numbered in the order in which they appear. 0 is the initial value of the register, which also stands for an
-absent key.
+*EDN.* `chaos.readers.edn` reads the text that this module writes.
 """
 
 from collections import defaultdict

@@ -288,7 +288,7 @@ class Options:
     write: Level | None = None
     sloppy: bool | None = None
     resolver: Resolver | str | None = None
-    """Resolves siblings in leaderless and multi-leader keyspaces; None: reading them raises a ConflictError."""
+    """Resolves siblings in leaderless and multileader keyspaces; None: reading them raises a ConflictError."""
     session: SessionTracker | None = None
     """Session whose guarantees apply; None: requests are independent of each other."""
     snapshot: SnapshotTime | None = None

@@ -249,17 +249,17 @@ class KeyspaceInfo:
     acks: str
     """Default acknowledgement level of writes."""
     read_quorum: int = 0
-    """Leaderless and multi-leader: default number of replicas that must answer a read."""
+    """Leaderless and multileader: default number of replicas that must answer a read."""
     write_quorum: int = 0
-    """Leaderless and multi-leader: default number of replicas that must have a write on disk."""
+    """Leaderless and multileader: default number of replicas that must have a write on disk."""
     sloppy: bool = False
     """Leaderless: whether hints for replicas that are down count towards the write quorum."""
     conflicts: str = ""
     """How concurrent writes are handled: kept as `siblings`, last writer wins (`lww`), or merged (`crdt`)."""
     topology: str = ""
-    """Multi-leader: how changes are forwarded between replicas: `all-to-all`, `ring` or `star`."""
+    """Multileader: how changes are forwarded between replicas: `all-to-all`, `ring` or `star`."""
     hub: str = ""
-    """Multi-leader: the central node of a `star`; empty: the first replica of each partition."""
+    """Multileader: the central node of a `star`; empty: the first replica of each partition."""
     transactions: str = STRATEGIES[0]
     """Default strategy of transactions."""
 
@@ -304,7 +304,7 @@ class KeyspaceInfo:
 
 
 def _leaderless_settings(keyspace: ring_pb2.RingKeyspace) -> dict[str, Any]:
-    """Return the settings that only leaderless and multi-leader keyspaces have. A quorum of 0 is the default of the
+    """Return the settings that only leaderless and multileader keyspaces have. A quorum of 0 is the default of the
     mode.
     """
     if keyspace.mode in ("", "leader"):

@@ -289,7 +289,7 @@ class Event(Generic[V]):
     """The new value; None for a deletion. If there are siblings, the newest."""
     version: Version | None = None
     siblings: tuple[Sibling[V], ...] = ()
-    """All concurrent values of the key, oldest first; only in leaderless and multi-leader keyspaces."""
+    """All concurrent values of the key, oldest first; only in leaderless and multileader keyspaces."""
     operation: OperationId | None = None
     """The id of the write or transaction, if the node knows it."""
     expires: datetime | None = None

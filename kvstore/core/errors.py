@@ -30,6 +30,7 @@ status of the command line.
     ├── StorageFull · Corruption · VersionSkew · ForeignData · ClockTooFarAhead
     ├── NotLeader                       internal: the client sends the request to the leader
     ├── WrongPartition                  internal: the caller's ring is old
+    ├── UnknownError                    the code of a newer node
     └── ClientClosed
 
 The first line of a class's docstring is its default message.

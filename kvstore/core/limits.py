@@ -30,4 +30,4 @@ TTL_MS_MAX = 10 * 365 * 86_400_000
 """The longest time to live of a value: ten years."""
 
 OUTCOME_WINDOW_MS = 15 * 60 * 1000
-"""How long the outcome of a write is stored, in hybrid time of its partition. Documented: 10 minutes."""
+"""How long the outcome of a write is stored, in hybrid time of its partition. Users are guaranteed 10 minutes."""

@@ -13,8 +13,8 @@ BitRot            one bit of one row in the data file is flipped; only while the
 LeaderTransfer    an administration request
 all others        the node applies them itself (`injected_faults.py`), also after a restart
 
-Requests to nodes use gRPC's synchronous API. It has its own threads, so they can be sent next to an event loop, on
-another thread.
+The injector sends its requests to nodes with gRPC's synchronous API. That API has its own threads, so it also works
+while an event loop runs on another thread.
 """
 
 import shutil

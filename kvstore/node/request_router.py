@@ -209,7 +209,7 @@ def route_request(node: "Node", out: StepOutput, handle: int, request: Request, 
 
 
 def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
-    assert not isinstance(request, WriteRequest | ReadRequest), "these have a shorter way"
+    assert not isinstance(request, WriteRequest | ReadRequest), "`route_request` handles these"
     match request:
         case (
             StatusRequest(node=target)

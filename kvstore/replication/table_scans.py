@@ -1,4 +1,4 @@
-"""Scans of a replica's table of records: pages that pass damaged rows, and the search for tombstones.
+"""Scans of a replica's table of records: pages that skip damaged rows, and the search for tombstones.
 
 Tombstones that may be collected are the records of keys that are deleted, or were set to expire. `Tombstones`
 adds a key when it is deleted or gets a value with a time to live. After a start, and when there were too many to keep

@@ -1,8 +1,8 @@
 """Streams between a cluster and offline leaders, over the gRPC service Sync (proto/kvstore/v1/sync.proto).
 
-`SyncService` is the cluster's side, which admits offline leaders to a keyspace. After the handshake both sides use the
-same message streams. The queue of a stream is bounded: messages that find it full are dropped, and the leaders send
-them again.
+`SyncService` is the cluster's side, which admits offline leaders to a keyspace. After the handshake both sides use a
+`SyncStream`. The queue of a stream is bounded: messages that find it full are dropped, and the leaders send them
+again.
 
 `HomeClusterClient` is the side of the embedded database. It keeps dialling every node that holds replicas, and local
 writes never wait for a connection: they are sent when there is one. A cluster that refuses the database permanently is

@@ -1,6 +1,7 @@
 """Data requests and their responses (`Call` and `Reply` of kv.proto), and the frames of a session that carry them.
 
-A frame is a length, then a message. See `FramedOffer` in kv.proto.
+A frame of a session is a length, then a message; unlike a frame between nodes (`frames.py`) it has no checksum. See
+`FramedOffer` in kv.proto.
 """
 
 from struct import Struct

@@ -1,7 +1,7 @@
 """A fake node: serves /readyz and /api/v1/status, exits on SIGTERM, and misbehaves on request.
 
 Usage: `python fake_node.py FOLDER/n2/node.toml`. A file `order` in the node's data folder selects the behaviour:
-`kill_process` at once, `linger` on SIGTERM, be `mute` (never ready), `complain`.
+`die` at once, `linger` on SIGTERM, be `mute` (never ready), `complain`.
 """
 
 import json
@@ -35,14 +35,14 @@ class HealthHandler(BaseHTTPRequestHandler):
         return
 
 
-def go(*_: object) -> None:
+def on_sigterm(*_: object) -> None:
     if ORDER != "linger":
         (DATA / "clean").touch()
         raise SystemExit(0)
 
 
 def main() -> None:
-    signal.signal(signal.SIGTERM, go)
+    signal.signal(signal.SIGTERM, on_sigterm)
     print("node", CONFIG.node.id, "begins", tomllib.loads(FILE.read_text())["cluster"]["id"])
     if ORDER == "die":
         raise SystemExit("nothing goes without a reason")

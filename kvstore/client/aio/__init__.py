@@ -2,7 +2,7 @@
 
 `client`, `space`, `session`    a cluster; a keyspace or a prefix; a space with session guarantees
 `view`                          keyspace, prefix, codec and options: the base class of spaces, transactions and batches
-`batch`, `outcomes`             writes sent together; whether a write has taken effect
+`batch`                         writes sent together
 `transaction`, `lock`           transactions; locks with fencing numbers
 `crdt_values`, `conflicts`      handles of CRDTs; values that were dropped in conflicts
 `watch`, `group_watch`          streams of changes, for one consumer or a group

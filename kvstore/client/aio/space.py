@@ -1073,13 +1073,12 @@ class AsyncSpace(KeyspaceView[V]):
         return self._runtime.cluster_map.partitions(self._keyspace)
 
     async def why_not_gc(self, key: Key, *, timeout: float | str | None = None) -> WhyNotGc:
-        """Return why the tombstone of a deleted key is still kept. It is collected now if there is no reason to keep
-        it.
+        """Return why the tombstone of a deleted key is still kept, or collect it now if nothing prevents that.
 
             for node, why in (await carts.why_not_gc("42")).objections.items():
                 print(node, why)
 
-        Raises WrongMode if the keyspace is not leaderless.
+        In a multileader keyspace this only reports. Raises WrongMode if the keyspace is in mode `leader`.
         """
         request = admin_pb2.WhyNotGcRequest(keyspace=self._keyspace, key=self._stored_key(key))
         return WhyNotGc.of(await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True))

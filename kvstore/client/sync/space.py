@@ -948,13 +948,12 @@ class Space(SpaceHandle[V]):
         return self._thread.run(self._inner.partitions(timeout=timeout))
 
     def why_not_gc(self, key: Key, *, timeout: float | str | None = None) -> WhyNotGc:
-        """Return why the tombstone of a deleted key is still kept. It is collected now if there is no reason to keep
-        it.
+        """Return why the tombstone of a deleted key is still kept, or collect it now if nothing prevents that.
 
             for node, why in (carts.why_not_gc("42")).objections.items():
                 print(node, why)
 
-        Raises WrongMode if the keyspace is not leaderless.
+        In a multileader keyspace this only reports. Raises WrongMode if the keyspace is in mode `leader`.
         """
         return self._thread.run(self._inner.why_not_gc(key, timeout=timeout))
 

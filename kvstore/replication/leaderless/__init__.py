@@ -33,8 +33,8 @@ replaced, so they would not report them.
 *CRDTs* (`core/crdt`): a coordinator joins all siblings, applies the update, and replaces them with the result
 (`crdt_updates.py`). Everything else treats such values like any other.
 
-*Merge functions* (`core/merge_functions`): replicas use them only to reduce piles of siblings. The replica that accepts
-a write merges the siblings that the write did not replace. Readers get one value from the node.
+*Merge functions* (`core/merge_functions`): replicas use them only when a key has many siblings. The replica that
+accepts a write merges the siblings that the write did not replace. Readers get one value from the node.
 
 *Crashes*: a replica never loses what it acknowledged, because its log entry is on disk before `Stored` leaves. Other
 replicas may still have what it sent before that, so each incarnation writes as a new actor (`core/causality.py`).

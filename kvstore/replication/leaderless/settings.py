@@ -38,7 +38,7 @@ class LeaderlessSettings(NamedTuple):
     value_bytes_max: int = VALUE_BYTES_DEFAULT
     """Maximum size of a CRDT in bytes."""
     merger: Merger | None = None
-    """The keyspace's merge function, which reduces piles of siblings to one."""
+    """The keyspace's merge function, which combines the siblings of a key when they are many."""
 
 
 class ExchangeSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""Multi-leader replication: every replica of a partition is a leader, accepts writes, and sends them to the others.
+"""Multileader replication: every replica of a partition is a leader, accepts writes, and sends them to the others.
 
     client ──▶ leader ──▶ its disk ──▶ "written"
                   │

@@ -1,7 +1,7 @@
 """Conflict policies: compute the versions of a key after a write. There are three policies with one interface.
 
     siblings   a write replaces what its client had seen; other values remain as siblings. Also used with a merge
-               function: readers get the merged value, and only piles of siblings are merged (`writes.py`)
+               function: readers get the merged value, and only accumulated siblings are merged (`writes.py`)
     lww        the last writer wins, by stamp
     crdt       values merge: a write is sent as the change that it makes (`core/crdt/deltas.py`)
 

@@ -1,4 +1,4 @@
-"""Multi-leader replica: one leader of a partition, as a function from events to effects.
+"""Multileader replica: one leader of a partition, as a function from events to effects.
 
 Reads are answered from this leader's records as soon as these are on its disk. A client may use what it has read for
 writes elsewhere. So a read never returns what a crash could still undo: it waits for the log entries that changed its

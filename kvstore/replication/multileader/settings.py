@@ -16,7 +16,7 @@ class MultileaderSettings(NamedTuple):
     """How concurrent writes are resolved."""
     value_bytes_max: int = VALUE_BYTES_MAX
     merger: Merger | None = None
-    """The keyspace's merge function, which reduces piles of siblings to one."""
+    """The keyspace's merge function, which combines the siblings of a key when they are many."""
     topology: str = ALL_TO_ALL
     hub: str = ""
     """The preferred hub of a star. If it is away, the first of the other leaders is the hub."""

@@ -386,7 +386,7 @@ def _apply(replica: "MultileaderReplica", decision: CommandEffect) -> None:
 
 
 def _merge_siblings(replica: "MultileaderReplica", merger: Merger, keys: Iterable[bytes], wall: Millis) -> None:
-    """Replace piles of siblings by their merged value, except for the latest write of this leader."""
+    """Replace accumulated siblings by their merged value, except for the latest write of this leader."""
     for key in sorted(keys):
         known = replica.table.known(key)
         ours = [each.dot for each in known.siblings if each.actor == replica.actor]

@@ -2,9 +2,9 @@
 
 A scan merges the keys of all partitions into one order.
 
-A transaction is like etcd's Txn: if all compared versions match, everything is written, else nothing.
-This project's client uses separate calls to read and commit (`kvstore/client`). A client with unary calls has read the
-keys before, with any call that returns versions, and compares with these. The messages to the partitions are the same.
+A transaction is like etcd's Txn: if all compared versions match, everything is written, else nothing. This project's
+client uses separate calls to read and commit (`kvstore/client`). A client with unary calls has read the keys before,
+with any call that returns versions, and compares with these. The messages to the partitions are the same.
 """
 
 import asyncio

@@ -7,9 +7,9 @@ The standard health service (grpc.health.v1) is for load balancers, probes and c
     kvstore.v1.Kv/KEYSPACE       /readyz?keyspace=KEYSPACE succeeds: this keyspace has quorums for reads and writes
     the other services           the node runs
 
-Draining lets running calls finish, then closes the connections, so that a shutdown fails no call.
-New calls are refused with UNAVAILABLE, and watches, which never end by themselves, are ended with it. Generic clients
-retry these calls at another node. They would not retry calls that gRPC cancelled.
+Draining lets running calls finish, then closes the connections, so that a shutdown fails no call. New calls are refused
+with UNAVAILABLE, and watches, which never end by themselves, are ended with it. Generic clients retry these calls at
+another node. They would not retry calls that gRPC cancelled.
 
 For the same reason the port and its connections are closed before the gRPC server is shut down. At shutdown gRPC ends
 calls that were received but not started with CANCELLED. A closed connection is UNAVAILABLE for clients in every
