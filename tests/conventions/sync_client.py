@@ -42,7 +42,7 @@ if {}:
 if {} and isinstance(self._thread, LoopThread):
     put = self._inner._direct_put(key, value)
     if put is not None:
-        return self._thread.complete(put)""",
+        return self._thread.run(put)""",
 }
 """What methods try first if they have no options and the node runs in this process."""
 BASES = {"AsyncSpace": ["SpaceHandle[V]"]}

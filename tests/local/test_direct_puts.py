@@ -62,7 +62,7 @@ def runtime_of(db: Database) -> NodeRuntime:
 
 def test_a_put_starts_no_task_and_is_on_disk(db: Database, disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
-        patched.setattr(db._thread, "run", None)
+        patched.setattr("kvstore.client.sync.loop_thread._CoroutineCall", None)
         version = db.put("key", b"value")
     assert disk.syncs == 1 and db.read("key").version == version
     assert db.put("key", b"next", if_version=version) > version

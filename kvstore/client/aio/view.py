@@ -96,7 +96,7 @@ class DirectPut:
         """Make the first attempt. Runs on the event loop."""
         ids = self._runtime.operation_ids
         self._started_at = self._runtime.clock()
-        ids.assign(self, 1)
+        ids.allocate(1, self)
         commands = encode(PutBatch(ids.client, ids.answered_below(), self.first, [self._key], [self._value], []))
         left_ms = max(1, int((self._deadline - self._started_at) * 1000))
         alone = len(self._runtime.direct_puts) == 1

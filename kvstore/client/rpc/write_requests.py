@@ -77,16 +77,16 @@ class OperationIdAllocator:
         """The last allocated number."""
         self._unanswered: deque[PendingOperation] = deque()
 
-    def allocate(self, count: int) -> int:
-        """Allocate `count` consecutive numbers and return the first."""
+    def allocate(self, count: int, waiting: PendingOperation | None = None) -> int:
+        """Allocate `count` consecutive numbers and return the first. They count as unanswered until the request
+        `waiting` is `finished`; its `first` is set.
+        """
         first = self.last + 1
         self.last += count
+        if waiting is not None:
+            waiting.first = first
+            self._unanswered.append(waiting)
         return first
-
-    def assign(self, waiting: PendingOperation, count: int) -> None:
-        """Give a request `count` numbers, from its `first` on. They count as unanswered until it is `finished`."""
-        waiting.first = self.allocate(count)
-        self._unanswered.append(waiting)
 
     def add_parts(self, parts: Iterable[PendingOperation]) -> None:
         """Count the parts of a request that was split, which have its numbers."""
@@ -173,8 +173,8 @@ class WriteCall(KeysBatch):
             return
         if self.open_batches is not None:
             self.seal()
-        self.operation_ids.assign(self, len(self.keys))
-        self._numbers = range(self.first, self.first + len(self.keys))
+        first = self.operation_ids.allocate(len(self.keys), self)
+        self._numbers = range(first, first + len(self.keys))
 
     def resume(self, keys: list[bytes], values: list[bytes], first: int) -> None:
         """Take over puts that were sent before with the operation numbers from `first` on."""

@@ -141,20 +141,16 @@ class LoopThread:
                 thread = Thread(target=_run, args=(loop,), name="kvstore-client", daemon=True)
                 thread.start()
                 self._thread, self._thread_id = thread, thread.ident
-                self._loop = loop  # last, because `complete` reads it without the lock
+                self._loop = loop  # last, because `run` reads it without the lock
                 self._end = finalize(self, _stop, loop, thread, self._last)
                 self._end.atexit = False  # `stop_all` does that, in an order that applications can know
             return self._loop
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine over there and return its result; Ctrl-C cancels it. Context variables go with it."""
-        try:
-            return self.complete(_CoroutineCall(work))
-        except KvError as error:  # without the frame of `complete`
-            raise without_internals(error) from error.__cause__
-
-    def complete(self, call: LoopCall[T]) -> T:
-        """Run a call over there and return its result; Ctrl-C cancels it."""
+    def run(self, work: Coroutine[Any, Any, T] | LoopCall[T]) -> T:
+        """Run a coroutine or a call on the loop and return its result; Ctrl-C cancels it. It gets the caller's context
+        variables.
+        """
+        call = _CoroutineCall(work) if isinstance(work, Coroutine) else work
         try:
             loop = self._loop if self._loop is not None and not self._stopped else self._started()
             if get_ident() == self._thread_id:

@@ -116,7 +116,7 @@ class Space(SpaceHandle[V]):
         ):
             put = self._inner._direct_put(key, value)
             if put is not None:
-                return self._thread.complete(put)
+                return self._thread.run(put)
         return self._thread.run(
             self._inner.put(
                 key,

@@ -366,7 +366,7 @@ class Attempt:
 
     def _allocate_id(self) -> OpenOperation:
         self._operation = OpenOperation()
-        self.runtime.operation_ids.assign(self._operation, 1)
+        self.runtime.operation_ids.allocate(1, self._operation)
         return self._operation
 
     def _id_for_locks(self) -> OpenOperation:

@@ -128,16 +128,31 @@ class ServerSession:
         return self._unread_bytes <= UNREAD_BYTES_PAUSE and len(self._replies) <= UNREAD_REPLIES_PAUSE
 
     def receive(self, request: pb.SessionRequest) -> None:
-        """Handle a message of the client. One that violates the protocol ends the session."""
+        """Submit the calls of a message to the node; an invalid call gets its error as the reply. A message that
+        violates the protocol ends the session.
+        """
         if self._is_ending:
             return
+        calls, runtime, arrived = request.calls, self._runtime, perf_counter()
         try:
             if not self._is_welcomed:
                 self._on_hello(request)
-            self._submit(request)
+            if len(calls) > CALLS_MAX:
+                raise RequestTooLarge(f"{len(calls)} calls in a message: at most {CALLS_MAX} are allowed")
         except KvError as error:
             self.end(error)
             return
+        for call in calls[:]:
+            reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or "nothing", arrived)
+            try:
+                decoded, deadline_ms = decode_request(call), call.deadline_ms
+                if not deadline_ms:
+                    raise InvalidRequest("a call needs a deadline (deadline_ms)")
+            except KvError as error:
+                reply(Failure.of(error))
+                runtime.submit()  # replies leave after a step
+            else:
+                runtime.submit_request(decoded, deadline_ms, reply)
         if request.moves:
             self._wants_to_move = True
             self._move()
@@ -152,23 +167,6 @@ class ServerSession:
         self._rings.wants_deltas = request.hello.wants_ring_deltas
         self._is_welcomed, self._welcome, self._must_send_ring = True, welcome, True
         self.flush()
-
-    def _submit(self, request: pb.SessionRequest) -> None:
-        """Submit the calls to the node; an invalid one gets its error as the reply. Raises RequestTooLarge."""
-        calls, runtime, arrived = request.calls, self._runtime, perf_counter()
-        if len(calls) > CALLS_MAX:
-            raise RequestTooLarge(f"{len(calls)} calls in a message: at most {CALLS_MAX} are allowed")
-        for call in calls[:]:
-            reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or "nothing", arrived)
-            try:
-                decoded, deadline_ms = decode_request(call), call.deadline_ms
-                if not deadline_ms:
-                    raise InvalidRequest("a call needs a deadline (deadline_ms)")
-            except KvError as error:
-                reply(Failure.of(error))
-                runtime.submit()  # replies leave after a step
-            else:
-                runtime.submit_request(decoded, deadline_ms, reply)
 
     # ── move to a framed connection ───────────────────────────────────────────────────────────────────────────────────
 

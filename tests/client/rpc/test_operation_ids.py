@@ -34,7 +34,7 @@ def test_answered_below_is_the_smallest_open_number(steps: list[int | None], rng
             rng.choice(waiting).finished = True
         elif step is not None:
             one, first = Waiting(0), names.last + 1
-            names.assign(one, step)
+            names.allocate(step, one)
             assert (one.first, names.last) == (first, first + step - 1)
             waiting.append(one)
         waiting = [one for one in waiting if not one.finished]

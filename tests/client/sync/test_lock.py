@@ -53,15 +53,15 @@ def test_a_stale_holder_is_refused_by_what_the_lock_protects(db: kvstore.Client)
 def test_an_interrupt_after_the_acquisition_releases_the_lock(
     db: kvstore.Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    complete = LoopThread.complete
+    run = LoopThread.run
 
     def interrupted(self: LoopThread, job: Any) -> int:
-        complete(self, job)
+        run(self, job)
         raise KeyboardInterrupt
 
     lock = db.lock("interrupted", ttl=300)
     with monkeypatch.context() as patch:
-        patch.setattr(LoopThread, "complete", interrupted)
+        patch.setattr(LoopThread, "run", interrupted)
         with pytest.raises(KeyboardInterrupt):
             lock.acquire()
     with db.lock("interrupted", timeout=20):
