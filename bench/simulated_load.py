@@ -1,6 +1,6 @@
 """The program that `bench simulator` measures: MODE LOAD SECONDS. It prints its CPU seconds and its number of calls.
 
-It uses only the public interface, so that it runs unchanged with the package of another revision.
+It uses only names that the release has, too, so that it runs unchanged with the package of another revision.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ from contextlib import suppress
 from random import Random
 from typing import Any
 
-from kvstore import AsyncClient, errors
+from kvstore.core.errors import KvError
 from kvstore.testing import SimCluster
 
 LOADS = ("idle", "calls", "faults")
@@ -23,8 +23,8 @@ FAULT_S = 2.0
 """Duration of a fault, and of the pause after it."""
 
 
-async def call(client: AsyncClient, key: str, is_put: bool) -> None:
-    with suppress(errors.KvError):
+async def call(client: Any, key: str, is_put: bool) -> None:
+    with suppress(KvError):
         await (client.put(key, bytes(100)) if is_put else client.get(key))
 
 
