@@ -28,6 +28,9 @@ UNLIMITED_BYTES = 1 << 60
 Plan = dict[bytes, bytes | None]
 """The net effect of a batch: a value to put, or None to delete."""
 
+FEW_KEYS_SHARE = 16
+"""Up to one key in this many is inserted or removed singly; for more the whole list is built again."""
+
 
 class MemoryEngine:
     """An `Engine` in memory that can lose unsynced batches, get flipped bits, and be full.
@@ -237,7 +240,7 @@ class _Rows:
         self.views = 0  # number of open views; one that was dropped without `close` costs one copy
         self._keys: list[bytes] = []
         self._new_keys: list[bytes] = []
-        # only for membership tests, never iterated: the order would differ from run to run
+        # no result may depend on its order, which differs from run to run
         self._deleted_keys: set[bytes] = set()
 
     def copy(self) -> "_Rows":
@@ -290,17 +293,23 @@ class _Rows:
             self.views -= 1
 
     def _sort_keys(self) -> None:
-        if len(self._deleted_keys) > 64 + len(self._keys) // 2 and not self.views:
-            self._keys = [key for key in self._keys if key in self.values]
-            self._new_keys = [key for key in self._new_keys if key in self.values]
-            self._deleted_keys.clear()
-        if len(self._new_keys) < 1 + len(self._keys) // 64:
-            for key in self._new_keys:
-                insort(self._keys, key)
-        else:
-            self._keys += self._new_keys
-            self._keys.sort()
-        self._new_keys.clear()
+        """Sort the new keys in, and remove the deleted ones unless a view is open: scans would pass them each time."""
+        keys, new, deleted = self._keys, self._new_keys, self._deleted_keys
+        if new:
+            if len(new) <= len(keys) // FEW_KEYS_SHARE:
+                for key in new:
+                    insort(keys, key)
+            else:
+                keys += new
+                keys.sort()
+            new.clear()
+        if deleted and not self.views:
+            if len(deleted) <= len(keys) // FEW_KEYS_SHARE:
+                for key in deleted:
+                    del keys[bisect_left(keys, key)]
+            else:
+                self._keys = [key for key in keys if key not in deleted]
+            deleted.clear()
 
 
 def _row_bytes(key: bytes, value: bytes | None) -> int:
