@@ -21,8 +21,9 @@ from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
+from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
-from kvstore.server.grpc_api.health import HealthService, RunningCalls, close_connections
+from kvstore.server.grpc_api.health import HealthService
 from kvstore.server.grpc_api.kv_service import KvService
 from kvstore.server.http_server import HttpServer
 from kvstore.server.logs import reopen_logs, set_up_logs
