@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 # ── hints of the coordinator ──────────────────────────────────────────────────────────────────────────────────────────
 
 
-class HintsInFlight:
-    """Hints that were sent and are not acknowledged yet."""
+class KeysInFlight:
+    """Keys whose records were sent to a replica that had missed them, and are not acknowledged yet."""
 
     __slots__ = ("keys", "number", "sent_at")
 
@@ -41,7 +41,7 @@ class Hints:
     def __init__(self, keys_max: int) -> None:
         self._keys_max = keys_max
         self._missed_keys: dict[NodeId, dict[bytes, None]] = {}
-        self._unacknowledged: dict[NodeId, HintsInFlight] = {}
+        self._unacknowledged: dict[NodeId, KeysInFlight] = {}
         self.overflowed: set[NodeId] = set()
         """Replicas for which hints were dropped, so that they need anti-entropy."""
         self.created = self.returned = self.dropped = 0
@@ -117,7 +117,7 @@ class Hints:
             del missed[key]
         if records:
             number = replica.next_number()
-            self._unacknowledged[peer] = HintsInFlight(number, keys, now.monotonic)
+            self._unacknowledged[peer] = KeysInFlight(number, keys, now.monotonic)
             out.send.append((peer, Store(number, records, tag=replica.gc_epochs.tag)))
         elif not missed:
             del self._missed_keys[peer]
