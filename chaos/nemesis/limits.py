@@ -36,7 +36,7 @@ class FaultLimits:
         return True
 
     def may_restore(self, node: NodeId) -> bool:
-        """Whether this machine may go back to the copy of its disk.
+        """Return whether this machine may go back to the copy of its disk.
 
         Only if all other nodes are up, because they prove it (`kvstore/node/storage/rollback.py`).
         """

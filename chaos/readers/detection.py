@@ -27,7 +27,7 @@ def read_history(text: str) -> ParsedHistory:
 
 
 def _has_type(text: str, offset: int) -> bool:
-    """Whether the JSON object there is one of Jepsen's events."""
+    """Return whether the JSON object there is one of Jepsen's events."""
     try:
         return "type" in json.JSONDecoder().raw_decode(text, offset)[0]
     except json.JSONDecodeError:

@@ -50,7 +50,7 @@ class Pairing:
     _first_line: dict[str, int] = field(default_factory=dict)
 
     def is_busy(self, process: Hashable) -> bool:
-        """Whether the process has an open operation."""
+        """Return whether the process has an open operation."""
         return process in self._open
 
     def invoke(self, process: Hashable, kind: str, key: Hashable, value: Hashable, line: int) -> None:

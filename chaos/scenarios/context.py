@@ -77,7 +77,7 @@ class ScenarioContext:
         return self.cluster.leader_of(self.group)
 
     def concerns_group(self, event: StepEvent) -> bool:
-        """Whether the event is one of the scenario's group, or of the Raft group that carries this partition."""
+        """Return whether the event is one of the scenario's group, or of the Raft group that carries this partition."""
         node = self.cluster.machines[event.node].node
         host = node.groups.raft_group(self.group) if node is not None else None
         return event.group == (self.group if host is None else host.group)

@@ -141,7 +141,7 @@ class Workload(ABC):
 
     @classmethod
     def tolerates_repeats(cls, mode: str) -> bool:
-        """Whether its guarantees hold if the network delivers a request twice, which TCP does not do.
+        """Return whether its guarantees hold if the network delivers a request twice, which TCP does not do.
 
         Not with several leaders: two of them may execute a copy each, and the client cannot report that as a retry.
         """

@@ -147,7 +147,7 @@ class Structured(Generic[V]):
 
 
 def _is_finite(value: Any) -> bool:
-    """Whether all numbers in a value are finite."""
+    """Return whether all numbers in a value are finite."""
     try:
         _STRICT.encode(msgspec.to_builtins(value))
     except ValueError:

@@ -88,7 +88,7 @@ def _registration(file: Path) -> RunningCluster | None:
 
 
 def is_alive(pid: int) -> bool:
-    """Whether a process with this id exists, of any user."""
+    """Return whether a process with this id exists, of any user."""
     if pid <= 0:
         return False
     try:

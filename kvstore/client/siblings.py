@@ -26,7 +26,7 @@ Way = Resolver | str | None
 
 
 def is_present(known: Versions, way: Way) -> bool:
-    """Whether a read finds at least one value."""
+    """Return whether a read finds at least one value."""
     return not (newest_only(known) if way == LAST_WRITER_WINS else known).is_deleted
 
 

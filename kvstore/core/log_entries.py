@@ -160,7 +160,7 @@ def encode_entry(entry: GroupEntry) -> bytes:
 
 
 def is_group_entry(payload: bytes) -> bool:
-    """Whether a log entry is a `GroupEntry`, and not the `EntryPayload` of a single partition."""
+    """Return whether a log entry is a `GroupEntry`, and not the `EntryPayload` of a single partition."""
     return payload.startswith(_MARK)
 
 

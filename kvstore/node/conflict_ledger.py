@@ -339,7 +339,7 @@ class ClockRefusals:
 
 
 def _is_known(replicas: Replicas, group: GroupId, lost: DroppedValue) -> bool:
-    """Whether this node's replica knows the write. If its record is damaged, the value counts as lost."""
+    """Return whether this node's replica knows the write. If its record is damaged, the value counts as lost."""
     host = replicas.partition(group)
     if host is None or host.state is None:
         return True  # dropped with the keyspace

@@ -223,12 +223,12 @@ class Liveness:
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
-        """Whether a frame comes from an earlier incarnation of the sender, or from an unknown node."""
+        """Return whether a frame comes from an earlier incarnation of the sender, or from an unknown node."""
         peer = self.peers.get(sender)
         return peer is None or (peer.incarnation != 0 and peer.incarnation != incarnation)
 
     def accepts(self, sender: NodeId, boot: int) -> bool:
-        """Whether to accept messages for groups from this start of a peer.
+        """Return whether to accept messages for groups from this start of a peer.
 
         They are ignored if the peer's disk is behind, and before its first heartbeat, which shows whether it is. `boot`
         is 0 if the frame did not name it.
@@ -301,15 +301,17 @@ class Liveness:
         return ClusterFormation(members)
 
     def is_up(self, peer: NodeId) -> bool:
-        """Whether a peer is up. False for this node itself."""
+        """Return whether a peer is up. False for this node itself."""
         return peer in self.peers and self.peers[peer].up
 
     def has_sent_heartbeat(self, peer: NodeId) -> bool:
-        """Whether a heartbeat of a peer, with this node's disk state as the peer knows it, arrived since the start."""
+        """Return whether a heartbeat of a peer, with this node's disk state as the peer knows it, arrived since the
+        start.
+        """
         return peer not in self.peers or self.peers[peer].boot != 0
 
     def is_down(self, peer: NodeId) -> bool:
-        """Whether a peer is down. False as long as it may still send its first message to this node."""
+        """Return whether a peer is down. False as long as it may still send its first message to this node."""
         return peer in self.peers and not self.peers[peer].up and peer not in self._not_seen_yet
 
     def suspicion(self, peer: NodeId, now: Millis) -> float:

@@ -342,7 +342,9 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
 
 
 def _is_crdt_state(command: Command, types: tuple[updates.Type, ...]) -> bool:
-    """Whether the command puts the whole state of a CRDT, as an import does. It is merged with the existing value."""
+    """Return whether the command puts the whole state of a CRDT, as an import does. It is merged with the existing
+    value.
+    """
     if command.ttl_ms:
         raise InvalidRequest("CRDTs do not expire", key=command.key)
     try:
@@ -373,7 +375,7 @@ def check_bound(bound: bytes) -> None:
 
 
 def needs_disk_space(message: PeerMessage) -> bool:
-    """Whether the disk has to store more data because of this message."""
+    """Return whether the disk has to store more data because of this message."""
     if isinstance(message, AppendRequest):
         return not all(map(_frees, message.entries))
     return isinstance(message, SnapshotChunk | Store | Commits | StateFetched)

@@ -220,7 +220,7 @@ class ReplicaLifecycle:
         return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
 
     def _has_recovered(self, group: GroupId) -> bool:
-        """Whether the replica of this group has recovered, or does not exist any more."""
+        """Return whether the replica of this group has recovered, or does not exist any more."""
         host = self._replicas.host(group)
         if host is not None:
             return not host.group_metadata.voter_status
@@ -237,7 +237,7 @@ class ReplicaLifecycle:
 
     @staticmethod
     def _was_emptied(metadata: Metadata, group: GroupId) -> bool:
-        """Whether a group that the metadata no longer has lost its partition in a hand-over."""
+        """Return whether a group that the metadata no longer has lost its partition in a hand-over."""
         if metadata.hand_over is not None and metadata.hand_over.source == group:
             return True
         return metadata.keyspaces.carrier_of(group) is not None

@@ -365,7 +365,7 @@ if TYPE_CHECKING:
 
 
 def can_serve(node: "Node", keyspace: Keyspace) -> bool:
-    """Whether every partition has as many replicas up as the keyspace needs for reads and writes.
+    """Return whether every partition has as many replicas up as the keyspace needs for reads and writes.
 
     A node that is cut off from the majority cannot serve a keyspace in leader mode. It can still serve one in
     multileader mode, and a leaderless one with small enough quorums.
@@ -376,7 +376,7 @@ def can_serve(node: "Node", keyspace: Keyspace) -> bool:
 
 
 def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:
-    """Whether more than half of these replicas are up; this node counts as up."""
+    """Return whether more than half of these replicas are up; this node counts as up."""
     up = sum(replica == liveness.identity.me or liveness.is_up(replica) for replica in replicas)
     return up >= majority_of(len(replicas))
 

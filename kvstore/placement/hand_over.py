@@ -61,7 +61,7 @@ class MetadataView(msgspec.Struct, frozen=True):
     keyspaces: KeyspaceTable = NO_KEYSPACES
 
     def is_over(self, hand_over: int) -> bool:
-        """Whether the hand-over with this number is known to have ended, or to be cancelled."""
+        """Return whether the hand-over with this number is known to have ended, or to be cancelled."""
         return hand_over < self.next_hand_over and (self.hand_over is None or self.hand_over.number != hand_over)
 
 

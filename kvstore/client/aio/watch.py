@@ -192,7 +192,7 @@ class AsyncWatch(KeyspaceView[V]):
         return events
 
     def _is_new(self, key: bytes, row: Row | FeedChange) -> bool:
-        """Whether this change has not been received from another replica yet."""
+        """Return whether this change has not been received from another replica yet."""
         assert isinstance(row, Versions), "leaderless replicas return siblings"
         return self._recent_writes.is_new(key, row.context)
 

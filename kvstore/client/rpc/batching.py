@@ -233,7 +233,7 @@ class InFlightLimit:
         self.bytes_free -= size
 
     def _fits(self, operations: int, size: int) -> bool:
-        """Whether this fits now. Operations larger than the whole limit fit when nothing else is in flight."""
+        """Return whether this fits now. Operations larger than the whole limit fit when nothing else is in flight."""
         if self.operations_free == self._operations_max:
             return True
         return self.operations_free >= operations and self.bytes_free >= size

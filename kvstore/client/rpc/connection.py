@@ -96,7 +96,7 @@ class NodeConnection:
         self._gather_timer: TimerHandle | None = None
 
     def is_usable(self, now: float) -> bool:
-        """Whether batches can be queued here: connected, or due for another attempt to connect."""
+        """Return whether batches can be queued here: connected, or due for another attempt to connect."""
         return self.state is not ConnectionState.DOWN or now >= self.retry_at
 
     def open(self) -> None:
@@ -142,7 +142,7 @@ class NodeConnection:
             self._gather_timer = self._loop.call_later(GATHER_S_MAX, self._on_gather_timeout)
 
     def _should_gather(self) -> bool:
-        """Whether the queued operations are few compared with those in flight, so that waiting for more saves
+        """Return whether the queued operations are few compared with those in flight, so that waiting for more saves
         messages.
         """
         since, unanswered = self._clock() - STUCK_S, 0

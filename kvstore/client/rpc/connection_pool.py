@@ -174,7 +174,7 @@ class ConnectionPool:
         return NotConnected(f"no node could be reached ({reasons or 'none is known'}); nothing was sent{remedy}")
 
     def has_alternative(self, connection: NodeConnection, *, trusted: bool = False) -> bool:
-        """Whether another node is worth an attempt; with `trusted`, one that is not silent."""
+        """Return whether another node is worth an attempt; with `trusted`, one that is not silent."""
         now = self._clock()
         others = [*self._by_address.values(), *(self._connection_to(node) for node in self._cluster_map.nodes)]
         return any(

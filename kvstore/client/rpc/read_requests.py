@@ -84,7 +84,9 @@ def decode_value(known: bytes | None) -> Row | None:
 
 
 def reads_may_span(route: Route, mode: ReadMode) -> bool:
-    """Whether one call may have reads of several partitions: only those that need the leader, outside of sessions."""
+    """Return whether one call may have reads of several partitions: only those that need the leader, outside of
+    sessions.
+    """
     needs_leader = mode.level in (pb.READ_LEVEL_LINEARIZABLE, pb.READ_LEVEL_SNAPSHOT)
     return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and needs_leader
 
@@ -125,7 +127,7 @@ class ReadCall(KeysBatch):
         return part
 
     def _is_awaited(self, position: int) -> bool:
-        """Whether the future for this row is still pending."""
+        """Return whether the future for this row is still pending."""
         return not self.futures[min(position, len(self.futures) - 1)].done()
 
     def rows(

@@ -145,7 +145,7 @@ class TimeoutMonitor:
         return late, nearest
 
     def _can_retry(self, batch: RequestBatch, connection: NodeConnection, now: float) -> bool:
-        """Whether there is time for another attempt, and another node for it."""
+        """Return whether there is time for another attempt, and another node for it."""
         return max(batch.deadlines) - now >= _RETRY_S_MIN and self._pool.has_alternative(connection)
 
     def _unaccepted(self, connection: NodeConnection, now: float) -> list[RequestBatch]:

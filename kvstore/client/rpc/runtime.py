@@ -73,7 +73,7 @@ def never_finalize(value: object) -> None:
 
 
 def core_is_unusable() -> bool:
-    """Whether gRPC's core may have been started by the parent, or must not be started because this process will
+    """Return whether gRPC's core may have been started by the parent, or must not be started because this process will
     fork.
     """
     return _inherited_grpc or os.environ.get(SETTING, "").lower() in ("1", "true", "yes")

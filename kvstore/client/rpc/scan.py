@@ -167,7 +167,7 @@ class ScanCursor:
         return rows
 
     def _exists(self, row: Row) -> bool:
-        """Whether the key exists. Leaderless replicas also return deleted keys."""
+        """Return whether the key exists. Leaderless replicas also return deleted keys."""
         return not isinstance(row, Versions) or is_present(row, self.options.resolver)
 
     def close(self) -> None:

@@ -117,8 +117,8 @@ def select_fields(fields: dict[int, T], positions: list[int]) -> dict[int, T]:
 
 
 def writes_may_span(route: Route, mode: WriteMode) -> bool:
-    """Whether one call may have writes of several partitions. Sessions need a receipt of each partition, and a node
-    answers with `acks=leader` only for a single one.
+    """Return whether one call may have writes of several partitions. Sessions need a receipt of each partition, and a
+    node answers with `acks=leader` only for a single one.
     """
     is_early = mode.acks == pb.ACKS_LEADER or (not mode.acks and route.info.acks == Acks.LEADER)
     return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and not is_early

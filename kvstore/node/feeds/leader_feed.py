@@ -178,7 +178,9 @@ class LogFeed:
     # ── results of writes ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _was_executed(self, batch: WriteBatch, command: Command, stamp: int) -> bool:
-        """Whether this command wrote its value in this entry. Raises FeedCompacted if that is not known any more."""
+        """Return whether this command wrote its value in this entry. Raises FeedCompacted if that is not known any
+        more.
+        """
         answer = self._state.client_table.recorded(batch.client, command.sequence)
         if not self._may_be_removed(answer, stamp):
             return answer is not None and answer[0] == _WRITTEN and answer[1] == stamp
@@ -196,13 +198,14 @@ class LogFeed:
         return answer is not None and answer[0] == _WRITTEN and answer[-1] == stamp
 
     def _may_be_removed(self, answer: Answer | None, stamp: int) -> bool:
-        """Whether the result recorded at this stamp, if there was one, may have been removed."""
+        """Return whether the result recorded at this stamp, if there was one, may have been removed."""
         if answer is None:
             return stamp < self._state.stamp - WINDOW_STAMPS
         return answer[-1] - WINDOW_STAMPS > stamp
 
     def _may_have_version(self, key: bytes, stamp: int) -> bool:
-        """Whether the key has or may have had a version with this stamp. In doubt the change is sent once more."""
+        """Return whether the key has or may have had a version with this stamp. In doubt the change is sent once more.
+        """
         stamps = [version[0] for version in self._state.versions_of(key)]
         return stamp in stamps or not stamps or min(stamps) > stamp
 

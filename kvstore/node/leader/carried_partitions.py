@@ -62,7 +62,7 @@ class CarriedPartitions:
     # ── states ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def is_here(self, partition: GroupId, applied: Index) -> bool:
-        """Whether the group has the partition's rows after this entry."""
+        """Return whether the group has the partition's rows after this entry."""
         row = self.rows.get(partition)
         return row is not None and row.data != NO_DATA and not 0 < row.dropped_at <= applied
 

@@ -251,7 +251,7 @@ class Flush:
         return records
 
     def _exceeds_count(self, key: bytes, number: int) -> bool:
-        """Whether the version before this write exceeds the count, because of the newer ones that follow."""
+        """Return whether the version before this write exceeds the count, because of the newer ones that follow."""
         return self.table.numbers[self.table.newest[key]] - number + 1 >= self._versions
 
     def _put_values(self, batch: DiskBatch, rows_max: int) -> int:

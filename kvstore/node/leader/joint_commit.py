@@ -74,7 +74,7 @@ class JointCommit:
         return cls(handle, host, partitions, admitted, may_wait=False)
 
     def must_wait(self) -> bool:
-        """Whether it has to wait until another transaction releases a key."""
+        """Return whether it has to wait until another transaction releases a key."""
         return self._may_wait and _must_wait(self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
@@ -131,7 +131,9 @@ def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
 
 
 def _is_usual(shares: Shares, unlocked: Mapping[GroupId, PartitionState]) -> bool:
-    """Whether a transaction is serializable and no retry, in partitions without locks: `_admit` has nothing to do."""
+    """Return whether a transaction is serializable and no retry, in partitions without locks: `_admit` has nothing to
+    do.
+    """
     for number, share in shares.items():
         if share.snapshot or number not in unlocked or not unlocked[number].takes_at_once(share):
             return False

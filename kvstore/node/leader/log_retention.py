@@ -202,7 +202,7 @@ class LogUsage:
         return busy, start < self._unknown_until or not cut_from <= busy
 
     def _keeps_enough(self, keyspace: int, partitions: int) -> bool:
-        """Whether it keeps half of what its partitions would have in logs of their own."""
+        """Return whether it keeps half of what its partitions would have in logs of their own."""
         logs = min(partitions, LOG_SHARES_MAX)
         shares, size = self._shares[keyspace], self._bytes[keyspace]
         return 2 * shares >= logs * self._limits.entries_max or 2 * size >= logs * self._limits.bytes_max

@@ -194,7 +194,7 @@ class PutBuffer:
             self._checked[client].remove(partition)
 
     def is_new(self, batch: PutBatch) -> bool:
-        """Whether no checked partition has an operation of the batch."""
+        """Return whether no checked partition has an operation of the batch."""
         return batch.first > self._sequence_max.get(batch.client, 0)
 
     def add(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[Run]) -> None:

@@ -288,7 +288,7 @@ class PartitionRows:
         return (version for _, version in islice(self._versions_with_times(key, before), kept))
 
     def changed_after(self, key: bytes, stamp: int) -> bool:
-        """Whether the key was written or deleted after that stamp, or may have been. Raises Corruption.
+        """Return whether the key was written or deleted after that stamp, or may have been. Raises Corruption.
 
         Part of the state machine. Replicas drop deletions at different times. So for a missing key only the time counts
         from which on all replicas certainly have its deletion. An expired value counts as if it had never existed.

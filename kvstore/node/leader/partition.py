@@ -57,7 +57,7 @@ class QueuedWrite(NamedTuple):
     """The partitions of a batch that spans several (`spanning.py`)."""
 
     def concerns(self, partition: "LeaderPartition") -> bool:
-        """Whether it has commands for a partition."""
+        """Return whether it has commands for a partition."""
         return any(each == partition.group for each, _ in self.runs) if self.runs else self.partition is partition
 
 
@@ -68,7 +68,7 @@ def refuse(out: StepOutput, writes: list[QueuedWrite]) -> None:
 
 
 def _is_unconditional_write(batch: LogBatch) -> bool:
-    """Whether the batch is written whatever the state is."""
+    """Return whether the batch is written whatever the state is."""
     return isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
 
 
@@ -205,7 +205,7 @@ class LeaderPartition(LeaderPartitionReads):
         return bool(self.admission.locks.owners)
 
     def must_wait(self, batch: LogBatch) -> bool:
-        """Whether a batch has to wait until a transaction releases its keys."""
+        """Return whether a batch has to wait until a transaction releases its keys."""
         state = self.state
         return self.admission.must_wait(batch, state.open.locks if state is not None else NO_PREPARED_LOCKS)
 

@@ -48,7 +48,9 @@ class PartitionChanges:
         """The partition that this entry seals."""
 
     def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
-        """Whether this leader, which has applied its log, may propose writes for a partition with this `state_of`."""
+        """Return whether this leader, which has applied its log, may propose writes for a partition with this
+        `state_of`.
+        """
         return state is not None and (partition != self._sealing or not self._is_unapplied)
 
     @property
@@ -106,7 +108,7 @@ class PartitionChanges:
         return changes
 
     def _owns(self, partition: GroupId) -> bool:
-        """Whether the metadata assigns a partition to this group."""
+        """Return whether the metadata assigns a partition to this group."""
         return True  # otherwise the node would have closed this replica
 
 
@@ -182,7 +184,7 @@ class SharedPartitionChanges(PartitionChanges):
         return partition_settings(place.keyspace)
 
     def _has_left(self, partition: GroupId, row: PartitionRow) -> bool:
-        """Whether a partition that the log has is known to be dropped, or to be safe in another group."""
+        """Return whether a partition that the log has is known to be dropped, or to be safe in another group."""
         metadata, hand_over = self.metadata, self.metadata.hand_over
         if self._owns(partition) or row.dropped_at or partition >= metadata.next_group:
             return False

@@ -81,7 +81,7 @@ class ProposedEntry:
         _fail(out, self.writes, error)
 
     def changes(self, partition: LeaderPartition, keys: list[bytes] | None) -> bool:
-        """Whether it writes any key of a partition (None), or one of these keys of the partition's keyspace."""
+        """Return whether it writes any key of a partition (None), or one of these keys of the partition's keyspace."""
         if keys is None:
             return any(write.concerns(partition) for write in self.writes)
         return not self._keys_of(partition.settings.keyspace).isdisjoint(keys)
@@ -108,7 +108,7 @@ class Proposals:
         """The log's time after this leader's latest entry."""
 
     def is_writing(self, partition: LeaderPartition, keys: list[bytes] | None, until: int) -> bool:
-        """Whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
+        """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
         for proposed in self.entries.values():
             if proposed.first_stamp > until:
                 return False
@@ -335,7 +335,7 @@ class ClosedTimestamps:
         return stamp
 
     def can_serve(self, as_of: int, closed_timestamp: int, wall: Millis) -> bool:
-        """Whether the log, closed up to `closed_timestamp`, allows this snapshot; if not, an entry is needed.
+        """Return whether the log, closed up to `closed_timestamp`, allows this snapshot; if not, an entry is needed.
 
         Raises ClockTooFarAhead.
         """

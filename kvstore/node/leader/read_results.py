@@ -33,7 +33,7 @@ AnyRead = PlainRead | HistoryRequest
 
 
 def finds_expired(state: PartitionState, request: AnyRead, wall: Millis) -> bool:
-    """Whether the request reads a value that exists by the log's time, and has expired by this node's clock."""
+    """Return whether the request reads a value that exists by the log's time, and has expired by this node's clock."""
     if not state.is_expiring or state.next_expiry() > wall:
         return False
     try:
@@ -53,7 +53,7 @@ def finds_expired(state: PartitionState, request: AnyRead, wall: Millis) -> bool
 def finds_undecided(
     state: PartitionState, request: ReadRequest | PageRequest | HistoryRequest, as_of: int = STAMP_MAX
 ) -> bool:
-    """Whether a prepared transaction may have changed what the request reads, at a stamp up to `as_of`."""
+    """Return whether a prepared transaction may have changed what the request reads, at a stamp up to `as_of`."""
     holds = state.open.locks
     if not holds.prepared:
         return False

@@ -93,7 +93,7 @@ class LeaderPartitionReads:
         return self.carrier.data_of(self.group)
 
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
-        """Whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
+        """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
         raise NotImplementedError
 
     def _queue_read(self, handle: int, request: AnyRead) -> None:
@@ -146,8 +146,8 @@ class LeaderPartitionReads:
             self._forward(out, handle, request, leader)
 
     def _has_applied(self, request: AnyRead) -> bool:
-        """Whether everything that the client has seen (`core/session_token.py`) is applied here. If not, the leader
-        has it.
+        """Return whether everything that the client has seen (`core/session_token.py`) is applied here. If not, the
+        leader has it.
         """
         if isinstance(request, OutcomeRequest) or not request.after:
             return True
@@ -242,7 +242,7 @@ class LeaderPartitionReads:
         return replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
 
     def _is_snapshot_open(self, out: StepOutput, state: PartitionState, request: ReadRequest | PageRequest) -> bool:
-        """Whether the snapshot is not final yet. Raises ClockTooFarAhead."""
+        """Return whether the snapshot is not final yet. Raises ClockTooFarAhead."""
         as_of = request.as_of
         closed_timestamp = max(state.closed_timestamp, state.stamp)
         if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, out.now.wall):
@@ -261,7 +261,8 @@ class LeaderPartitionReads:
         )
 
     def _must_wait_for_lock(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> bool:
-        """Whether the lock has to wait for others. Raises TransactionConflict if the transaction has to restart."""
+        """Return whether the lock has to wait for others. Raises TransactionConflict if the transaction has to restart.
+        """
         answer = self.admission.locks.acquire(decode_lock_request(request.lock), request.keys, out.now.monotonic)
         if answer is LockAnswer.WOUNDED:
             raise TransactionConflict("an older transaction took a lock of this one: run it again")

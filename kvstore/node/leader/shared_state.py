@@ -179,7 +179,7 @@ class SharedState:
         return answers
 
     def can_buffer(self, batch: PutBatch, runs: Sequence[Run]) -> bool:
-        """Whether the puts are scattered over partitions, and the next entry would write them all.
+        """Return whether the puts are scattered over partitions, and the next entry would write them all.
 
         Raises Corruption.
         """

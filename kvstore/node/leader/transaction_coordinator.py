@@ -222,8 +222,8 @@ class TransactionCoordinators:
                 self._first_seen[host.group, transaction] = seen.get((host.group, transaction), out.now.monotonic)
 
     def _is_overdue(self, out: StepOutput, group: GroupId, transaction: TransactionId, stamp: int) -> bool:
-        """Whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was first
-        seen.
+        """Return whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was
+        first seen.
         """
         is_old = wall_of(Stamp(stamp)) <= out.now.wall - DECISION_TIMEOUT_MS
         return is_old or self._first_seen[group, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS

@@ -126,7 +126,8 @@ def _missing_writes(state: "PartitionState", share: PrepareRequest, stamp: int) 
 
 
 def _has_later_decision(state: "PartitionState", share: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
-    """Whether this was prepared, and the recorded answer is that of a later decision, which may not be redone."""
+    """Return whether this was prepared, and the recorded answer is that of a later decision, which may not be redone.
+    """
     is_later = answer is not None and answer[0] == _ABORTED and answer[-1] > stamp
     return (
         is_later and bool(share.anchor) and TransactionId(share.client, share.sequence) not in state.open.locks.prepared
@@ -188,7 +189,7 @@ class JointShare(msgspec.Struct, frozen=True, gc=False):
 
 
 def has_valid_puts(state: "PartitionState", share: PrepareRequest) -> bool:
-    """Whether a share is the usual one: new, with plain puts, and with checks of single keys that hold.
+    """Return whether a share is the usual one: new, with plain puts, and with checks of single keys that hold.
 
     The state must be neither ahead nor redoing, and have no prepared transactions.
     """
@@ -373,11 +374,11 @@ class Admission:
         self.locks.commit(me)
 
     def is_locked_by_others(self, share: PrepareRequest) -> bool:
-        """Whether a running transaction has locked a key that this share writes."""
+        """Return whether a running transaction has locked a key that this share writes."""
         return bool(self.locks.owners) and self.locks.blocks_write(keys_written(share), _id_of(share))
 
     def must_wait(self, batch: LogBatch, holds: PreparedLocks) -> bool:
-        """Whether a batch has to wait until a transaction releases its keys."""
+        """Return whether a batch has to wait until a transaction releases its keys."""
         if not holds.prepared and not self.locks.owners:
             return False  # the usual case
         if isinstance(batch, PLAIN_BATCHES):

@@ -377,7 +377,7 @@ class CausalState:
         self._client_table.window(client).written(sequence, count, stamp)
 
     def is_new(self, client: int, sequence: int) -> bool:
-        """Whether no operation of the client is recorded from this one on."""
+        """Return whether no operation of the client is recorded from this one on."""
         return sequence > self._client_table.window(client).sequence_max
 
     def outcome(self, client: int, sequence: int) -> Answer | None:

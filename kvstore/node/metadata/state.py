@@ -293,7 +293,7 @@ def _formed(change: FormCluster) -> Metadata:
 
 
 def _is_known(state: Metadata, change: CreateKeyspace | CreateInGroups) -> bool:
-    """Whether the keyspace exists and that is no error. Raises KeyspaceExists if it is one."""
+    """Return whether the keyspace exists and that is no error. Raises KeyspaceExists if it is one."""
     name = change.settings.name
     exists = state.keyspaces.get(name) is not None
     if exists and not change.if_absent:

@@ -184,14 +184,14 @@ class FlushScheduler:
             self._write_slice(out)
 
     def _may_wait_longer(self, host: Host | None, now: Millis) -> bool:
-        """Whether a group has only a few writes in each of many partitions, so that it should collect more."""
+        """Return whether a group has only a few writes in each of many partitions, so that it should collect more."""
         if self._is_short_of_space or host is None or host.dirty_since is None:
             return False
         is_sparse = isinstance(host.state, SharedState) and host.state.is_sparse
         return is_sparse and now - host.dirty_since < SPARSE_INTERVALS_MAX * self._config.flush_interval_ms
 
     def _is_urgent(self, groups: Replicas) -> bool:
-        """Whether so many rows are due that they would accumulate during a pause."""
+        """Return whether so many rows are due that they would accumulate during a pause."""
         if self._is_short_of_space or self._backlog(groups):
             return True
         return any(
@@ -209,8 +209,8 @@ class FlushScheduler:
         return max(backlog, int(waiting * self._excess_share))
 
     def _has_replaced_state(self, groups: Replicas) -> bool:
-        """Whether a group of the slice was dropped, or is getting another state. Its rows have to be written before
-        those of the new state, and before the rows of the old one are deleted.
+        """Return whether a group of the slice was dropped, or is getting another state. Its rows have to be written
+        before those of the new state, and before the rows of the old one are deleted.
         """
         for group in self._slice_groups:
             host = groups.host(group)

@@ -100,7 +100,7 @@ _TERMS_SKIPPED = 1 << 32
 
 
 def is_rolled_back(history: DiskHistory, seen: DiskSeen) -> bool:
-    """Whether the state of this disk that a peer knows proves that the disk was rolled back."""
+    """Return whether the state of this disk that a peer knows proves that the disk was rolled back."""
     return seen.incarnation == history.incarnation and history.is_refuted_by(seen.boot, seen.position)
 
 
@@ -150,7 +150,9 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
 
 
 def _can_continue(reader: Reader, group: GroupId, ring: Ring | None) -> bool:
-    """Whether a replica can continue with its state. If the ring lacks the group, a hard state shows leader mode."""
+    """Return whether a replica can continue with its state. If the ring lacks the group, a hard state shows leader
+    mode.
+    """
     where = ring.place_of(group) if ring is not None else None
     if group == METADATA_GROUP or where is None:
         return group == METADATA_GROUP or reader.get(hard_state_key(group)) is not None

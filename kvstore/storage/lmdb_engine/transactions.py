@@ -412,7 +412,7 @@ class DiskSpace:
         return self.file_bytes + self.disk_free_bytes - self.reserve_bytes
 
     def is_full(self) -> bool:
-        """Whether the disk has less left than any write needs."""
+        """Return whether the disk has less left than any write needs."""
         self.refresh()
         return self.disk_free_bytes < self.reserve_bytes
 
