@@ -62,7 +62,7 @@ def write_condition_of(
     ttl_ms: int = 0,
 ) -> WriteCondition:
     """Convert the options of a write to command fields. Raises InvalidRequest, WrongTimeline, WrongMode."""
-    if route.is_leaderless:
+    if route.is_causal:
         if if_absent or if_version is not None:
             raise WrongMode(
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept writes independently, "
@@ -97,7 +97,7 @@ def _condition_of(route: Route, key: bytes, if_absent: bool, if_version: Token |
 def context_of(route: Route, key: bytes, token: Token) -> bytes:
     """Return the context that a version contains; empty if it covers no writes. Raises the errors of
     `write_condition_of`."""
-    if not route.is_leaderless:
+    if not route.is_causal:
         raise WrongMode(f"keyspace {route.info.name!r} is in mode {route.info.mode}: use if_version, not context")
     version = token if isinstance(token, CausalVersion) else version_of(token, "context")
     if not isinstance(version, CausalVersion):

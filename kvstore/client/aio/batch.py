@@ -125,7 +125,7 @@ class AsyncBatch(KeyspaceView[V]):
         deadline = self._deadline(self._send_timeout)
         route = await self._route(deadline)
         way = self._options.write_mode(route.info)
-        seen = await self._read_before_deletes(route, deadline) if route.is_leaderless else {}
+        seen = await self._read_before_deletes(route, deadline) if route.is_causal else {}
         items, writes, every = [], [], list(self._buffered.values())
         async for some in in_slices(self._runtime, every, deadline):
             for item in some:

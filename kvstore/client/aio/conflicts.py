@@ -53,8 +53,8 @@ class AsyncConflicts(KeyspaceView[V]):
             found = await self._find(lost, self._deadline(None))
             key = found.key[len(self._prefix) :]
             keys = self._space._raw_space(self._options)
-            is_leaderless = (await self._route(self._deadline(None))).is_leaderless
-            seen = await keys.read(key) if is_leaderless else None
+            is_causal = (await self._route(self._deadline(None))).is_causal
+            seen = await keys.read(key) if is_causal else None
             if not found.loser.HasField("value"):
                 return await keys.erase(key, context=seen)
             ends = expiry_time(found.loser.expires_ms)

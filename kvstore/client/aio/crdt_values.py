@@ -83,7 +83,7 @@ class CrdtLocation(NamedTuple):
         stored, deadline = view._stored_key(self.key), view._deadline(timeout)
         route = await view._route(deadline)
         seen, request_type = b"", SingleWrites
-        if route.is_leaderless:
+        if route.is_causal:
             request_type = SingleWrites if update.is_repeatable else UnretriableWrites
             if update.verb == Verb.REMOVE:
                 _, row, _ = await view._read_row_with_receipt(stored, deadline, view._options)
@@ -113,7 +113,7 @@ class CrdtLocation(NamedTuple):
         view, update = self.view, self._create_update(kind, verb, arguments)
         stored, deadline = view._stored_key(self.key), view._deadline(timeout)
         route = await view._route(deadline)
-        if route.is_leaderless:
+        if route.is_causal:
             raise WrongMode(
                 f"keyspace {route.info.name!r} is {route.info.mode}: replicas accept additions independently, so a "
                 "counter has no sum at the time of one, and no ttl; use `add` without one and `value`"

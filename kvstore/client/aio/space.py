@@ -223,7 +223,7 @@ class AsyncSpace(KeyspaceView[V]):
         if batcher is None or not batcher.route.is_valid:
             batcher = await self._write_batcher(deadline, options)
         terms = delete_condition_of(batcher.route, data, if_version, context)
-        if batcher.route.is_leaderless and context is None:
+        if batcher.route.is_causal and context is None:
             try:
                 known, _ = await self._read_siblings(data, deadline)
             except RequestTooLarge:
@@ -260,7 +260,7 @@ class AsyncSpace(KeyspaceView[V]):
         deadline = self._deadline(timeout)
         route = await self._route(deadline)
         terms = delete_condition_of(route, data, if_version, context)
-        if route.is_leaderless and context is None:
+        if route.is_causal and context is None:
             options.write_mode(route.info)
             known, receipt = await self._read_siblings(data, deadline)
             if known.is_deleted:
@@ -536,7 +536,7 @@ class AsyncSpace(KeyspaceView[V]):
             consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
         )
         route, stored, rows = await self._read_rows(given, options, timeout)
-        if not route.is_leaderless:
+        if not route.is_causal:
             decode = self._decode
             return {
                 key: decode(row.value) for key, row in zip(given, rows, strict=True) if isinstance(row, StoredValue)

@@ -65,7 +65,7 @@ class WriteBatcher(Batcher, Generic[R]):
         super().__init__(runtime, route, full, not full and writes_may_span(route, mode))
         self.mode, self._batch_type = mode, batch_type
         self.value_bytes_max = route.info.value_bytes_max
-        self.is_plain = not route.is_leaderless and mode == WriteMode(mode.acks)
+        self.is_plain = not route.is_causal and mode == WriteMode(mode.acks)
         """Whether its writes have no other options than `acks`."""
 
     def add(
@@ -118,7 +118,7 @@ class ReadBatcher(Batcher, Generic[R]):
     def __init__(self, runtime: "ClientRuntime", route: Route, mode: ReadMode, full: bool, may_span: bool) -> None:
         super().__init__(runtime, route, full, may_span and reads_may_span(route, mode))
         self._mode = mode
-        self.reads_latest = not route.is_leaderless and mode == LATEST
+        self.reads_latest = not route.is_causal and mode == LATEST
         """Whether its reads are linearizable and have no other options."""
 
     def add(self, key: bytes, deadline: float, weight: int) -> "Future[R]":

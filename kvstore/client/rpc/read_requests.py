@@ -88,7 +88,7 @@ def reads_may_span(route: Route, mode: ReadMode) -> bool:
     sessions.
     """
     needs_leader = mode.level in (pb.READ_LEVEL_LINEARIZABLE, pb.READ_LEVEL_SNAPSHOT)
-    return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and needs_leader
+    return len(route.groups) > 1 and not route.is_causal and mode.session is None and needs_leader
 
 
 class ReadCall(KeysBatch):
@@ -142,7 +142,7 @@ class ReadCall(KeysBatch):
             decode = decode_siblings
         rows: Sequence[Row | None]
         try:
-            if self.route.is_leaderless:
+            if self.route.is_causal:
                 decode = decode_merged if self.route.info.merges else decode
                 rows = list(map(decode, _SIBLINGS.decode(encoded)))
             else:
@@ -224,7 +224,7 @@ class ScanPageCall(RequestBatch):
     def settle(self, reply: pb.Reply) -> None:
         rows: list[PageRow]
         try:
-            if self.route.is_leaderless:
+            if self.route.is_causal:
                 decode = decode_merged if self.route.info.merges else decode_siblings
                 rows = [(key, decode(known)) for key, known in _SIBLINGS_PAGE.decode(reply.page.rows)]
             else:
@@ -322,7 +322,7 @@ class FeedCall(RequestBatch):
     def __init__(self, route: Route, group: GroupId, deadline: float, feed: pb.Feed, only: str = "") -> None:
         super().__init__(route, group, deadline)
         self.feed, self.only_node, self.poll_s = feed, only, feed.wait_ms / 1_000 + FEED_DELAY_S_MAX
-        self.proves_leader = not route.is_leaderless
+        self.proves_leader = not route.is_causal
 
     def fill(self, call: pb.Call) -> None:
         call.feed.CopyFrom(self.feed)
@@ -330,7 +330,7 @@ class FeedCall(RequestBatch):
     def settle(self, reply: pb.Reply) -> None:
         body = reply.feed
         feed: list[tuple[bytes, list[FeedRow]]]
-        if self.route.is_leaderless:
+        if self.route.is_causal:
             decode = decode_merged if self.route.info.merges else decode_siblings
             records = decode_records(body.feed)
             feed = [(position, [(key, decode(known)) for key, known in rows]) for position, rows in records]
@@ -400,7 +400,7 @@ async def find_outcome(
 
 def _nodes_to_query(runtime: "ClientRuntime", route: Route, group: GroupId) -> tuple[str, ...]:
     """Return the nodes to query; "" means any suitable node."""
-    return runtime.cluster_map.replicas_of(group) if route.is_leaderless else ("",)
+    return runtime.cluster_map.replicas_of(group) if route.is_causal else ("",)
 
 
 async def _wait_for_first_result(queries: "list[Future[Any]]") -> list[Any]:
@@ -424,7 +424,7 @@ def _to_outcome(route: Route, group: GroupId, key: bytes | None, result: Result)
     """
     if result.status != Status.WRITTEN:
         return Outcome(Verdict.REFUSED)
-    if not route.is_leaderless:
+    if not route.is_causal:
         return Outcome(Verdict.WRITTEN, Version(route.timeline, group, Stamp(result.stamp)))
     if key is None or not result.context:
         return Outcome(Verdict.WRITTEN)

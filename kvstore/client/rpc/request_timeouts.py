@@ -64,7 +64,7 @@ def timeouts_of(batch: RequestBatch, connection: NodeConnection) -> Timeouts:
     due_since = batch.last_sent + (0 if connection.is_silent else batch.poll_s)
     silent = max(due_since, connection.last_message_at)
     growth = 2.0**batch.timeouts
-    timeout_s = TIMEOUT_S_MIN if batch.route.is_leaderless or batch.any_replica else LEADER_TIMEOUT_S
+    timeout_s = TIMEOUT_S_MIN if batch.route.is_causal or batch.any_replica else LEADER_TIMEOUT_S
     half_s = max(TIMEOUT_S_MIN, (max(batch.deadlines) - batch.last_sent) / 2)
     return Timeouts(
         silent + min(max(timeout_s, connection.latency.upper_bound_s) * growth, half_s),

@@ -38,13 +38,13 @@ class Route:
     """Maps the keys of one keyspace to groups. Valid until the keyspace is dropped."""
 
     __slots__ = (
-        "_has_estimate", "_may_span", "_targets", "_together", "groups", "info", "is_leaderless", "is_valid", "shift",
+        "_has_estimate", "_may_span", "_targets", "_together", "groups", "info", "is_causal", "is_valid", "shift",
         "timeline", "value_bytes",
     )  # fmt: skip
 
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
         self.info = KeyspaceInfo.of(keyspace)
-        self.is_leaderless = self.info.is_leaderless
+        self.is_causal = self.info.is_leaderless
         """Whether replies contain siblings and contexts (`core.causality`), and any replica accepts requests."""
         self.groups = _numbers_of(keyspace)
         self._targets = list(self.groups)
@@ -257,12 +257,12 @@ class ClusterMap:
                 group = Group(shared.replicas, shared.leader, raft_group=keyspace.raft_groups[index])
             else:
                 group = Group(tuple(keyspace.partitions[index].replicas), raft_group=number)
-            if route.is_leaderless:
+            if route.is_causal:
                 group.preference_order = self._own_zone_first(preference_order(self._client, group.replicas))
             group.leader = self._groups.get(number, group).leader
             self._groups[number] = group
         self._hinted.update(route.groups)
-        if self._level >= GROUPS_LEVEL and not route.is_leaderless:
+        if self._level >= GROUPS_LEVEL and not route.is_causal:
             route.find_shared_groups(keyspace)
         return route
 

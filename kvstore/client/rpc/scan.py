@@ -156,7 +156,7 @@ class ScanCursor:
         rows: list[PageRow] = []
         for partition in partitions:
             rows += partition.pop_rows(horizon)
-        if self.route.is_leaderless:
+        if self.route.is_causal:
             rows = [row for row in rows if self._exists(row[1])]
         rows.sort(key=lambda row: row[0])
         if self._range.limit:

@@ -76,7 +76,7 @@ class SessionTracker:
 
     def add_contexts(self, batch: "WriteCall") -> None:
         """Add contexts to puts that have none, so that they replace the versions which the session has seen."""
-        if not batch.route.is_leaderless:
+        if not batch.route.is_causal:
             return
         for position, key in enumerate(batch.keys):
             known = self.state.keys.get((batch.group, key_hash(key)))
@@ -143,7 +143,7 @@ class SessionTracker:
     def on_written(self, batch: "WriteCall", answers: list[Result] | StampRun, receipt: pb.Receipt) -> None:
         """Record the versions that were written."""
         self.on_receipt(batch, receipt)
-        if not batch.route.is_leaderless:
+        if not batch.route.is_causal:
             return
         info = batch.route.info
         copies = receipt.on_disk if info.mode == "leaderless" else info.replicas

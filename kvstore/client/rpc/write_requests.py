@@ -121,7 +121,7 @@ def writes_may_span(route: Route, mode: WriteMode) -> bool:
     node answers with `acks=leader` only for a single one.
     """
     is_early = mode.acks == pb.ACKS_LEADER or (not mode.acks and route.info.acks == Acks.LEADER)
-    return len(route.groups) > 1 and not route.is_leaderless and mode.session is None and not is_early
+    return len(route.groups) > 1 and not route.is_causal and mode.session is None and not is_early
 
 
 class WriteCall(KeysBatch):
@@ -155,7 +155,7 @@ class WriteCall(KeysBatch):
         self.keys, self.partitions, self.full = [], [], full
         self.may_span = self.spans = False
         self.mode, self.operation_ids = mode, operation_ids
-        self.proves_leader = not route.is_leaderless
+        self.proves_leader = not route.is_causal
         self.atomic = False
         self.values: list[bytes] = []
         self.special_fields: dict[int, SpecialFields] = {}
@@ -260,7 +260,7 @@ class WriteCall(KeysBatch):
         count = answers.count if isinstance(answers, StampRun) else len(answers)
         if count != len(self.keys):
             raise MalformedFrame(f"{count} results for {len(self.keys)} commands")
-        if isinstance(answers, StampRun) and len(answers.contexts) != count * self.route.is_leaderless:
+        if isinstance(answers, StampRun) and len(answers.contexts) != count * self.route.is_causal:
             raise MalformedFrame(f"{len(answers.contexts)} contexts for {count} commands")
         if self.mode.session is not None:
             self.mode.session.on_written(self, answers, reply.receipt)
@@ -271,9 +271,9 @@ class WriteCall(KeysBatch):
         return OperationId(self.operation_ids.client, self._numbers[position])
 
     def version(self, position: int, stamp: int, context: bytes) -> Version:
-        """Return the key's version after a write. The context is used in leaderless and multi-leader keyspaces only."""
+        """Return the key's version after a write. The context is used in leaderless and multileader keyspaces only."""
         route = self.route
-        if not route.is_leaderless:
+        if not route.is_causal:
             group = route.groups[self.partitions[position]] if self.may_span else self.group
             return Version(route.timeline, group, Stamp(stamp))
         hashed = key_hash(self.keys[position])
@@ -282,7 +282,7 @@ class WriteCall(KeysBatch):
     def versions(self, run: StampRun) -> Sequence[Version]:
         """Return the versions of all keys, if all were written."""
         timeline, group = self.route.timeline, self.group
-        if not self.route.is_leaderless:
+        if not self.route.is_causal:
             groups = map(self.route.groups.__getitem__, self.partitions) if self.may_span else repeat(group)
             return list(map(Version, repeat(timeline), groups, run.stamps))  # type: ignore[arg-type]  # Stamps
         rows = zip(run.stamps, map(key_hash, self.keys), run.contexts, strict=True)
