@@ -194,21 +194,29 @@ async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster
     assert found.record.value == b"new"
 
 
-async def test_a_node_that_cannot_read_its_metadata_does_not_start_and_releases_its_directory(
-    cluster: InProcessCluster,
-) -> None:
+async def test_a_node_that_cannot_read_its_metadata_gets_it_from_a_peer(cluster: InProcessCluster) -> None:
     host = cluster.runtimes["n2"].node.groups.get(METADATA_GROUP)
     assert host is not None
     row = meta_key(host.group_metadata.data)
     await cluster.stop("n2")
     rot(cluster.folder / "n2", row, row + b"\0")
-    for _ in range(2):
-        with pytest.raises(Corruption, match="metadata fails its checksum"):
-            open_runtime(cluster.config("n2"))
-    (cluster.folder / "n2").rename(cluster.folder / "lost")  # the way out: it fetches everything again
     await cluster.start("n2")
     await cluster.ready()
     assert (await cluster.kv("n2").Get(pb.GetRequest(key=b"key"))).record.value == b"precious"
+
+
+async def test_a_single_node_that_cannot_read_its_metadata_does_not_start_and_releases_its_directory(
+    tmp_path: Path,
+) -> None:
+    async with running_cluster(tmp_path, 1, storage=StorageConfig(flush_interval_ms=10)) as cluster:
+        host = cluster.runtimes["n1"].node.groups.metadata_group
+        await until(lambda: host.state.flushed.index > 0, "the metadata is flushed")
+        row = meta_key(host.group_metadata.data)
+        await cluster.stop("n1")
+        rot(cluster.folder / "n1", row, row + b"\0")
+        for _ in range(2):
+            with pytest.raises(Corruption, match=r"metadata fails its checksum.*restore a backup"):
+                open_runtime(cluster.config("n1"))
 
 
 # ── a full disk ──

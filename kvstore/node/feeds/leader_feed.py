@@ -204,7 +204,7 @@ class LogFeed:
         return answer[-1] - WINDOW_STAMPS > stamp
 
     def _may_have_version(self, key: bytes, stamp: int) -> bool:
-        """Return whether the key has or may have had a version with this stamp. In doubt the change is sent once more."""
+        """Return whether the key has or may have had a version with this stamp. In doubt the change is sent again."""
         stamps = [version[0] for version in self._state.versions_of(key)]
         return stamp in stamps or not stamps or min(stamps) > stamp
 

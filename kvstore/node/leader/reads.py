@@ -261,7 +261,7 @@ class LeaderPartitionReads:
         )
 
     def _must_wait_for_lock(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> bool:
-        """Return whether the lock has to wait for others. Raises TransactionConflict if the transaction has to restart."""
+        """Return whether the lock has to wait for others. Raises TransactionConflict if its owner must restart."""
         answer = self.admission.locks.acquire(decode_lock_request(request.lock), request.keys, out.now.monotonic)
         if answer is LockAnswer.WOUNDED:
             raise TransactionConflict("an older transaction took a lock of this one: run it again")

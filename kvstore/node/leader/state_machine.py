@@ -272,7 +272,7 @@ class PartitionState(PartitionRows):
         return self.client_table.find(client, sequence, self.stamp)
 
     def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
-        """Return whether the batch has no operation that was applied before, and no prepared transaction can delay it."""
+        """Return whether no operation of the batch was applied before, and no prepared transaction can delay it."""
         return batch.first > self.client_table.new_after(batch.client) and not self.open.locks.prepared
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────

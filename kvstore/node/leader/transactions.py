@@ -126,7 +126,7 @@ def _missing_writes(state: "PartitionState", share: PrepareRequest, stamp: int) 
 
 
 def _has_later_decision(state: "PartitionState", share: PrepareRequest, answer: Answer | None, stamp: int) -> bool:
-    """Return whether this was prepared, and the recorded answer is that of a later decision, which may not be redone."""
+    """Return whether this was prepared, and the recorded answer is of a later decision, which may not be redone."""
     is_later = answer is not None and answer[0] == _ABORTED and answer[-1] > stamp
     return (
         is_later and bool(share.anchor) and TransactionId(share.client, share.sequence) not in state.open.locks.prepared

@@ -231,12 +231,11 @@ def test_a_client_closed_during_a_scan_logs_no_errors(cluster: FakeCluster, capl
 
 def test_an_interrupt_cancels_the_call(cluster: FakeCluster, db: Client) -> None:
     db.put("a", b"1")
-    for node in cluster.nodes.values():
-        node.always = lambda call: None
-
     ctrl_c = threading.Timer(0.1, signal.pthread_kill, (threading.get_ident(), signal.SIGINT))
+    for node in cluster.nodes.values():  # the timer starts when the call waits: a finalizer would swallow the interrupt
+        node.always = lambda call: ctrl_c.start() if ctrl_c.ident is None else None
+
     with pytest.raises(KeyboardInterrupt):
-        ctrl_c.start()
         db.put("a", b"2")
     for node in cluster.nodes.values():
         node.always = None

@@ -29,8 +29,9 @@ class State:
         self._answers, self._newest, self.stamp = answers, newest, stamp
         self.applied = LogPosition(Term(1), Index(1))
         self.last_change = self.applied.index
+        self.client_table = self
 
-    def recorded_answer(self, client: int, sequence: int) -> tuple[int, ...] | None:
+    def recorded(self, client: int, sequence: int) -> tuple[int, ...] | None:
         return self._answers.get(sequence) if client == CLIENT else None
 
     def versions_of(self, key: bytes) -> list[tuple[int, bytes | None, int]]:

@@ -296,7 +296,7 @@ def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(
             assert [ours.read(key) for key in KEYS] == [theirs.read(key) for key in KEYS]
         if rng.random() < 0.3:
             for _ in range(rng.randint(1, 30)):
-                replica.go_on_flushing(rng.randint(1, 4))
+                replica.continue_flush(rng.randint(1, 4))
             replica.open()
 
 
@@ -342,7 +342,7 @@ def test_the_rows_stop_growing_under_a_steady_load_on_the_same_keys(clients: int
         entry = GroupEntry(stamp, stamp + clients * puts, 0, [Share(1, stamp, batches)])
         replica.apply(Entry(Term(1), Index(minute + 1), encode_entry(entry)))
         while replica.state.needs_flush or replica.state.is_flushing:
-            replica.go_on_flushing(PIECE_ROWS_MAX)
+            replica.continue_flush(PIECE_ROWS_MAX)
         sizes.append(replica.engine.size_bytes())
     assert max(sizes[45:]) <= 1.05 * max(sizes[:45]) and max(sizes) <= 2 * sizes[15]
 
@@ -400,7 +400,7 @@ def test_puts_are_not_buffered_for_a_partition_whose_flush_has_to_be_redone() ->
     many = Share(GroupId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
     _apply(replica, many)
     while not load_meta(replica.engine, replica.state.partition(GroupId(1)).data).redo_until:
-        replica.go_on_flushing(1)
+        replica.continue_flush(1)
     replica.open()
     assert not replica.state.can_buffer(*_puts(3))
     _apply(replica, many)
