@@ -8,7 +8,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache, partial
 
 import click
@@ -141,15 +141,14 @@ def mutants(
     candidates = range(first, first + seeds)
     if refresh:
         chosen = [name for name in chosen if name in table]
-        work = partial(redetect, seeds=candidates, seconds=seconds)
-        detections = map_in_processes(work, [table[name] for name in chosen], processes)
+        searches = [partial(redetect, table[name], candidates, seconds) for name in chosen]
     elif tests:
-        detections = map_in_processes(partial(detect_by_tests, tests=tests), chosen, processes)
+        searches = [partial(detect_by_tests, name, tests) for name in chosen]
     else:
-        detections = map_in_processes(partial(detect, seeds=candidates, seconds=seconds), chosen, processes)
+        searches = [partial(detect, name, candidates, seconds) for name in chosen]
     missed = []
-    for detection in detections:
-        if detection.seed is not None and not _passes(RULES[detection.name].mode, detection.seed, seconds):
+    for detection, passes_intact in map_in_processes(partial(_search_and_confirm, seconds), searches, processes):
+        if not passes_intact:
             click.echo(f"{detection.name:28} seed {detection.seed} also fails with the rule intact")
             missed.append(detection.name)
             continue
@@ -167,6 +166,15 @@ def mutants(
     else:
         click.echo(f"valid: each of {len(chosen)} broken rules was detected")
     sys.exit(1 if missed else 0)
+
+
+def _search_and_confirm(seconds: int, search: Callable[[], Detection]) -> tuple[Detection, bool]:
+    """Return a detection, and whether its seed passes with the rule intact.
+
+    The parent of a pool must run no seed: `forbid_nondeterminism` would end the thread that collects the results.
+    """
+    detection = search()
+    return detection, detection.seed is None or _passes(RULES[detection.name].mode, detection.seed, seconds)
 
 
 @cache
