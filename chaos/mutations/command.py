@@ -4,11 +4,13 @@ With `--write` or `--refresh` each result is written to the table in `results.md
 broken rule was detected, 1 if not. The last line begins with `valid` or `invalid`.
 """
 
+import gc
 import os
 import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import cache, partial
 
 import click
@@ -34,11 +36,15 @@ def detect(name: str, seeds: Iterable[int], seconds: int, check: str = "") -> De
     If seeds fail only other checks, the result is the first of these.
     """
     rule, other = RULES[name], None
-    with rule.broken(), limit_memory(MEMORY_BYTES_MAX):
+    with rule.broken():
         for seed in seeds:
-            with forbid_nondeterminism():
+            report = None
+            with suppress(MemoryError), limit_memory(MEMORY_BYTES_MAX), forbid_nondeterminism():
                 report = run_seed(seed, seconds, mode=rule.mode)
-            if report.valid or _INCONCLUSIVE.match(report.message):
+            if report is None or _INCONCLUSIVE.match(report.message):
+                gc.collect()  # the cycles of a run that reached the limit would leave no memory for the next
+                continue
+            if report.valid:
                 continue
             found = Detection(name, seed, report.check, report.message)
             if check in ("", report.check):
