@@ -17,6 +17,7 @@ from kvstore.core.errors import (
     NoLeader,
     NotLeader,
     NotReady,
+    NotYetAvailable,
     OutcomeUnknown,
     QuorumUnreachable,
     WrongMode,
@@ -50,6 +51,7 @@ from kvstore.node.requests import (
     HoldLevelRequest,
     OutcomeRequest,
     PageRequest,
+    PlanRequest,
     ReadRequest,
     RepairRequest,
     Request,
@@ -254,6 +256,8 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             out.reply(handle, AdminResult(msgspec.msgpack.encode(node.ledger.read_page(out, request))))
         case StatusRequest():
             out.reply(handle, AdminResult(msgspec.json.encode(node_status(node, out.now))))
+        case PlanRequest():
+            raise NotYetAvailable("this version cannot plan changes of the cluster")
         case _:
             _change(node, out, handle, request, forwarded)
 

@@ -13,6 +13,7 @@ from kvstore.core.errors import KvError, NotLeader, error_from_wire
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
+from kvstore.placement.cluster_plan import PlanAction
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
 from kvstore.placement.spreading import NodeUsage
@@ -233,6 +234,13 @@ class UsageReport(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class PlanRequest(msgspec.Struct, frozen=True, gc=False):
+    """Show or change the plan of the cluster (`placement/cluster_plan.py`)."""
+
+    action: PlanAction
+    group: GroupId = METADATA_GROUP
+
+
 class RepairRequest(msgspec.Struct, frozen=True, gc=False):
     """Leaderless: compare the replica of a group on `node` with those of `peers` now.
 
@@ -318,6 +326,7 @@ AdminRequest = (
     | HandOverRequest
     | HandOverReport
     | UsageReport
+    | PlanRequest
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest

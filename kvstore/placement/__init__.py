@@ -26,6 +26,7 @@ changes.
     nodes.py             members of the cluster, and offline leaders
     ring_plan.py         the planner; shared groups
     balancing.py         quotas, the planner's table, and the choice of preferred leaders
+    cluster_plan.py      staged changes of the cluster, and the plan that operators see
     hand_over.py         the stages in which a partition moves to another group
     spreading.py         when a busy keyspace spreads over several groups
     guarantees.py        what a keyspace's settings guarantee, for `kvstore explain`

@@ -10,6 +10,7 @@ from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node import requests
 from kvstore.node.effects import Addressed, Forward, ForwardReply, NodeHeartbeat
 from kvstore.node.requests import Acks, ReadLevel, Sloppy
+from kvstore.placement.cluster_plan import Replace, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, NodeInfo
 from kvstore.placement.spreading import NodeUsage
@@ -92,6 +93,7 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.ScrubRequest),
     drawn(requests.HoldLevelRequest),
     st.just(requests.UsageReport("n1", NodeUsage(5_000, 0.9, 1.5, {1: 7}))),
+    st.just(requests.PlanRequest(StageChange(Replace("n3", "n6")))),
     drawn(requests.WhyNotGcRequest),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),
