@@ -48,6 +48,14 @@ def _finish_early(self: StateTransfer, vector: Context) -> bool:
     return self.goal is not None
 
 
+def _reset_merged_vector(init: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: MultileaderReplica, **arguments: Any) -> None:
+        init(self, **arguments)
+        self.merged_vector = {}
+
+    return broken
+
+
 def _send_before_fsync(end_step: Callable[..., None]) -> Callable[..., None]:
     def broken(self: StepLog, replica: MultileaderReplica, out: Effects) -> None:
         end_step(self, replica, out)
@@ -127,6 +135,11 @@ RULES = (
         "fits-before-served",
         "A leader that merges another leader's state serves no requests until all dependencies are complete.",
         replace_with(StateTransfer, "is_complete", _finish_early),
+    ),
+    _multileader_rule(
+        "goal-survives-restart",
+        "A state transfer after a restart also waits for the writes that the records of the interrupted one depend on.",
+        wrap_with(MultileaderReplica, "__init__", _reset_merged_vector),
     ),
     _multileader_rule(
         "lacked-is-sent",

@@ -30,7 +30,8 @@ class LoggedStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
     `actor`: the actor as which the leader writes. `vector`: what it has applied after the step. `position`: the bytes
     of all commits so far. `whole_from`: the last entry with merged records, whose writes are not in the log
-    individually; only after it the log has every write of other leaders.
+    individually; only after it the log has every write of other leaders. `merged_vector`: the merged records may depend
+    on all these writes, and `vector` lacks some of them; empty: it lacks none.
     """
 
     actor: int
@@ -39,6 +40,7 @@ class LoggedStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     whole_from: int
     commits: list[LoggedCommit]
     records: list[Record] = []
+    merged_vector: Context = {}
 
 
 EMPTY_STEP: Final = LoggedStep(0, {}, 0, 0, [])

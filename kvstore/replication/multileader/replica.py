@@ -136,6 +136,8 @@ class MultileaderReplica:
         self.actor = (not is_new_actor and log.step.actor) or rng.getrandbits(63) | 1
         self.vector: Context = log.step.vector
         """What this leader has applied. Never changed in place."""
+        self.merged_vector: Context = log.step.merged_vector if recovering else {}
+        """What the records from state transfers depend on, until all of it is applied. Never changed in place."""
         self.counter = self.vector.get(self.actor, 0)
         """Number of this leader's latest write, including this step."""
         self.links = {node: Link(node) for node in replicas if node != me}
@@ -262,7 +264,7 @@ class MultileaderReplica:
         if self.vector is not before:
             self._on_applied(now, out)
         if self.state_transfer is not None and self.state_transfer.is_complete(self.vector):
-            self.state_transfer, self.is_recovering = None, False
+            self.state_transfer, self.is_recovering, self.merged_vector = None, False, {}
             self.reads.delay_until(Index(self.log.last + 1))
         self.log_shipper.update_shares(self, out)
         self.step_log.end_step(self, out)

@@ -11,7 +11,8 @@ values were replaced and which are new (`conflict_policies.py`). The merge loses
 accepted meanwhile, or long ago and could not send, are still in its records and its log. Until the merge, it serves its
 old state, which is consistent. If the pages are too large for the memory, or the disk was lost and there is no old
 state, the leader merges page by page and serves no client until the goal is reached. This is recorded on disk
-(`GroupMetadata.voter_status`), so a leader that crashes during the transfer starts it again.
+(`GroupMetadata.voter_status`), so a leader that crashes during the transfer starts it again. The next source may have
+applied less than the first one, so the log also has the vectors of all merged pages, and the goal includes them.
 
 Both sides build their tree of hashes on request, a few records at a time, and keep it for a while; so writes pay
 nothing for it otherwise. One message contains all leaves. Leaderless replicas use the same tree
@@ -28,7 +29,7 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.causality import Context, decode_context, descends, encode_context
+from kvstore.core.causality import Context, decode_context, descends, encode_context, joined
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.core.ranges import is_within
@@ -71,11 +72,14 @@ class StateTransfer:
         """Set when all pages are merged: what must still be applied before clients are served."""
         self._source = 0
         """The actor as which the source wrote at that time."""
+        self._source_vector: Context = {}
+        """The part of the goal that the source had applied. The rest comes from the sources of earlier transfers."""
+        self._lost_since: Millis | None = None
 
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Repeat the request for the next page if it was not answered in time."""
         if self.goal is not None:
-            self._give_up_lost_writes(replica, self.goal)
+            self._give_up_lost_writes(replica, now, self.goal)
         elif self.is_counting or now.monotonic - self._sent_at >= replica.settings.stuck_ms:
             self._send_request(replica, now, out)
 
@@ -83,6 +87,7 @@ class StateTransfer:
         sources = [peer for peer in replica.sources if not replica.links[peer].catching_up]
         if not sources:
             if replica.must_serve_first():
+                _declare_applied(replica, _lost_writes(replica, replica.merged_vector))
                 self.goal = replica.vector
             return
         if self._peer not in sources:
@@ -158,7 +163,8 @@ class StateTransfer:
         assert self._base is not None, "every answer has a vector"
         self._merge(replica)
         replica.advance_vector(self._base)
-        self.goal = vector
+        self._source_vector = vector
+        self.goal = replica.merged_vector = joined(replica.merged_vector, vector)
         self._source = replica.links[self._peer].actor if self._peer is not None else 0
         for link in replica.links.values():
             link.request_vector(replica, out)
@@ -190,6 +196,8 @@ class StateTransfer:
         replica.is_recovering = True
         replica.step_log.mark_log_incomplete()
         kept, self._differing, self._differing_bytes = self._differing, [], 0
+        if kept and replica.vector:  # without a vector, the next transfer replaces all records
+            replica.merged_vector = joined(replica.merged_vector, kept[-1][2])
         for key, record, vector in kept:
             replica.step_log.merge(replica, key, record, vector)
 
@@ -200,28 +208,42 @@ class StateTransfer:
         if self.goal is None or self._peer is None or self._peer in (except_peer, *replica.down):
             return False
         link = replica.links[self._peer]
-        return link.actor == self._source and not link.catching_up
+        is_exhausted = descends(replica.vector, self._source_vector)
+        return link.actor == self._source and not link.catching_up and not is_exhausted
 
-    def _give_up_lost_writes(self, replica: "MultileaderReplica", goal: Context) -> None:
-        """Give up writes that no leader has any more, because the source has lost its disk since: their records in the
+    def _give_up_lost_writes(self, replica: "MultileaderReplica", now: Instant, goal: Context) -> None:
+        """Give up writes that no leader has any more, because a source has lost its disk since: their records in the
         fetched state are all that is left.
 
-        This leader then declares them applied, so that the others fetch those records from it.
+        This leader then declares them applied, so that the others fetch those records from it. It waits `stuck_ms`
+        before that, so that the vectors of the others are newer than the merged pages.
         """
-        links = replica.links.values()
-        if not self._source or self._peer is None or replica.links[self._peer].actor == self._source:
-            return
-        if replica.down or any(link.catching_up for link in links):
-            return
-        left = {actor: max(link.vector.get(actor, 0) for link in links) for actor in goal}
-        lost = {each: count for each, count in goal.items() if left[each] <= replica.vector.get(each, 0) < count}
-        if lost:
-            replica.step_log.mark_log_incomplete()
-            replica.advance_vector(lost)
+        lost = _lost_writes(replica, goal)
+        if self._peer is not None and replica.links[self._peer].actor == self._source:
+            lost = {actor: count for actor, count in lost.items() if count > self._source_vector.get(actor, 0)}
+        is_unknown = any(link.catching_up or not link.has_sent_vector for link in replica.links.values())
+        if not lost or replica.down:
+            self._lost_since = None
+        elif self._lost_since is None:
+            self._lost_since = now.monotonic
+        elif now.monotonic - self._lost_since >= replica.settings.stuck_ms and not is_unknown:
+            _declare_applied(replica, lost)
 
     def is_complete(self, vector: Context) -> bool:
         """Return whether the state is consistent again."""
         return self.goal is not None and descends(vector, self.goal)
+
+
+def _lost_writes(replica: "MultileaderReplica", goal: Context) -> Context:
+    """Return the entries of the goal that this leader lacks, and to which no other leader brings it closer."""
+    left = {actor: max((link.vector.get(actor, 0) for link in replica.links.values()), default=0) for actor in goal}
+    return {actor: count for actor, count in goal.items() if left[actor] <= replica.vector.get(actor, 0) < count}
+
+
+def _declare_applied(replica: "MultileaderReplica", lost: Context) -> None:
+    if lost:
+        replica.step_log.mark_log_incomplete()
+        replica.advance_vector(lost)
 
 
 # ── hashes that show where two leaders differ ─────────────────────────────────────────────────────────────────────────

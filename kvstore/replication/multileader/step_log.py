@@ -149,7 +149,8 @@ class StepLog:
         lacks, self._is_log_incomplete = self._is_log_incomplete, False
         before = replica.log.step.vector
         is_other = replica.log.step.actor not in (0, replica.actor)
-        if not (self._commits or records or is_other or replica.vector is not before):
+        is_merged = replica.merged_vector != replica.log.step.merged_vector
+        if not (self._commits or records or is_other or is_merged or replica.vector is not before):
             return
         while _size(records) > RECORDS_PER_ENTRY_BYTES and len(records) > 1:
             half = len(records) // 2
@@ -215,7 +216,7 @@ def _log(
     log = replica.log
     position = log.step.position + sum(len(commit.data) for commit in commits)
     whole_from = log.last + 1 if lacks else log.step.whole_from
-    step = LoggedStep(replica.actor, vector, position, whole_from, commits, records)
+    step = LoggedStep(replica.actor, vector, position, whole_from, commits, records, replica.merged_vector)
     index: Index = log.append(step)
     out.append.append(Entry(LOG_TERM, index, encode_step(step)))
 

@@ -124,6 +124,35 @@ def test_a_leader_does_not_wait_for_ever_for_writes_that_were_lost_with_a_disk()
     assert not any(replica.is_recovering for replica in cluster.replicas.values()) and same_rows(cluster)
 
 
+@pytest.mark.parametrize("loses_disk", [False, True])
+def test_a_restarted_transfer_waits_for_the_writes_that_the_first_source_had(loses_disk: bool) -> None:
+    cluster = MultileaderCluster(page_records=1)
+    for key in (b"a", b"b"):
+        cluster.write(N2, key, b"old")
+    cluster.run(500)
+    cluster.wipe(N3)
+    cluster.cut_off(N2)
+    cluster.start(N3)
+    first = cluster.replicas[N3].state_transfer
+
+    def write_more(message: Message) -> bool:
+        if isinstance(message, FetchState) and message.start == b"b":
+            cluster.write(N1, b"new", b"v")
+        return not isinstance(message, Commits)
+
+    run_until(cluster, lambda: first.goal is not None, write_more)
+    cluster.in_flight = []
+    cluster.crash(N3)
+    (cluster.wipe if loses_disk else cluster.crash)(N1)
+    cluster.heal()
+    cluster.start(N3)
+    cluster.run(3_000)
+    assert cluster.replicas[N3].is_recovering, "its records have a write that only n1 has applied"
+    cluster.start(N1)
+    cluster.run(10_000)
+    assert cluster.found(cluster.read(N3, b"new")).values == [b"v"] and same_rows(cluster)
+
+
 def test_a_deleted_value_stays_deleted_if_its_tombstone_is_collected_during_a_state_transfer() -> None:
     """n2 has written the key at the same time as n1 deleted it, and comes back while n3 fetches the state of n1."""
     cluster = MultileaderCluster(4, policy=LAST_WRITER_WINS, log_bytes_max=1)
