@@ -16,7 +16,7 @@ from typing import NoReturn
 
 import click
 
-from chaos.checkers import bank, long_fork, set_and_counter
+from chaos.checkers import bank, long_fork, raft_configuration, set_and_counter
 from chaos.checkers.isolation.check import IsolationVerdict, check_lists, check_registers
 from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.isolation.versions import Anomaly
@@ -30,6 +30,7 @@ from chaos.models.multi_register import MultiRegisterModel
 from chaos.models.mutex import FREE, HELD, MutexModel
 from chaos.models.register import RegisterModel
 from chaos.readers import MalformedHistory, ParsedHistory, read_history
+from chaos.readers.configuration_changes import read_cases
 from chaos.readers.edn import EdnError, hashable, parse
 from chaos.readers.sessions import read_cobra, read_dbcop
 
@@ -89,6 +90,7 @@ WORKLOAD_CHECKERS: dict[str, Callable[[Iterable[Operation], object], Verdict]] =
 }
 # name -> the checker of transactions
 TRANSACTION_CHECKERS = {"list-append": check_lists, "rw-register": check_registers}
+RAFT_CONFIGURATION = "raft-configuration"
 
 
 @click.command()
@@ -96,7 +98,7 @@ TRANSACTION_CHECKERS = {"list-append": check_lists, "rw-register": check_registe
     "--model",
     "model_name",
     required=True,
-    type=click.Choice(sorted({*MODELS, *WORKLOAD_CHECKERS, *TRANSACTION_CHECKERS})),
+    type=click.Choice(sorted({*MODELS, *WORKLOAD_CHECKERS, *TRANSACTION_CHECKERS, RAFT_CONFIGURATION})),
     help="Type of the objects, or of the transactions.",
 )
 @click.option("--initial", metavar="V", help="The value at the start, as JSON or EDN: nil, 0, '\"a\"', '{:x 0 :y 0}'.")
@@ -114,7 +116,8 @@ def check(model_name: str, initial: str | None, level_name: str, time_limit: flo
     """Check the history in FILE (- for standard input).
 
     Objects (registers, kv, mutex): is it linearizable? Transactions (list-append, rw-register): does the isolation
-    level hold? The rest (bank, long-fork, set, counter): are the reads consistent with the workload?
+    level hold? The rest (bank, long-fork, set, counter): are the reads consistent with the workload? With
+    raft-configuration, FILE is a test file of etcd's confchange: do our rules give its configurations and refusals?
 
     Jepsen logs, EDN and JSON events, our own JSON lines and the formats of PolySI, dbcop and Cobra (a directory of
     logs) are recognized by their content. Each is read under the rules of its source, which also determine the initial
@@ -123,6 +126,10 @@ def check(model_name: str, initial: str | None, level_name: str, time_limit: flo
     Exit status: 0 valid, 1 invalid, 3 unknown, 2 bad file or arguments.
     """
     name = "standard input" if file == "-" else file
+    if model_name == RAFT_CONFIGURATION:
+        if initial is not None:
+            raise click.BadParameter(f"{model_name} always starts empty", param_hint="--initial")
+        _exit_with_verdict(_check_configurations(name, file))
     gc.disable()  # there is no garbage before the end, and the collector would take half of the time
     click.get_current_context().call_on_close(gc.enable)
     reading = _read(name, file)
@@ -138,10 +145,26 @@ def check(model_name: str, initial: str | None, level_name: str, time_limit: flo
         verdict = _run_checker(
             name, reading, lambda operations: checker(operations, level, complete=reading.is_complete)
         )
-    verdict = _as_far_as_known(reading, verdict)
+    _exit_with_verdict(_as_far_as_known(reading, verdict))
+
+
+def _exit_with_verdict(verdict: Verdict) -> NoReturn:
     for line in _format_verdict(verdict):
         click.echo(_shorten_line(line))
     sys.exit(_EXIT[verdict.answer])
+
+
+def _check_configurations(name: str, file: str) -> Verdict:
+    """Apply the changes of a configuration, and print each result."""
+    try:
+        content = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+        comparisons = list(raft_configuration.compare(read_cases(content.decode("utf-8-sig", errors="replace"))))
+    except (MalformedHistory, IsADirectoryError) as error:
+        _exit_with_error(name, str(error))
+    click.echo(f"read {name} (etcd confchange): {len(comparisons)} commands")
+    for comparison in comparisons:
+        click.echo(_shorten_line(str(comparison)))
+    return raft_configuration.check(comparisons)
 
 
 def _as_far_as_known(reading: ParsedHistory, verdict: Verdict) -> Verdict:

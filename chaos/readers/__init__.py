@@ -7,6 +7,7 @@
 `json_lines`   our own recordings (the format is described in `chaos.history`)
 
 `edn` parses values, `detection` finds the reader, and `reading` has the result of all readers.
+`configuration_changes` reads no history, but etcd's test files for changes of Raft configurations.
 
 Sources disagree about the meaning of a result: a failed compare-and-set may be an observation, or mean that nothing
 happened. Each reader applies the rules of its source, so that the resulting operations mean the same wherever they came
