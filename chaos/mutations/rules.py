@@ -6,6 +6,7 @@ from chaos.mutations import (
     elections,
     environment,
     hand_over,
+    known_bugs,
     leaderless,
     log_replication,
     merge_functions,
@@ -36,6 +37,7 @@ RULES: dict[str, Rule] = {
         transactions,
         shared_groups,
         hand_over,
+        known_bugs,
         regressions,
     )
     for rule in rules.RULES

@@ -1,0 +1,78 @@
+"""Rules whose absence was a bug in another store. `docs/testing.md` lists these bugs, and the tests for each."""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.aio.lock import AsyncLock
+from kvstore.core.causality import Context
+from kvstore.core.errors import Corruption, FeedCompacted
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import Entry
+from kvstore.core.session_token import LOG
+from kvstore.node.feeds import leader_feed
+from kvstore.node.feeds.leader_feed import LogFeed
+from kvstore.storage import entry_log
+from kvstore.storage.engine import Reader
+
+Function = Callable[..., Any]
+
+
+def _skip_the_last_compacted_entry(writes_after: Function) -> Function:
+    def broken(group: Any, partition: GroupId, position: int, upto: int) -> Iterator[Any]:
+        try:
+            yield from writes_after(group, partition, position, upto)
+        except FeedCompacted:
+            yield from writes_after(group, partition, position + 1, upto)
+
+    return broken
+
+
+def _wait_at_future_cursors(after: Function) -> Function:
+    def broken(self: LogFeed, position: Context) -> Any:
+        return iter(()) if position.get(LOG, 0) > self.end else after(self, position)
+
+    return broken
+
+
+async def _renew_unconditionally(self: AsyncLock, *, timeout: float | str | None = None) -> None:
+    requested_at = self._clock()
+    self._version = await self._keys.put(self._name, self._owner, ttl=self._ttl_s, timeout=timeout)
+    self._expires_at = requested_at + self._ttl_s
+
+
+def _end_the_log_at_damage(load: Function) -> Function:
+    def broken(reader: Reader, group: GroupId, after: Index, count: int | None = None) -> list[Entry]:
+        entries: list[Entry] = []
+        with suppress(Corruption):
+            while len(entries) != count and (found := load(reader, group, after + len(entries), 1)):
+                entries += found
+        return entries
+
+    return broken
+
+
+RULES: Final = (
+    Rule(
+        "compaction-point-is-exact",
+        "A watch is refused if even one entry after its cursor was compacted.",
+        wrap_with(leader_feed, "writes_after", _skip_the_last_compacted_entry),
+    ),
+    Rule(
+        "future-cursors-are-refused",
+        "A watch whose cursor is ahead of the log is refused, and receives no changes from before its cursor.",
+        wrap_with(LogFeed, "after", _wait_at_future_cursors),
+    ),
+    Rule(
+        "renewals-are-conditional",
+        "A lock is renewed only if it has not expired or been deleted.",
+        replace_with(AsyncLock, "renew", _renew_unconditionally),
+        mode="transactions",
+    ),
+    Rule(
+        "damaged-logs-recover",
+        "A replica with a damaged log entry does not vote with the part of its log before the damage.",
+        wrap_with(entry_log, "load", _end_the_log_at_damage),
+    ),
+)
