@@ -19,6 +19,7 @@ from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import Failure
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
+from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.multileader.replica import MultileaderReplica
@@ -65,6 +66,7 @@ class CausalPartition(EventDrivenReplica):
 
     group: GroupId
     voters: tuple[NodeId, ...]
+    replica_set: ReplicaSet
     state: CausalState
     replica: LeaderlessReplica | MultileaderReplica
     dirty_since: Millis | None
@@ -87,6 +89,14 @@ class CausalPartition(EventDrivenReplica):
     def replicate(self, out: StepOutput, writes: list[Any]) -> None:
         """Pass writes to the replica, which replicates them together."""
         raise NotImplementedError
+
+    def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
+        """Handle that the metadata has other replicas for the group, or another step of their change."""
+        self.replica_set, self.voters = replica_set, replica_set.nodes
+
+    def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
+        """Return how far this replica is with the present step of a change; None if it has nothing to report."""
+        return None
 
     @property
     def has_other_source(self) -> bool:

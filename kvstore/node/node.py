@@ -11,6 +11,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.node.change_reports import change_reports
 from kvstore.node.config import NodeConfig
 from kvstore.node.conflict_ledger import ClockRefusals, ConflictLedger
 from kvstore.node.effects import (
@@ -43,6 +44,7 @@ from kvstore.node.liveness import Identity, Liveness, PeerChange
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.level_raise import LevelRaise
+from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, needs_disk_space
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
@@ -50,6 +52,7 @@ from kvstore.node.replicas import Replicas
 from kvstore.node.request_router import HOPS_MAX, Forwarded, Forwards, route_request
 from kvstore.node.requests import (
     Answer,
+    ChangeReport,
     Failure,
     HandOverReport,
     UsageReport,
@@ -105,6 +108,7 @@ class Node:
         """Whether they had work in the latest step."""
         self.hand_over_coordinator = HandOverCoordinator(self.liveness)
         self._hand_over_member = HandOverMember(self, self._report)
+        self.change_coordinator = ChangeCoordinator(self.liveness)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.clock_rejections = ClockRefusals()
@@ -164,6 +168,11 @@ class Node:
         groups = self.groups
         if heartbeats:
             self.level_raise.on_heartbeat(out)
+            if groups.metadata.changes:
+                for report in change_reports(self, out):
+                    self._report(out, report)
+            if self.change_coordinator.on_heartbeat(out, groups.metadata_group):
+                groups.touch(METADATA_GROUP)
             if self.hand_over_coordinator.on_heartbeat(out, groups.metadata_group):
                 groups.touch(METADATA_GROUP)
             self.transaction_coordinators.on_heartbeat(out, groups.on_heartbeat(out, self.open_requests.is_open))
@@ -280,12 +289,15 @@ class Node:
         route_request(self, out, handle, request, forwarded=False)
         return handle
 
-    def _report(self, out: StepOutput, report: HandOverReport | UsageReport) -> None:
+    def _report(self, out: StepOutput, report: HandOverReport | UsageReport | ChangeReport) -> None:
         """Send a report to the leader of group 0. No request waits for the answer: the report is repeated."""
         group = self.groups.metadata_group
         if group.raft.is_leader:
             self.groups.touch(METADATA_GROUP)
-            self.hand_over_coordinator.on_report(out, group, report)
+            if isinstance(report, ChangeReport):
+                self.change_coordinator.on_report(out, group, report)
+            else:
+                self.hand_over_coordinator.on_report(out, group, report)
         elif group.raft.leader is not None:
             self.forwards.notify(out, report, group.raft.leader)
 

@@ -164,7 +164,7 @@ class ReplicaFactory:
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
         return self._open_leaderless_partition(
-            group, self.create_metadata(batch, group, VoterStatus.RECOVERING), where, ring
+            group, self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined), where, ring
         )
 
     def leaderless_settings(self, where: Place) -> LeaderlessSettings:
@@ -220,7 +220,7 @@ class ReplicaFactory:
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
         return self._open_multileader_partition(
-            group, self.create_metadata(batch, group, VoterStatus.RECOVERING), where
+            group, self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined), where
         )
 
     def _open_multileader_partition(
@@ -252,9 +252,11 @@ class ReplicaFactory:
         host.replica.down.update(node for node in host.replica.links if self._liveness.is_down(node))
         return host
 
-    def create_metadata(self, batch: DiskBatch, group: GroupId, voter_status: VoterStatus) -> GroupMetadata:
-        """Create the metadata of a group that was not on this node."""
-        group_metadata = GroupMetadata(self._snapshots.new_data_id(), LOG_START, voter_status)
+    def create_metadata(
+        self, batch: DiskBatch, group: GroupId, voter_status: VoterStatus, joined: int = 0
+    ) -> GroupMetadata:
+        """Create the metadata of a group that was not on this node. `joined` is the change that brings the replica."""
+        group_metadata = GroupMetadata(self._snapshots.new_data_id(), LOG_START, voter_status, joined=joined)
         put_metadata(batch, group, group_metadata)
         return group_metadata
 

@@ -1,4 +1,9 @@
-"""Opens the replicas of a node from its disk, follows the ring, and deletes the rows of those that are gone."""
+"""Opens the replicas of a node from its disk, follows the ring, and deletes the rows of those that are gone.
+
+The row of a replica names the change that brought it. After a restart the metadata may be older than that change; then
+the replica stays closed until the node has caught up. Rows are deleted only when the metadata on disk has their
+removal, and a replica that returns is created after that.
+"""
 
 from collections import deque
 from collections.abc import Iterable
@@ -21,6 +26,7 @@ from kvstore.node.replicas import Replicas
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace, Partition
+from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.replication.raft.effects import VoterStatus
@@ -34,12 +40,14 @@ from kvstore.storage.group_metadata import (
     delete_metadata,
     load_all_metadata,
     load_metadata,
+    load_partitions,
     put_metadata,
 )
 from kvstore.storage.keys import hard_state_key
 
 DROPPED = "the keyspace was dropped"
 MOVED = "the partition has moved to another group"
+REMOVED = "the replica has moved to another node"
 
 
 class ReplicaLifecycle:
@@ -58,6 +66,10 @@ class ReplicaLifecycle:
         """Data of replicas from an older disk, kept until they have recovered (`storage/rollback.py`)."""
         self._unopened: dict[GroupId, GroupMetadata] | None = None
         """The replicas on the disk, while the metadata that describes them is damaged."""
+        self._ahead: dict[GroupId, GroupMetadata] = {}
+        """Replicas on the disk that came by changes which the metadata does not have yet."""
+        self._deleted: set[GroupId] = set()
+        """Groups whose rows are deleted by a batch that may not be on disk yet."""
         self._reclaimed = 0
 
     # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -91,7 +103,7 @@ class ReplicaLifecycle:
             voter_status = VoterStatus.RECOVERING if wiped else VoterStatus.VOTER
             found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
         host = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
-        self._replicas.add(host, host.raft.voters)
+        self._replicas.add(host, host.metadata.ring().replica_set(METADATA_GROUP) or ReplicaSet(host.raft.voters))
         if host.damage:
             self._unopened = found
         elif host.metadata.epoch:
@@ -103,15 +115,23 @@ class ReplicaLifecycle:
     ) -> None:
         """Open the replicas that the metadata on disk assigns to this node, and delete those that it has dropped."""
         self._replicas.ring = ring = metadata.ring()
-        wanted = self._groups_here(metadata, ring.keyspaces.with_own_replicas)
-        for group in [group for group in found if group not in wanted and group < metadata.next_group]:
-            if self._was_emptied(metadata, group):
-                self._sealed_rows.add_emptied(batch, group, found[group], is_complete=True)
-            elif group != METADATA_GROUP:
-                self._remove_rows(batch, group, found[group])
+        wanted = self._groups_here(ring, ring.keyspaces.with_own_replicas)
+        del found[METADATA_GROUP]
+        for group, row in list(found.items()):
+            if row.joined >= metadata.next_change:
+                self._ahead[group] = found.pop(group)
+                wanted.pop(group, None)
+            elif group >= metadata.next_group or (group in wanted and self._is_current(row, wanted[group])):
+                continue
+            elif self._was_emptied(metadata, group):
+                self._sealed_rows.add_emptied(batch, group, row, is_complete=True)
+            else:
+                self._remove_rows(batch, group, row)
+                self._deleted.add(group)
+                wanted.pop(group, None)
         for group, replicas in wanted.items():
             if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
-                found[group] = self._factory.create_metadata(batch, group, self._initial_voter_status(None))
+                found[group] = self._create_metadata(batch, group, replicas, None)
             self._create(batch, group, found[group], replicas, now, ring)
         self._notify_groups(metadata)
         self._open_hint_stores(batch, ring, metadata.next_group)
@@ -120,28 +140,42 @@ class ReplicaLifecycle:
         for group in self._replicas.hint_stores.open(batch, ring, next_group):
             self._replicas.touch_hint_store(group)
 
-    def _groups_here(self, metadata: Metadata, keyspaces: Iterable[Keyspace]) -> dict[GroupId, tuple[NodeId, ...]]:
-        """Return the shared groups on this node, and its own replicas of these keyspaces, with all their nodes."""
-        found = {
-            each.group: each.replicas
-            for keyspace in keyspaces
-            for each in keyspace.partitions
-            if not each.carrier and self._me in each.replicas and each.group not in self._sealed_rows.emptied
+    def _groups_here(self, ring: Ring, keyspaces: Iterable[Keyspace]) -> dict[GroupId, ReplicaSet]:
+        """Return the shared groups on this node, and its own replicas of these keyspaces."""
+        own = [each.group for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
+        return {
+            group: replicas
+            for group in own + [shared.id for shared in ring.groups]
+            if group not in self._sealed_rows.emptied
+            and (replicas := ring.replica_set(group)) is not None
+            and self._me in replicas.nodes
         }
-        return found | {group.id: group.replicas for group in metadata.groups if self._me in group.replicas}
+
+    def _is_current(self, row: GroupMetadata, replicas: ReplicaSet) -> bool:
+        """Return whether a row belongs to the replica that the metadata assigns to this node."""
+        return row.joined == replicas.joined_by(self._me)
+
+    def _create_metadata(
+        self, batch: DiskBatch, group: GroupId, replicas: ReplicaSet, notified_up_to: Index | None
+    ) -> GroupMetadata:
+        joined = replicas.joined_by(self._me) or 0
+        voter_status = VoterStatus.RECOVERING if joined else self._initial_voter_status(notified_up_to)
+        return self._factory.create_metadata(batch, group, voter_status, joined)
 
     def _create(
         self,
         batch: DiskBatch,
         group: GroupId,
         group_metadata: GroupMetadata,
-        replicas: tuple[NodeId, ...],
+        replicas: ReplicaSet,
         now: Instant,
         ring: Ring,
     ) -> None:
         where = ring.place_of(group)
         if where is None:
-            shared = self._factory.create_shared_group(batch, group, group_metadata, replicas, now, self._sealed_rows)
+            shared = self._factory.create_shared_group(
+                batch, group, group_metadata, replicas.replicas, now, self._sealed_rows
+            )
             self._replicas.add(shared, replicas)
         else:
             host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
@@ -178,13 +212,18 @@ class ReplicaLifecycle:
         older = self._replicas.ring
         changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
         self._replicas.ring = ring = metadata.ring()
-        for group, replicas in self._groups_here(metadata, (after for _, after in changes if after)).items():
+        keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
+        if older is None or (older.changes, older.lineages, older.nodes) != (ring.changes, ring.lineages, ring.nodes):
+            self._follow_replica_sets(out, ring)
+            keyspaces = ring.keyspaces.with_own_replicas
+        closed = self._ahead.keys() | self._deleted | {group for _, group, _ in self._dropped}
+        for group, replicas in self._groups_here(ring, keyspaces).items():
+            if group in closed:
+                continue
             if (known := self._replicas.host(group)) is None:
                 group_metadata = load_metadata(self._engine, group)
-                if group_metadata is None:
-                    group_metadata = self._factory.create_metadata(
-                        out.batch, group, self._initial_voter_status(notified_up_to)
-                    )
+                if group_metadata is None or not self._is_current(group_metadata, replicas):
+                    group_metadata = self._create_metadata(out.batch, group, replicas, notified_up_to)
                 self._create(out.batch, group, group_metadata, replicas, out.now, ring)
             elif isinstance(known, MultileaderPartition):
                 where = ring.place_of(group)
@@ -198,17 +237,41 @@ class ReplicaLifecycle:
         self._open_hint_stores(out.batch, ring, metadata.next_group)
         self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
 
+    def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
+        """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""
+        for host in list(self._replicas.all()):
+            replicas = ring.replica_set(host.group)
+            if replicas is None or replicas == host.replica_set:
+                continue
+            if host.group == METADATA_GROUP or self._is_current(host.group_metadata, replicas):
+                self._replicas.touch(host.group)
+                host.follow_replicas(out, replicas)
+            else:
+                self._close(out, host, NoLeader(REMOVED))
+                self._drop_rows(host.group, host.group_metadata)
+        for group, row in list(self._ahead.items()):
+            if row.joined < self._replicas.metadata.next_change:
+                del self._ahead[group]
+                replicas = ring.replica_set(group)
+                if replicas is None or not self._is_current(row, replicas):
+                    self._drop_rows(group, row)
+
+    def _drop_rows(self, group: GroupId, row: GroupMetadata) -> None:
+        """Delete the rows of a closed replica when the present metadata is on disk."""
+        state = self._replicas.metadata_group.state
+        assert state is not None, "the ring was just read from it"
+        self._dropped.append((state.applied.index, group, row))
+
     def _remove_partition(self, out: StepOutput, partition: Partition, error: KvError) -> None:
         """Handle that a partition was dropped, or has left its group."""
-        host, state = self._replicas.host(partition.group), self._replicas.metadata_group.state
-        assert state is not None, "the ring was just read from it"
+        host = self._replicas.host(partition.group)
         if host is None:
             self._replicas.remove_carried(out, partition.group, error)
         elif isinstance(host, PartitionGroup) and self._was_emptied(self._replicas.metadata, host.group):
             self._close_emptied(out, host)
         else:
             self._close(out, host, error)
-            self._dropped.append((state.applied.index, host.group, host.group_metadata))
+            self._drop_rows(host.group, host.group_metadata)
 
     def _initial_voter_status(self, notified_up_to: Index | None) -> VoterStatus:
         """Return how a replica starts that the node learns of from a change after this index (None: unknown).
@@ -269,11 +332,33 @@ class ReplicaLifecycle:
         while self._dropped and state is not None and self._dropped[0][0] <= state.flushed.index:
             _, group, group_metadata = self._dropped.popleft()
             self._remove_rows(out.batch, group, group_metadata)
+            self._deleted.add(group)
+
+    def _create_returning(self, out: StepOutput) -> None:
+        """Create the replicas that waited until the rows of former ones of their groups were deleted on disk."""
+        ring = self._replicas.ring
+        assert ring is not None, "a ring has removed them"
+        for group in sorted(self._deleted):
+            if self._has_row(group):
+                continue
+            self._deleted.remove(group)
+            replicas = ring.replica_set(group)
+            if replicas is not None and self._me in replicas.nodes:
+                row = self._create_metadata(out.batch, group, replicas, None)
+                self._create(out.batch, group, row, replicas, out.now, ring)
+                self._notify_groups(self._replicas.metadata)
+
+    def _has_row(self, group: GroupId) -> bool:
+        """Return whether the disk has the row of a replica. That of a hint store does not count."""
+        row = load_metadata(self._engine, group)
+        return row is not None and row.voter_status != HINTS_ONLY
 
     def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         if group_metadata.staging:
             self._snapshots.schedule_deletion(batch, group_metadata.staging)
+        for partition, row in load_partitions(self._engine, group):
+            self._snapshots.delete_partition(batch, partition, row, self._factory.archive_of(group))
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
         self._factory.archive_of(group).discard(batch, group)
@@ -304,6 +389,8 @@ class ReplicaLifecycle:
             begins_after = self._kept[group].log_start.index
             if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(out, group, begins_after)):
                 self._remove_rows(out.batch, group, self._kept.pop(group))
+        if self._deleted:
+            self._create_returning(out)
         if self._sealed_rows.emptied:
             self._remove_emptied(out)
         self._replicas.hint_stores.update_disk_full()

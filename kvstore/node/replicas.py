@@ -41,6 +41,7 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
+from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hint_store import HintBudget
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
@@ -138,9 +139,9 @@ class Replicas:
 
     # ── changes by the lifecycle ─────────────────────────────────────────────────────────────────────────────────
 
-    def add(self, host: Host, voters: tuple[NodeId, ...], where: Place | None = None) -> None:
+    def add(self, host: Host, replica_set: ReplicaSet, where: Place | None = None) -> None:
         """Add a replica. `where` is its partition, if it has a single one."""
-        host.voters = voters
+        host.replica_set, host.voters = replica_set, replica_set.nodes
         self._hosts[host.group] = self.touched[host.group] = host
         if not isinstance(host, CausalHost):
             self._raft_groups[host.group] = host
@@ -148,10 +149,12 @@ class Replicas:
             self._leader_partitions[host.group] = self.factory.create_leader_partition(host.group, host, where)
 
     def remove(self, out: StepOutput, host: Host, error: KvError) -> None:
-        """Remove the replica of a single partition, and answer its open requests with this error."""
-        partition = self._leader_partitions.pop(host.group, host)
-        assert isinstance(partition, AnyPartition), "group 0 and shared groups are never dropped"
-        partition.fail_open_requests(out, error)
+        """Remove a replica, and answer the open requests of its partitions with this error."""
+        assert not isinstance(host, MetadataGroup), "group 0 is on every node"
+        if isinstance(host, CausalHost):
+            host.fail_open_requests(out, error)
+        for number in [number for number, each in self._leader_partitions.items() if each.carrier is host]:
+            self.remove_carried(out, number, error)
         self.gathering.remove(host)
         self.touched.pop(host.group, None)
         self._raft_groups.pop(host.group, None)

@@ -40,6 +40,8 @@ from kvstore.node.requests import (
     LEADERS_EPOCH,
     Acks,
     AdminResult,
+    ChangeReplicasRequest,
+    ChangeReport,
     ChangeRequest,
     ConflictsRequest,
     CreateKeyspaceRequest,
@@ -460,7 +462,13 @@ def _change(
     node: "Node",
     out: StepOutput,
     handle: int,
-    request: ChangeRequest | TransferRequest | HandOverRequest | HandOverReport | UsageReport,
+    request: ChangeRequest
+    | TransferRequest
+    | HandOverRequest
+    | HandOverReport
+    | UsageReport
+    | ChangeReplicasRequest
+    | ChangeReport,
     forwarded: bool,
 ) -> None:
     if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
@@ -485,6 +493,11 @@ def _change(
             node.hand_over_coordinator.on_request(out, handle, host, request)
         elif isinstance(request, HandOverReport | UsageReport):
             node.hand_over_coordinator.on_report(out, host, request)
+            out.reply(handle, AdminResult())
+        elif isinstance(request, ChangeReplicasRequest):
+            node.change_coordinator.on_request(out, handle, host, request)
+        elif isinstance(request, ChangeReport):
+            node.change_coordinator.on_report(out, host, request)
             out.reply(handle, AdminResult())
         else:
             host.change(out, handle, request)

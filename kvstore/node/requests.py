@@ -16,6 +16,7 @@ from kvstore.core.text_format import shortened
 from kvstore.placement.cluster_plan import PlanAction
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
+from kvstore.placement.replica_change import Progress
 from kvstore.placement.spreading import NodeUsage
 
 MESSAGE_BYTES_MAX: Final = 800
@@ -226,6 +227,27 @@ class HandOverReport(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class ChangeReplicasRequest(msgspec.Struct, frozen=True, gc=False):
+    """Change the replicas of a group, or of the group that has this partition. Without replicas, cancel its change.
+
+    The first is the preferred leader. The answer is the epoch of the ring in which the change has begun.
+    """
+
+    partition: GroupId
+    replicas: tuple[str, ...]
+    group: GroupId = METADATA_GROUP
+
+
+class ChangeReport(msgspec.Struct, frozen=True, gc=False):
+    """The progress of `node` in a step of a change (`placement/replica_change.py`). It ignores the answer."""
+
+    node: str
+    change: int
+    step: int
+    progress: Progress
+    group: GroupId = METADATA_GROUP
+
+
 class UsageReport(msgspec.Struct, frozen=True, gc=False):
     """The load of `node`, for the leader of group 0 (`placement/spreading.py`). It ignores the answer."""
 
@@ -325,6 +347,8 @@ AdminRequest = (
     | TransferRequest
     | HandOverRequest
     | HandOverReport
+    | ChangeReplicasRequest
+    | ChangeReport
     | UsageReport
     | PlanRequest
     | RepairRequest

@@ -31,6 +31,7 @@ class MembershipState(StrEnum):
     JOINING = "joining"  # known, follows the cluster's metadata, holds no replicas yet
     UP = "up"  # holds replicas and gets new ones
     LEAVING = "leaving"  # its replicas are being moved away; it still serves them
+    DEAD = "dead"  # lost for good, by the operator's word; its replicas are being replaced
     GONE = "gone"  # holds nothing, and never will again under this incarnation
 
 
@@ -48,6 +49,15 @@ class NodeInfo(msgspec.Struct, frozen=True, array_like=True):
     peer_address: str = ""
     weight: int = WEIGHT_DEFAULT
     standing: MembershipState = MembershipState.UP
+    drained: bool = False
+    """Whether it gives its leaderships to other nodes, for a maintenance."""
+    machine: str = ""
+    """Nodes with the same name here share a server. Empty: it has one of its own."""
+
+    @property
+    def is_member(self) -> bool:
+        """Whether the node takes part in the cluster, or will again after a restart."""
+        return self.standing not in (MembershipState.DEAD, MembershipState.GONE)
 
     @property
     def may_hold_replicas(self) -> bool:

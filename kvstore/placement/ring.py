@@ -8,12 +8,13 @@ from types import MappingProxyType
 
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.format_levels import FIRST_LEVEL
-from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
+from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, PartitionId, TimelineId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.placement.hashing import key_hash, partition_of_hash
 from kvstore.placement.keyspace_table import KeyspaceTable, Place
 from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.replica_change import NO_CHANGES, Lineage, ReplicaChange, ReplicaSet, change_of
 from kvstore.placement.ring_plan import CarrierGroup
 
 
@@ -42,7 +43,19 @@ class Ring:
     result.
     """
 
-    __slots__ = ("cluster", "epoch", "groups", "keyspaces", "level", "next_keyspace", "nodes", "timeline")
+    __slots__ = (
+        "changes",
+        "cluster",
+        "epoch",
+        "groups",
+        "keyspaces",
+        "level",
+        "lineages",
+        "next_keyspace",
+        "nodes",
+        "timeline",
+        "voters",
+    )
 
     def __init__(
         self,
@@ -55,6 +68,9 @@ class Ring:
         level: int = FIRST_LEVEL,
         groups: tuple[CarrierGroup, ...] = (),
         next_keyspace: int = 0,
+        voters: tuple[NodeId, ...] = (),
+        changes: tuple[ReplicaChange, ...] = (),
+        lineages: Mapping[GroupId, Lineage] = MappingProxyType({}),
     ) -> None:
         self.epoch = epoch
         self.cluster = cluster
@@ -67,6 +83,31 @@ class Ring:
         """The groups that carry many partitions."""
         self.next_keyspace = next_keyspace
         """Every keyspace so far, dropped or not, has a smaller id; 0: unknown."""
+        self.voters = voters or tuple(self.nodes)
+        """The voters of group 0. Clients know neither these, nor changes and lineages."""
+        self.changes, self.lineages = changes, lineages
+
+    def replica_set(self, group: GroupId) -> ReplicaSet | None:
+        """Return the replicas of group 0, of a shared group, or of a partition that has its own; else None."""
+        place = self.keyspaces.place_of(group)
+        if group == METADATA_GROUP:
+            replicas = self.voters
+        elif place is not None:
+            replicas = () if place.partition.carrier else place.partition.replicas
+        else:
+            replicas = next((each.replicas for each in self.groups if each.id == group), ())
+        if not replicas:
+            return None
+        change = change_of(self.changes, group)
+        names = replicas if change is None else change.before + change.after
+        nodes = [self.nodes[name] for name in names if name in self.nodes]
+        return ReplicaSet(
+            replicas,
+            change,
+            self.lineages.get(group, NO_CHANGES),
+            frozenset(node.id for node in nodes if not node.is_member),
+            frozenset(node.id for node in nodes if node.drained),
+        )
 
     def keyspace(self, name: str) -> Keyspace:
         """Return the keyspace. Raises UnknownKeyspace."""

@@ -1,6 +1,6 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
-    row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk])
+    row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk, joined])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. An incomplete snapshot is resumed from its
@@ -142,6 +142,8 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """Multileader mode: the disk where the leader last wrote its log. On another disk the rows are a copy, perhaps
     an older one.
     """
+    joined: int = 0
+    """The change that brought the replica (`placement/replica_change.py`); 0: the group had it from its creation."""
 
     def with_voter_status(self, voter_status: int) -> "GroupMetadata":
         return msgspec.structs.replace(self, voter_status=int(voter_status))
@@ -163,7 +165,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_installed_snapshot(self, mark: LogPosition) -> "GroupMetadata":
         """Replace the state by the snapshot, which is complete; the log starts after it."""
         assert self.staging, "installing a snapshot that was never received"
-        return GroupMetadata(self.staging, mark, self.voter_status)
+        return GroupMetadata(self.staging, mark, self.voter_status, joined=self.joined)
 
 
 _ENCODER = msgspec.msgpack.Encoder()

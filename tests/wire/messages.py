@@ -13,6 +13,7 @@ from kvstore.node.requests import Acks, ReadLevel, Sloppy
 from kvstore.placement.cluster_plan import Replace, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, NodeInfo
+from kvstore.placement.replica_change import Progress
 from kvstore.placement.spreading import NodeUsage
 from kvstore.replication.leaderless import messages as leaderless
 from kvstore.replication.multileader import messages as multileader
@@ -94,6 +95,8 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.HoldLevelRequest),
     st.just(requests.UsageReport("n1", NodeUsage(5_000, 0.9, 1.5, {1: 7}))),
     st.just(requests.PlanRequest(StageChange(Replace("n3", "n6")))),
+    st.just(requests.ChangeReplicasRequest(7, ("n1", "n4"))),
+    st.just(requests.ChangeReport("n1", 3, 1, Progress(False, "it copies", 1 << 40, b"\xff"))),
     drawn(requests.WhyNotGcRequest),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),

@@ -12,6 +12,7 @@ from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.log_retention import LogCompaction, LogLimits
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotReceiver, SnapshotStore
+from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft.effects import (
     ChunkRead,
     Compact,
@@ -80,6 +81,7 @@ class RaftGroup:
         self._pending_snapshots = 0
         """Batches that install a snapshot and are not on disk yet."""
 
+    replica_set: ReplicaSet
     carries_partitions = False
     """Whether its state consists of those of many partitions."""
 
@@ -183,6 +185,14 @@ class RaftGroup:
     def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`."""
         self.step_replica(out, TimePassed())
+
+    def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
+        """Handle that the metadata has other replicas for the group, or another step of their change."""
+        self.replica_set, self.voters = replica_set, replica_set.nodes
+
+    def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
+        """Return how far this replica is with the present step of a change; None if it has nothing to report."""
+        return None
 
     def announce_commit(self, out: StepOutput) -> None:
         """Send heartbeats now and not at the next tick, so that followers apply at once what was just committed."""

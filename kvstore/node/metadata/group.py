@@ -39,6 +39,7 @@ from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.metadata.state import (
     DEFAULT_KEYSPACE,
     AdmitLeader,
+    BeginChange,
     BeginHandOver,
     Change,
     ChangeHome,
@@ -127,6 +128,8 @@ class MetadataState:
             self._in_rows = KeyspaceTable(_with_nodes(_KEYSPACES.decode(row), groups) for row in rows)
             self.now = replace(self.now, keyspaces=self._in_rows)
         self.flushed = self.applied
+        self.on_disk = self._flushing = self.now
+        """The metadata as of `flushed`, and of the flush in progress."""
         self._flushing_end: LogPosition | None = None
         self.has_slices = False
         """Whether a flush has begun whose only slice was not returned yet."""
@@ -172,7 +175,7 @@ class MetadataState:
     def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
         """Put all rows that have changed: the first slice is the last. Return their number."""
         assert self._flushing_end is not None, "no flush is in progress"
-        self._flushing_end, self.has_slices = self.applied, False
+        self._flushing_end, self._flushing, self.has_slices = self.applied, self.now, False
         if self.now.level == format_levels.FIRST_LEVEL:
             rows, body = 0, _ENCODER.encode(self.now)
         else:
@@ -199,7 +202,7 @@ class MetadataState:
 
     def end_slice(self) -> bool:
         assert self._flushing_end is not None, "no flush is in progress"
-        self.flushed, self._flushing_end = self._flushing_end, None
+        self.flushed, self.on_disk, self._flushing_end = self._flushing_end, self._flushing, None
         return True
 
 
@@ -388,7 +391,8 @@ class MetadataGroup(RaftGroup):
             if handle and (error or term != entry.term):
                 out.reply(handle, Failure.of(error or self._not_leader()))
             elif handle:
-                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if isinstance(change, BeginHandOver) else b""))
+                has_begun = isinstance(change, BeginHandOver | BeginChange)
+                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_begun else b""))
         self._notify_if_changed(out)
 
     has_collected_writes = has_proposed = False

@@ -74,7 +74,10 @@ class HandOverCoordinator:
         if hand_over is not None and (hand_over.number, hand_over.stage) == (report.hand_over, report.stage):
             self._follow(out, hand_over)
             self._reports[report.node] = report.seal
-            if group.can_propose and self._reports.keys() >= set(hand_over.replicas):
+            needed = set(hand_over.replicas)
+            if hand_over.stage == Stage.ADOPTING:
+                needed -= {node.id for node in group.metadata.nodes if not node.is_member}
+            if group.can_propose and self._reports.keys() >= needed:
                 group.propose(out, 0, AdvanceHandOver(hand_over.number, hand_over.stage, report.seal))
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
@@ -85,6 +88,8 @@ class HandOverCoordinator:
         hand_over = metadata.hand_over
         if hand_over is not None:
             change = self._cancellation(out, hand_over)
+        elif metadata.changes:
+            return False
         else:
             change = self._next_migration(out, metadata) or self._next_spreading(out, metadata)
         if change is not None:

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.errors import InvalidRequest, KeyspaceExists, UnknownKeyspace, VersionSkew, WrongMode
-from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
+from kvstore.core.errors import InvalidRequest, KeyspaceExists, Unavailable, UnknownKeyspace, VersionSkew, WrongMode
+from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
@@ -20,6 +20,7 @@ from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, HomeCluster, NodeInfo, OfflineLeader, with_session
+from kvstore.placement.replica_change import KIND_OF_MODE, Kind, Lineage, ReplicaChange, change_of, lineage_after
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import CarrierGroup, NodeLoad, choose_groups, plan_groups, plan_rows
 from kvstore.placement.spreading import SpreadTrial
@@ -47,6 +48,12 @@ class Metadata(msgspec.Struct, frozen=True):
     """The keyspace that spreads under load."""
     spreads_kept: int = 0
     spreads_undone: int = 0
+    voters: tuple[NodeId, ...] = ()
+    """The voters of group 0. Empty while the cluster has only its founders, which all vote."""
+    changes: tuple[ReplicaChange, ...] = ()
+    next_change: int = 1
+    lineages: dict[GroupId, Lineage] = {}
+    """Of the groups that had a change."""
 
     def view(self) -> MetadataView:
         return MetadataView(self.hand_over, self.next_hand_over, self.next_group, self.keyspaces)
@@ -62,6 +69,9 @@ class Metadata(msgspec.Struct, frozen=True):
             level=self.level,
             groups=self.groups,
             next_keyspace=self.next_keyspace,
+            voters=self.voters,
+            changes=self.changes,
+            lineages=self.lineages,
         )
 
 
@@ -126,6 +136,33 @@ class SetTrial(msgspec.Struct, frozen=True, tag="trial"):
     trial: SpreadTrial | None
 
 
+class SetNode(msgspec.Struct, frozen=True, tag="node"):
+    """Add a node, or replace the description of the one with its name."""
+
+    node: NodeInfo
+
+
+class BeginChange(msgspec.Struct, frozen=True, tag="change"):
+    """Begin to change the replicas of a group."""
+
+    group: GroupId
+    after: tuple[NodeId, ...]
+
+
+class AdvanceChange(msgspec.Struct, frozen=True, tag="advance change"):
+    """End a step of a change. It has no effect if the change is in another step, or over."""
+
+    number: int
+    step: int
+    values: dict[NodeId, bytes] = {}
+
+
+class CancelChange(msgspec.Struct, frozen=True, tag="cancel change"):
+    """Cancel a change. It has no effect in a step that cannot be cancelled."""
+
+    number: int
+
+
 class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
     """Drop a keyspace with all its data."""
 
@@ -159,7 +196,18 @@ class RaiseLevel(msgspec.Struct, frozen=True, tag="raise"):
     level: int
 
 
-GroupChange = CreateGroups | CreateInGroups | BeginHandOver | AdvanceHandOver | CancelHandOver | SetTrial
+GroupChange = (
+    CreateGroups
+    | CreateInGroups
+    | BeginHandOver
+    | AdvanceHandOver
+    | CancelHandOver
+    | SetTrial
+    | SetNode
+    | BeginChange
+    | AdvanceChange
+    | CancelChange
+)
 """Changes that need format level 2."""
 Change = (
     FormCluster | CreateKeyspace | DropKeyspace | AdmitLeader | ForgetLeader | ChangeHome | RaiseLevel | GroupChange
@@ -273,6 +321,14 @@ def apply_change(state: Metadata, change: Change) -> Metadata:
             return msgspec.structs.replace(state, epoch=state.epoch + 1, hand_over=None)
         case SetTrial(trial=trial):
             return _with_trial(state, trial)
+        case SetNode(node=node):
+            return _with_node(state, node)
+        case BeginChange():
+            return _with_change(state, change)
+        case AdvanceChange():
+            return _with_next_step(state, change)
+        case CancelChange(number=number):
+            return _with_cancellation(state, number)
         case DropKeyspace():
             return _without_keyspace(state, change)
         case AdmitLeader():
@@ -353,6 +409,9 @@ def _with_hand_over(state: Metadata, change: BeginHandOver) -> Metadata:
     source = place.partition.carrier or partition
     if source == change.target:
         return state
+    for group in (source, change.target):
+        if (running := change_of(state.changes, group)) is not None:
+            raise Unavailable(f"a change of replicas is in progress ({running}): try again")
     number, settings = state.next_hand_over, partition_settings(place.keyspace)
     hand_over = HandOver(number, partition, source, change.target, place.partition.replicas, settings)
     return msgspec.structs.replace(state, epoch=state.epoch + 1, hand_over=hand_over, next_hand_over=number + 1)
@@ -393,6 +452,84 @@ def _with_trial(state: Metadata, trial: SpreadTrial | None) -> Metadata:
     )
 
 
+def _with_node(state: Metadata, node: NodeInfo) -> Metadata:
+    nodes = {each.id: each for each in state.nodes} | {node.id: node}
+    return msgspec.structs.replace(
+        state, epoch=state.epoch + 1, nodes=tuple(nodes.values()), voters=state.ring().voters
+    )
+
+
+def _with_change(state: Metadata, begin: BeginChange) -> Metadata:
+    ring, group, after = state.ring(), begin.group, begin.after
+    present, place, hand_over = ring.replica_set(group), ring.place_of(group), state.hand_over
+    if present is None:
+        raise InvalidRequest(f"there is no group {group}")
+    if present.change is not None:
+        raise Unavailable(f"another change is in progress ({present.change}): try again")
+    if hand_over is not None and group in (hand_over.source, hand_over.target):
+        raise Unavailable(f"a hand-over is in progress ({hand_over}): try again")
+    if not 1 <= len(set(after)) == len(after) <= max(REPLICAS_MAX, len(present.replicas)):
+        raise InvalidRequest(f"replicas {format_names(after)}: name 1 to {REPLICAS_MAX} different nodes")
+    for name in after:
+        if name not in present.replicas and not (name in ring.nodes and ring.nodes[name].may_hold_replicas):
+            known = format_names(node.id for node in state.nodes if node.may_hold_replicas)
+            raise InvalidRequest(f"{quoted(name)} cannot get a replica; choose from {known}", node=name)
+    if after == present.replicas:
+        return state
+    kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
+    change = ReplicaChange(state.next_change, group, kind, present.replicas, after)
+    return msgspec.structs.replace(
+        state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1
+    )
+
+
+def _with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
+    change = next((each for each in state.changes if (each.number, each.step) == (advance.number, advance.step)), None)
+    if change is None:
+        return state
+    was_switched = change.present_step.is_switched
+    if change.is_last_step:
+        is_switched = not change.is_cancelled
+        state = msgspec.structs.replace(
+            state,
+            epoch=state.epoch + 1,
+            changes=tuple(each for each in state.changes if each is not change),
+            lineages=state.lineages | {change.group: lineage_after(state.lineages, change)},
+        )
+    else:
+        change = msgspec.structs.replace(change, step=change.step + 1, values=change.values | advance.values)
+        state, is_switched = _replace_change(state, change), change.present_step.is_switched
+    return _with_replicas(state, change.group, change.after) if is_switched and not was_switched else state
+
+
+def _with_cancellation(state: Metadata, number: int) -> Metadata:
+    change = next((each for each in state.changes if each.number == number), None)
+    if change is None or not change.present_step.can_cancel:
+        return state
+    return _replace_change(state, msgspec.structs.replace(change, step=change.cancelled_step))
+
+
+def _replace_change(state: Metadata, change: ReplicaChange) -> Metadata:
+    changes = tuple(change if each.number == change.number else each for each in state.changes)
+    return msgspec.structs.replace(state, epoch=state.epoch + 1, changes=changes)
+
+
+def _with_replicas(state: Metadata, group: GroupId, replicas: tuple[NodeId, ...]) -> Metadata:
+    """Return the state in which the ring names other replicas for a group, and for the partitions that it carries."""
+    if group == METADATA_GROUP:
+        return msgspec.structs.replace(state, voters=replicas)
+    place, table = state.keyspaces.place_of(group), state.keyspaces
+    for keyspace in state.keyspaces if place is None else (place.keyspace,):
+        partitions = tuple(
+            Partition(each.group, replicas, each.carrier) if (each.carrier or each.group) == group else each
+            for each in keyspace.partitions
+        )
+        if partitions != keyspace.partitions:
+            table = table.with_keyspace(msgspec.structs.replace(keyspace, partitions=partitions))
+    groups = (msgspec.structs.replace(each, replicas=replicas) if each.id == group else each for each in state.groups)
+    return msgspec.structs.replace(state, keyspaces=table, groups=tuple(groups))
+
+
 def _resized(state: Metadata, added: Iterable[Partition], removed: Iterable[Partition]) -> tuple[CarrierGroup, ...]:
     """Return the shared groups with their sizes after a change of partitions."""
     more = Counter(partition.carrier for partition in added)
@@ -419,7 +556,16 @@ def _without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
     if hand_over is not None and hand_over.stage != Stage.ADOPTING and hand_over.settings.keyspace == keyspace.id:
         hand_over = None
     rest, groups = state.keyspaces.without(keyspace), _resized(state, (), keyspace.partitions)
-    return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=rest, groups=groups, hand_over=hand_over)
+    numbers = {partition.group for partition in keyspace.partitions}
+    return msgspec.structs.replace(
+        state,
+        epoch=state.epoch + 1,
+        keyspaces=rest,
+        groups=groups,
+        hand_over=hand_over,
+        changes=tuple(each for each in state.changes if each.group not in numbers),
+        lineages={group: each for group, each in state.lineages.items() if group not in numbers},
+    )
 
 
 def _with_leader(state: Metadata, change: AdmitLeader) -> Metadata:

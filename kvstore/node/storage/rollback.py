@@ -143,7 +143,7 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
         else:
             _move_log(engine, batch, group, kept_number(group))
             put_metadata(batch, kept_number(group), group_metadata.with_voter_status(KEPT))
-        put_metadata(batch, group, GroupMetadata(data, LOG_START).as_behind())
+        put_metadata(batch, group, GroupMetadata(data, LOG_START, joined=group_metadata.joined).as_behind())
         data += 1
     claim(engine, batch, incarnation)
     engine.commit(batch)

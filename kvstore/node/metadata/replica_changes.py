@@ -1,0 +1,100 @@
+"""The part of group 0's leader in changes of replicas (`placement/replica_change.py`): begins and advances them.
+
+Reports are in memory only; a new leader gets them again.
+"""
+
+from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.liveness import Liveness
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.state import AdvanceChange, BeginChange, CancelChange, Metadata, apply_change
+from kvstore.node.requests import ChangeReplicasRequest, ChangeReport
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.replica_change import AVAILABLE_KINDS, Confirmers, Progress, ReplicaChange, change_of
+
+
+class ChangeCoordinator:
+    """Does nothing unless this node leads group 0."""
+
+    def __init__(self, liveness: Liveness) -> None:
+        self._liveness = liveness
+        self._reports: dict[tuple[int, int], dict[NodeId, Progress]] = {}
+        """The last report of each node, by the number of the change and its step."""
+
+    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: ChangeReplicasRequest) -> None:
+        """Begin or cancel a change. The answer does not wait for its end. Raises InvalidRequest or Unavailable."""
+        metadata = group.metadata
+        if metadata.level < GROUPS_LEVEL:
+            raise NotYetAvailable(f"replicas can change from format level {GROUPS_LEVEL} on: see `cluster level`")
+        target = _group_of(metadata, request.partition)
+        if not request.replicas:
+            group.propose(out, handle, _cancellation(metadata, target))
+            return
+        begin = BeginChange(target, tuple(map(NodeId, request.replicas)))
+        change = change_of(apply_change(metadata, begin).changes, target)
+        if change is not None and change.kind not in AVAILABLE_KINDS:
+            raise NotYetAvailable("the replicas of partitions in this mode cannot change yet")
+        if change is not None and (down := [node for node in change.arriving if not self._is_up(node)]):
+            raise Unavailable(f"{', '.join(down)} is down, and cannot get a replica: start it, and try again")
+        group.propose(out, handle, begin)
+
+    def on_report(self, out: StepOutput, group: MetadataGroup, report: ChangeReport) -> None:
+        for change in group.metadata.changes:
+            if (change.number, change.step) == (report.change, report.step):
+                self._reports.setdefault((change.number, change.step), {})[NodeId(report.node)] = report.progress
+                self._advance(out, group, change)
+
+    def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
+        """Advance a change whose step is confirmed. Return whether there was one."""
+        changes = group.metadata.changes
+        if self._reports:
+            present = {(change.number, change.step) for change in changes} if group.raft.is_leader else set()
+            self._reports = {step: reports for step, reports in self._reports.items() if step in present}
+        return any(self._advance(out, group, change) for change in changes)
+
+    def reports_of(self, change: ReplicaChange) -> dict[NodeId, Progress]:
+        return self._reports.get((change.number, change.step), {})
+
+    def waits_for(self, metadata: Metadata, change: ReplicaChange) -> list[str]:
+        """Return why the present step of a change has not ended; empty if it is confirmed."""
+        reports = self.reports_of(change)
+        if change.present_step.confirmers is Confirmers.LEADER:
+            if any(progress.is_done for progress in reports.values()):
+                return []
+            return [f"{node}: {each.waits_for}" for node, each in reports.items()] or ["the group has no leader"]
+        members = [node.id for node in metadata.nodes if node.is_member]
+        reasons = []
+        for node in change.confirmers(members):
+            progress = reports.get(node)
+            if node not in members or (progress is not None and progress.is_done):
+                continue
+            if not self._is_up(node):
+                reasons.append(f"{node} is down")
+            else:
+                reasons.append(f"{node} has not reported yet" if progress is None else f"{node}: {progress.waits_for}")
+        return reasons
+
+    def _advance(self, out: StepOutput, group: MetadataGroup, change: ReplicaChange) -> bool:
+        if not group.can_propose or self.waits_for(group.metadata, change):
+            return False
+        values = {node: each.value for node, each in self.reports_of(change).items() if each.is_done and each.value}
+        group.propose(out, 0, AdvanceChange(change.number, change.step, values))
+        return True
+
+    def _is_up(self, node: NodeId) -> bool:
+        return node == self._liveness.identity.me or self._liveness.is_up(node)
+
+
+def _group_of(metadata: Metadata, number: GroupId) -> GroupId:
+    """Return the group that replicates a partition, or the group with this number."""
+    return number if number == METADATA_GROUP else metadata.keyspaces.carrier_of(number) or number
+
+
+def _cancellation(metadata: Metadata, group: GroupId) -> CancelChange:
+    change = change_of(metadata.changes, group)
+    if change is None:
+        raise InvalidRequest(f"no change of group {group} is in progress")
+    if not (change.present_step.can_cancel or change.is_cancelled):
+        raise InvalidRequest(f"it is too late to cancel the change of {change}; move the replicas back after its end")
+    return CancelChange(change.number)

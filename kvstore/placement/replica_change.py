@@ -1,0 +1,198 @@
+"""A change of the replicas of one group: a Raft group, or a leaderless or multileader partition.
+
+The metadata has at most one change for each group. A change passes the steps of its kind in their order. Each step
+names the nodes that confirm it; when all of them have, the leader of group 0 logs the next step. No step waits for a
+node that the operator has declared dead. A cancelled change ends with a step of its own, which is confirmed too.
+
+`node/metadata/replica_changes.py` has the part of group 0, `node/change_reports.py` that of every node. The replicas
+do the work of each step.
+"""
+
+from collections.abc import Iterable, Mapping
+from enum import Enum, IntEnum, auto
+from typing import Final, NamedTuple
+
+import msgspec
+
+from kvstore.core.ids import GroupId, NodeId
+
+
+class Kind(IntEnum):
+    """How a group replicates."""
+
+    RAFT = 1
+    LEADERLESS = 2
+    MULTILEADER = 3
+
+
+KIND_OF_MODE: Final = {"leader": Kind.RAFT, "leaderless": Kind.LEADERLESS, "multileader": Kind.MULTILEADER}
+
+
+class Confirmers(Enum):
+    """The nodes that confirm a step."""
+
+    LEADER = auto()
+    """The leader of the Raft group, on whichever node."""
+    BEFORE = auto()
+    AFTER = auto()
+    BOTH = auto()
+    ALL_NODES = auto()
+
+
+class Step(NamedTuple):
+    """A step of a change."""
+
+    name: str
+    confirmers: Confirmers
+    can_cancel: bool = True
+    is_switched: bool = False
+    """Whether the ring names the new replicas from this step on. At the end of a change it always does."""
+
+
+RAFT_STEPS: Final = (
+    Step("copying", Confirmers.LEADER),
+    Step("switching", Confirmers.LEADER, can_cancel=False),
+)
+RAFT_CANCELLED: Final = Step("cancelling", Confirmers.LEADER, can_cancel=False)
+
+LEADERLESS_STEPS: Final = (
+    Step("preparing", Confirmers.ALL_NODES),
+    Step("joint", Confirmers.BOTH),
+    Step("copying", Confirmers.AFTER),
+    Step("switching", Confirmers.AFTER, can_cancel=False, is_switched=True),
+)
+LEADERLESS_CANCELLED: Final = Step("cancelling", Confirmers.BEFORE, can_cancel=False)
+
+MULTILEADER_STEPS: Final = (
+    Step("admitting", Confirmers.BEFORE),
+    Step("copying", Confirmers.AFTER),
+    Step("closing", Confirmers.BOTH, can_cancel=False, is_switched=True),
+    Step("draining", Confirmers.AFTER, can_cancel=False, is_switched=True),
+)
+MULTILEADER_CANCELLED: Final = Step("cancelling", Confirmers.BEFORE, can_cancel=False)
+
+STEPS: Final = {
+    Kind.RAFT: (*RAFT_STEPS, RAFT_CANCELLED),
+    Kind.LEADERLESS: (*LEADERLESS_STEPS, LEADERLESS_CANCELLED),
+    Kind.MULTILEADER: (*MULTILEADER_STEPS, MULTILEADER_CANCELLED),
+}
+"""The steps of each kind, followed by that of a cancelled change."""
+
+AVAILABLE_KINDS: Final[set[Kind]] = set()
+
+
+class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
+    """A change in progress. Numbers rise, and are never used twice."""
+
+    number: int
+    group: GroupId
+    kind: Kind
+    before: tuple[NodeId, ...]
+    after: tuple[NodeId, ...]
+    """The preferred leader first."""
+    step: int = 0
+    """An index into the steps of its kind. It only rises."""
+    values: dict[NodeId, bytes] = {}
+    """What each node last reported with the confirmation of an earlier step (`Progress.value`)."""
+
+    @property
+    def present_step(self) -> Step:
+        return STEPS[self.kind][self.step]
+
+    @property
+    def cancelled_step(self) -> int:
+        return len(STEPS[self.kind]) - 1
+
+    @property
+    def is_cancelled(self) -> bool:
+        return self.step == self.cancelled_step
+
+    @property
+    def is_last_step(self) -> bool:
+        return self.step >= self.cancelled_step - 1
+
+    @property
+    def arriving(self) -> tuple[NodeId, ...]:
+        return tuple(node for node in self.after if node not in self.before)
+
+    @property
+    def leaving(self) -> tuple[NodeId, ...]:
+        return tuple(node for node in self.before if node not in self.after)
+
+    def confirmers(self, all_nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
+        """Return the nodes that confirm the present step, dead ones included. For `LEADER`, one of them is enough."""
+        match self.present_step.confirmers:
+            case Confirmers.BEFORE:
+                return self.before
+            case Confirmers.AFTER:
+                return self.after
+            case Confirmers.BOTH | Confirmers.LEADER:
+                return self.before + self.arriving
+            case Confirmers.ALL_NODES:
+                return tuple(all_nodes)
+
+    def __str__(self) -> str:
+        return f"group {self.group} from {' '.join(self.before)} to {' '.join(self.after)}: {self.present_step.name}"
+
+
+class Progress(msgspec.Struct, frozen=True, array_like=True):
+    """How far a node is with the present step of a change."""
+
+    is_done: bool
+    waits_for: str = ""
+    """If it is not done: the reason, for operators."""
+    copied_bytes: int = 0
+    """What the new replicas have received so far, as far as this node knows."""
+    value: bytes = b""
+    """If it is done: what later steps need from this node."""
+
+
+class Lineage(msgspec.Struct, frozen=True, array_like=True):
+    """What the metadata keeps of the changes of a group that have ended."""
+
+    last_change: int = 0
+    joined: dict[NodeId, int] = {}
+    """The change that brought each present replica. Replicas that the group had from its creation are missing."""
+
+
+NO_CHANGES: Final = Lineage()
+
+
+class ReplicaSet(msgspec.Struct, frozen=True):
+    """The replicas of one group at one epoch."""
+
+    replicas: tuple[NodeId, ...]
+    """Those that the ring names for clients, the preferred leader first."""
+    change: ReplicaChange | None = None
+    lineage: Lineage = NO_CHANGES
+    dead: frozenset[NodeId] = frozenset()
+    """Those of `nodes` that the operator has declared dead."""
+    drained: frozenset[NodeId] = frozenset()
+    """Those of `nodes` that are not to lead."""
+
+    @property
+    def nodes(self) -> tuple[NodeId, ...]:
+        """All nodes with a replica: during a change, the old and the new ones."""
+        return self.replicas if self.change is None else self.change.before + self.change.arriving
+
+    def joined_by(self, node: NodeId) -> int | None:
+        """Return the number of the change that brought a node's replica; 0 for one of the first, None if it has none.
+
+        A node that leaves a group and returns has a new replica, with another number.
+        """
+        if self.change is not None and node in self.change.arriving:
+            return self.change.number
+        return self.lineage.joined.get(node, 0) if node in self.nodes else None
+
+
+def change_of(changes: Iterable[ReplicaChange], group: GroupId) -> ReplicaChange | None:
+    return next((change for change in changes if change.group == group), None)
+
+
+def lineage_after(lineages: Mapping[GroupId, Lineage], change: ReplicaChange) -> Lineage:
+    """Return the lineage of a group after the end of a change, which may be a cancelled one."""
+    joined = lineages.get(change.group, NO_CHANGES).joined
+    if not change.is_cancelled:
+        joined = {node: number for node, number in joined.items() if node in change.after}
+        joined |= dict.fromkeys(change.arriving, change.number)
+    return Lineage(change.number, joined)
