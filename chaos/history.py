@@ -13,6 +13,8 @@ an event: the invocation, and later at most one completion with the same ``id``
     ``{"event": "ok", "id": 7, "output": "v", "at": 9}``, and perhaps a ``"receipt"``; or ``"failed"`` or ``"unknown"``,
     then without an output
 
+The operation or invocation of a final read has ``"final": true``.
+
 Keys, inputs and outputs are JSON scalars, bytes as ``{"base64": "..."}``, and lists of these (read back as tuples).
 """
 
@@ -56,6 +58,8 @@ class Operation:
     outcome: Outcome
     receipt: Hashable = None
     """What the store reported about the execution, as (name, value) pairs: node, replicas, term …"""
+    is_final: bool = False
+    """Whether it is a final read: made when the cluster is healed and all other clients have stopped."""
 
     def __post_init__(self) -> None:
         if (self.returned_at is None) != (self.outcome is Outcome.UNKNOWN):
@@ -103,14 +107,16 @@ class HistoryRecorder:
         self._operations: list[Operation] = []
         self._open: set[int] = set()
 
-    def invoke(self, process: Hashable, kind: str, key: Hashable, input: Hashable, now: Instant) -> int:
+    def invoke(
+        self, process: Hashable, kind: str, key: Hashable, input: Hashable, now: Instant, *, is_final: bool = False
+    ) -> int:
         """Record that a call is sent now. Return the handle for its completion."""
         handle = len(self._operations)
-        self._operations.append(Operation(process, kind, key, input, None, now, None, Outcome.UNKNOWN))
+        self._operations.append(Operation(process, kind, key, input, None, now, None, Outcome.UNKNOWN, None, is_final))
         self._open.add(handle)
         if self._on_line is not None:
             fields = {"process": encoded(process), "kind": kind, "key": encoded(key), "input": encoded(input)}
-            self._on_line(json.dumps({"event": "invoke", "id": handle, **fields, "at": now}))
+            self._on_line(json.dumps({"event": "invoke", "id": handle, **fields, "at": now} | _final_field(is_final)))
         return handle
 
     def ok(self, handle: int, now: Instant, output: Hashable = None, receipt: Hashable = None) -> None:
@@ -148,8 +154,9 @@ class HistoryRecorder:
             raise ValueError(f"operation {handle} cannot complete at {now}, before its invocation: {begun}")
         self._open.remove(handle)
         returned_at = None if outcome is Outcome.UNKNOWN else now
+        call = begun.process, begun.kind, begun.key, begun.input
         self._operations[handle] = Operation(
-            begun.process, begun.kind, begun.key, begun.input, output, begun.invoked_at, returned_at, outcome, receipt
+            *call, output, begun.invoked_at, returned_at, outcome, receipt, begun.is_final
         )
         if self._on_line is not None:
             event = {"event": outcome.value, "id": handle, "output": encoded(output), "at": now}
@@ -174,7 +181,11 @@ def fields_of(operation: Operation) -> dict[str, object]:
         "returned_at": operation.returned_at,
         "outcome": operation.outcome.value,
     }
-    return fields | _receipt_field(operation.receipt)
+    return fields | _receipt_field(operation.receipt) | _final_field(operation.is_final)
+
+
+def _final_field(is_final: bool) -> dict[str, object]:
+    return {"final": True} if is_final else {}
 
 
 def _receipt_field(receipt: Hashable) -> dict[str, object]:

@@ -98,7 +98,7 @@ def _add_line(
         open_operations[_id(fields)] = len(operations)
         at = _instant(fields["at"])
         invocation = decoded(fields["process"]), str(fields["kind"]), decoded(fields["key"]), decoded(fields["input"])
-        operations.append(Operation(*invocation, None, at, None, Outcome.UNKNOWN))
+        operations.append(Operation(*invocation, None, at, None, Outcome.UNKNOWN, is_final=fields.get("final") is True))
         lines.append(number)
     else:
         _require(fields, _COMPLETION_FIELDS)
@@ -122,6 +122,7 @@ def operation_from(fields: dict[str, object]) -> Operation:
         None if returned_at is None else _instant(returned_at),
         Outcome(fields["outcome"]),
         decoded(fields.get("receipt")),
+        fields.get("final") is True,
     )
 
 

@@ -64,6 +64,8 @@ class RecordingClient:
     rng: Random
     calls: Calls
     is_read_only: bool = False
+    is_final: bool = False
+    """Whether its calls are final reads."""
 
     @property
     def db(self) -> AsyncSpace[bytes]:
@@ -76,7 +78,8 @@ class RecordingClient:
         """Record one call; return None if it failed or its outcome is unknown. `due`: the scheduled time of the
         call.
         """
-        handle = self.calls.history.invoke(self.name, kind, key, input, self.calls.now() if due is None else due)
+        at = self.calls.now() if due is None else due
+        handle = self.calls.history.invoke(self.name, kind, key, input, at, is_final=self.is_final)
         try:
             return self._record_end(handle, await response)
         except KvError as error:
@@ -86,7 +89,8 @@ class RecordingClient:
         self, requests: Sequence[Request], responses: Awaitable[Sequence[CallResult | KvError]]
     ) -> list[CallResult | None]:
         """Record one call that consists of several operations, each with its own outcome."""
-        handles = [self.calls.history.invoke(self.name, *request, self.calls.now()) for request in requests]
+        invoke = self.calls.history.invoke
+        handles = [invoke(self.name, *request, self.calls.now(), is_final=self.is_final) for request in requests]
         try:
             ends = await responses
         except KvError as error:

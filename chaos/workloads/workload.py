@@ -20,7 +20,7 @@ Mix = tuple[tuple[str, int], ...]
 """Kinds of requests, and how often each is sent in relation to the others."""
 LEADER, LEADERLESS, MULTILEADER = MODES = ("leader", "leaderless", "multileader")
 READER: Final = "reader"
-"""Name prefix of the clients that read at the end, when the cluster is healed and all other clients have stopped."""
+"""Name of the clients that read at the end, when the cluster is healed and all other clients have stopped."""
 PARTITIONS: Final = 4
 READERS: Final = 32
 """Number of concurrent reads at the end."""
@@ -221,22 +221,19 @@ async def read_back(
                     break
                 await asyncio.sleep(RETRY_INTERVAL_S)
 
-    await asyncio.gather(*(read_some(replace(me, name=f"{READER} {number}")) for number in range(1, READERS + 1)))
-
-
-def _is_final_read(operation: Operation) -> bool:
-    return str(operation.process).startswith(READER)
+    readers = (replace(me, name=f"{READER} {number}", is_final=True) for number in range(1, READERS + 1))
+    await asyncio.gather(*map(read_some, readers))
 
 
 def final_reads(history: Iterable[Operation]) -> dict[Hashable, Operation]:
     """Return the final read of each key."""
-    return {each.key: each for each in history if _is_final_read(each) and each.outcome is Outcome.OK}
+    return {each.key: each for each in history if each.is_final and each.outcome is Outcome.OK}
 
 
 def check_leaders_agree(history: Iterable[Operation]) -> Verdict:
     """Check that the final reads of a key are the same at every leader."""
     first: dict[Hashable, Operation] = {}
-    looks = (each for each in history if _is_final_read(each) and each.outcome is Outcome.OK)
+    looks = (each for each in history if each.is_final and each.outcome is Outcome.OK)
     differ = (
         f"{each}, but {first[each.key]}" for each in looks if first.setdefault(each.key, each).output != each.output
     )
@@ -246,7 +243,7 @@ def check_leaders_agree(history: Iterable[Operation]) -> Verdict:
 def check_readable(history: Iterable[Operation]) -> Iterable[CheckResult]:
     """Yield a result if keys could not be read at the end: then nothing is known about them."""
     operations = list(history)
-    tried = {each.key for each in operations if _is_final_read(each)}
+    tried = {each.key for each in operations if each.is_final}
     missing = sorted(map(str, tried - final_reads(operations).keys()))
     if missing or not tried:
         what = f"{len(missing)} keys could not be read: {', '.join(missing[:5])}" if tried else "nothing was read"

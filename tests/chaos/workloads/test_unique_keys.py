@@ -2,11 +2,10 @@
 
 from chaos.history import Instant, Operation, Outcome
 from chaos.workloads.unique_keys import find_lost, find_returned
-from chaos.workloads.workload import READER
 
 
-def done(kind: str, at: Instant, output: object = None, process: str = "c1") -> Operation:
-    return Operation(process, kind, "k", "v" if kind == "put" else None, output, at, at + 1, Outcome.OK)  # type: ignore[arg-type]
+def done(kind: str, at: Instant, output: object = None, *, is_final: bool = False) -> Operation:
+    return Operation("c1", kind, "k", "v" if kind == "put" else None, output, at, at + 1, Outcome.OK, None, is_final)
 
 
 PUT, DELETE = done("put", 1, False), done("delete", 3)
@@ -17,7 +16,7 @@ def test_a_deleted_key_that_reappears_is_found() -> None:
     assert not list(find_returned([PUT, DELETE, early], is_fresh=True, is_led=False))
     assert "deleted value returned" in next(find_returned([PUT, DELETE, late], is_fresh=True, is_led=False))
     assert not list(find_returned([PUT, DELETE, late], is_fresh=False, is_led=False)), "only the last reads are fresh"
-    last = done("get", 5, "v", f"{READER} 1")
+    last = done("get", 5, "v", is_final=True)
     assert list(find_returned([PUT, DELETE, last], is_fresh=False, is_led=False))
 
 
@@ -28,6 +27,6 @@ def test_a_repeated_put_may_reappear_without_a_leader() -> None:
 
 
 def test_a_key_that_was_not_deleted_exists_in_the_end() -> None:
-    nothing = done("get", 9, None, f"{READER} 1")
+    nothing = done("get", 9, None, is_final=True)
     assert list(find_lost([PUT, nothing])) == [f"lost: {PUT}"]
     assert not list(find_lost([PUT, DELETE, nothing]))
