@@ -19,6 +19,7 @@ from kvstore.sim.faults import (
     LeaderTransfer,
     Link,
     Mend,
+    MoveReplicas,
     Partition,
     Pause,
     Restart,
@@ -51,6 +52,12 @@ def describe(fault: Fault) -> str:
             return "the network is healed"
         case LeaderTransfer(group=group, to=to):
             return f"the leader of group {group} transfers its leadership" + f" to {to}" * bool(to)
+        case MoveReplicas(group=group, replicas=replicas):
+            return (
+                f"group {group} moves to {' '.join(replicas)}"
+                if replicas
+                else f"the move of group {group} is cancelled"
+            )
         case Heal():
             return "all healed"
         case Crash(nodes=nodes):

@@ -4,6 +4,9 @@ A node that lost its disk does not count as a copy until it is a voter of all it
 may be lost. In leaderless and multileader keyspaces a write may be on one disk alone; that disk may be damaged only
 when the other replicas, together, have everything that is on it. Bits flip on one machine only, and then only that
 machine's disk may be lost: one copy may be bad, not two.
+
+While replicas move, a node counts as a holder of a group from the beginning of a change to its end. Runs that damage
+disks never leave a group fewer than three replicas (`chaos/simulation/membership_config.py`).
 """
 
 from chaos.simulation.leaderless_disk_state import others_have_all
@@ -75,6 +78,7 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
     known = (other.node.groups.metadata for other in cluster.machines.values() if other.node is not None)
     newest = max(known, key=lambda metadata: metadata.epoch)
     here = [group.id for group in newest.groups if machine.name in group.replicas]
+    here += [change.group for change in newest.changes if machine.name in change.before + change.after]
     if newest.hand_over is not None and newest.hand_over.seal is not None and machine.name in newest.hand_over.replicas:
         adopter = groups.host(newest.hand_over.target)
         if not isinstance(adopter, SharedGroup) or not adopter.has_row(newest.hand_over.partition):

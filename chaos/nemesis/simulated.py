@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from chaos.nemesis.catalog import ClusterState, parse_choices
 from chaos.nemesis.limits import FaultLimits
+from chaos.nemesis.moves import CANCELLED_SHARE, draw_move
 from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.runner.sim_cluster import SimTestbed
@@ -30,6 +31,7 @@ from kvstore.sim.faults import (
     Crash,
     Fault,
     Mend,
+    MoveReplicas,
     Pause,
     Restart,
     RestoreDisk,
@@ -125,6 +127,8 @@ class SimNemesis(Nemesis):
         self.recorder.begin()
         if self.choices:
             self.start(self.run(inf))
+        if self._config.move_pause_ms:
+            self.start(self._move_replicas())
 
     def stop(self) -> None:
         """Inject nothing more, and undo nothing."""
@@ -249,6 +253,34 @@ class SimNemesis(Nemesis):
             if self._cluster.machines[node].incarnation != incarnation:
                 self._rolled_back = None
         return self._rolled_back is None
+
+    # --- moves --------------------------------------------------------------------------------------------------------
+
+    async def _move_replicas(self) -> None:
+        """Change the replicas of any group, mostly one that the clients use, whatever other faults are active."""
+        rng, pause_s = self._cluster.streams.stream("moves"), self._config.move_pause_ms / 1000
+        while True:
+            await asyncio.sleep(rng.expovariate(1 / pause_s))
+            move = self._draw_move(rng)
+            if move is None:
+                continue
+            self.recorder.inject(move)
+            if rng.random() < CANCELLED_SHARE:
+                await asyncio.sleep(rng.uniform(0, 8) * self._config.cluster.raft.heartbeat_ms / 1000)
+                self.recorder.inject(MoveReplicas(move.group))
+
+    def _draw_move(self, rng: Random) -> MoveReplicas | None:
+        ring = self._cluster.ring
+        if ring is None or not self._traffic.groups:
+            return None
+        others = [each.group for keyspace in ring.keyspaces for each in keyspace.partitions]
+        number = rng.choice(rng.choices((self._traffic.groups, others, [METADATA_GROUP]), (7, 1, 2))[0])
+        place, group = ring.place_of(number), ring.keyspaces.carrier_of(number) or number
+        replicas = ring.replica_set(group)
+        if replicas is None:
+            return None
+        mode = "leader" if place is None else place.keyspace.settings.mode
+        return draw_move(rng, mode, group, replicas.replicas, self._cluster.names, self._config.replicas_min)
 
     # --- triggers -----------------------------------------------------------------------------------------------------
 

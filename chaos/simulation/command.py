@@ -70,6 +70,7 @@ def reports(seeds: Iterable[int], seconds: int, processes: int, mode: str) -> It
 @click.option("--broken", metavar="RULE", default="",
               help="With a workload: safety rule (of `mutants`) that all nodes violate.")  # fmt: skip
 @click.option("--nodes", type=click.IntRange(1, 9), default=5, show_default=True, help="Nodes, with a workload.")
+@click.option("--only-moves", is_flag=True, help="Skip the seeds in which no replicas move.")
 @click.option("--trace", is_flag=True, help="Print every event of the first seed.")
 @click.option("--verbose", is_flag=True, help="Print each seed's configuration and trace digest.")
 def sim(
@@ -86,6 +87,7 @@ def sim(
     previous: str,
     broken: str,
     nodes: int,
+    only_moves: bool,
     trace: bool,
     verbose: bool,
 ) -> None:
@@ -108,6 +110,8 @@ def sim(
             sys.exit(run_all(plans, save_schedule))
         except ConfigError as error:
             raise click.UsageError(str(error)) from error
+    if only_moves and not (seeds := [each for each in seeds if config_of(each, mode).move_pause_ms]):
+        raise click.UsageError("no replicas move in these seeds")
     if trace:
         sys.exit(_trace_seed(seeds[0], seconds, mode))
     begun, used = time.perf_counter(), time.process_time()
@@ -150,6 +154,7 @@ class Total:
         self.virtual = 0.0
         self.broken: list[Report] = []
         self.faults: Counter[str] = Counter()
+        self.changes: Counter[str] = Counter()
         self.frames: Counter[str] = Counter()
         self.outcomes: Counter[str] = Counter()
 
@@ -162,6 +167,7 @@ class Total:
         self.unchecked += report.unchecked
         self.virtual += report.seconds
         self.faults += report.faults
+        self.changes += report.changes
         self.frames += report.frames
         self.outcomes += report.outcomes
         if not report.valid:
@@ -181,6 +187,8 @@ class Total:
             + (f", {self.hand_overs} hand-overs" if self.hand_overs else "")
         )
         click.echo(f"faults: {_counted(self.faults)}")
+        if self.changes:
+            click.echo(f"changes: {_counted(self.changes)}")
         click.echo(f"frames: {_counted(self.frames)}")
         click.echo(f"calls: {_counted(self.outcomes)}")
         if self.unchecked:

@@ -1,6 +1,7 @@
 """Final checks after the last fault: progress, convergence, clean disks, and no lost write after a power cut.
 
-The disks must hold everything that was applied, and no rows of a deleted state.
+The disks must hold everything that was applied, and no rows of a deleted state or a removed replica. Every change of
+replicas must end.
 """
 
 import asyncio
@@ -9,12 +10,13 @@ from contextlib import suppress
 
 from chaos.nemesis.limits import has_all_replicas
 from chaos.simulation.invariants import Invariants
+from chaos.simulation.membership_invariants import rows_of_removed_replicas
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import KEYSPACE, RunConfig
 from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import METADATA_GROUP, GroupId
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.sim.faults import Crash, Heal, Restart, WipeDisk
 from kvstore.sim.machine import Machine
@@ -48,6 +50,7 @@ class FinalChecks:
         self._check_with_minority_down()
         cluster.inject(Heal())
         self._check_progress("after the last fault")
+        self._await_changes()
         if self._config.is_causal:  # the history names a tombstone only when the call of its delete has ended
             self._await_clients()
         self._check_convergence("after the last fault")
@@ -69,7 +72,10 @@ class FinalChecks:
             return
         if any(machine.wipes and not self._has_all_replicas(machine) for machine in cluster.machines.values()):
             return  # the recovery of a lost disk may need all other nodes
-        broken = rng.sample(cluster.names, self._max_nodes_down())
+        down_max = self._max_nodes_down()
+        if self._config.move_pause_ms:
+            down_max = min(down_max, (self._config.replicas_min - 1) // 2)
+        broken = rng.sample(cluster.names, down_max)
         if not broken:
             return
         cluster.inject(Heal())
@@ -98,6 +104,19 @@ class FinalChecks:
             raise Violation(
                 "progress", f"{when}: {', '.join(sorted(waiting))} did not succeed; {self._describe_cluster()}"
             )
+
+    def _await_changes(self) -> None:
+        """Wait until no replicas move, and all nodes know it. Raises Violation."""
+        placement, machines = self._invariants.placement, self._cluster.machines.values()
+
+        def have_ended() -> bool:
+            ring = placement.ring
+            if ring is None or ring.changes:
+                return False
+            return all(each.node is not None and not each.node.groups.metadata.changes for each in machines)
+
+        if self._config.move_pause_ms and not self._run_until(have_ended):
+            raise Violation("every change ends", f"all nodes are up, but: {self._describe_cluster()}")
 
     async def _probe(self, group: GroupId, waiting: set[str]) -> None:
         """Write and then read a key of the group, until both succeed."""
@@ -197,8 +216,15 @@ class FinalChecks:
             raise Violation(
                 "progress", f"some applied values are never flushed to their rows; {self._describe_cluster()}"
             )
+        if self._config.move_pause_ms and not self._run_until(lambda: not self._removed_rows()):
+            raise Violation("removed replicas leave no rows", "; ".join(self._removed_rows()))
         if not self._run_until(lambda: all(map(_has_no_orphaned_rows, machines))):
             raise Violation("progress", "rows of a deleted state stay on a disk")
+
+    def _removed_rows(self) -> list[str]:
+        ring = self._invariants.placement.ring
+        assert ring is not None, "the keyspace exists"
+        return [left for machine in self._cluster.up() for left in rows_of_removed_replicas(ring, machine)]
 
     def _check_power_cut(self) -> None:
         """Cut the power of all nodes at once: no acknowledged write may be lost."""
@@ -220,6 +246,9 @@ class FinalChecks:
                 parts.append(f"{machine.name} is not founded")
             if machine.node.groups.hand_over is not None:
                 parts.append(f"{machine.name} hands over {machine.node.groups.hand_over}")
+            metadata = machine.node.groups.metadata
+            for change in metadata.changes if machine.name == self._cluster.leader_of(METADATA_GROUP) else ():
+                parts.insert(0, f"{change} waits for {machine.node.change_coordinator.waits_for(metadata, change)}")
             parts += [
                 f"[{host.group}] {host.raft}"
                 + (f" applied={host.state.applied}" if host.state is not None else " no state")

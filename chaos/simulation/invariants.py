@@ -2,7 +2,7 @@
 
 What must hold at any moment (Ongaro's thesis, figure 3.2, and the guarantees of kvstore):
 
-- one leader per term and group; a new leader has everything that was committed in earlier terms;
+- one leader per term and group, whatever its members; a new leader has everything that was committed in earlier terms;
 - entries are applied in order, and are the same on all nodes at each index;
 - entries that a follower has truncated are deleted from its disk;
 - a state that is read back from disk, or installed from a snapshot, is that of its applied index, neither more nor
@@ -24,6 +24,7 @@ from operator import itemgetter
 
 import msgspec
 
+from chaos.simulation.membership_invariants import PlacementHistory, possible_voters
 from chaos.simulation.oracle import GroupOracle, Oracle, Violation
 from chaos.simulation.read_invariants import SnapshotReadInvariants, check_feed
 from chaos.simulation.spanning import by_partition, by_transaction
@@ -72,7 +73,7 @@ from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, TRUE_RATE, Micros
 from kvstore.storage import entry_log, group_metadata
-from kvstore.storage.group_metadata import NO_DATA
+from kvstore.storage.group_metadata import NO_DATA, GroupMetadata
 from kvstore.storage.keys import log_key
 
 RESTORED_STATE = "restored state matches the log"
@@ -85,10 +86,10 @@ _VERSIONS = msgspec.msgpack.Decoder(list[tuple[int | bytes, ...] | None])
 class ObservedReplica:
     """What was last observed of one replica since its node started."""
 
-    __slots__ = ("applied", "consistent_from", "data", "state", "term")
+    __slots__ = ("applied", "consistent_from", "data", "joined", "state", "term")
 
-    def __init__(self, data: int, state: object, applied: int) -> None:
-        self.data, self.state, self.applied = data, state, applied
+    def __init__(self, stored: GroupMetadata, state: object, applied: int) -> None:
+        self.data, self.joined, self.state, self.applied = stored.data, stored.joined, state, applied
         self.consistent_from = 0
         """From this applied index on, its rows match the index."""
         self.term = 0
@@ -100,6 +101,7 @@ class Invariants:
 
     def __init__(self) -> None:
         self.oracle = Oracle()
+        self.placement = PlacementHistory()
         self.machines: dict[NodeId, Machine] = {}
         self.acknowledged: dict[GroupId, list[tuple[Micros, int]]] = {}
         """By group: (time, largest index acknowledged by then)."""
@@ -114,7 +116,10 @@ class Invariants:
         """Publishes the events of a step before its effects are carried out, so that a fault can interrupt the step."""
         self._step_events: list[StepEvent] = []
         self._observed: dict[tuple[NodeId, GroupId], ObservedReplica] = {}
-        self._leaders: dict[tuple[GroupId, int], str] = {}
+        self._leaders: dict[tuple[GroupId, int], tuple[str, str]] = {}
+        """By group and term: the leader's replica, and its process unless that was the only voter."""
+        self._promoted: set[tuple[NodeId, GroupId, int]] = set()
+        """Replicas that came by a change, and have been voters on their disks."""
 
     def set_cluster(self, cluster: Simulator) -> None:
         """Set the cluster that is checked."""
@@ -131,17 +136,22 @@ class Invariants:
         # wiped.
         if not is_lost and machine.node is not None and not machine.node.identity.wiped:
             for host in self._hosts(machine):
-                if host.raft.voter_status is not VoterStatus.VOTER:
+                replica = (machine.name, host.group, host.group_metadata.joined)
+                if host.raft.voter_status is VoterStatus.VOTER:
+                    self._promoted.add(replica)
+                elif replica in self._promoted or not host.group_metadata.joined:
                     raise Violation(
                         "no recovery from an intact disk",
                         f"group {host.group}: {machine.name} takes its log for damaged",
                     )
         self.steps += 1
+        self.placement.observe(machine)
         self._check_applied(machine, self._hosts(machine))
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
         assert machine.node is not None, "a machine without a node does not step"
         self.steps += 1
+        self.placement.observe(machine)
         if stepped := machine.node.groups.stepped:
             self._check_applied(machine, stepped)
         if effects.ring_changed:
@@ -171,6 +181,9 @@ class Invariants:
                 continue
             state = host.state
             last = seen.get((name, host.group))
+            if last is not None and last.joined != host.group_metadata.joined:  # it has left the group, and returned
+                last = None
+                del seen[name, host.group]
             if state is None:
                 # A step can apply entries, respond, and then find damage: what it applied is committed all the same.
                 if last is not None and host.raft.log.start.index <= last.applied < host.raft.commit:
@@ -197,7 +210,7 @@ class Invariants:
             )
         if last is not None and not machine.has_bit_rot:
             _check_snapshot_on_disk(machine, oracle, min(begun, host.raft.log_start.index))
-        seen = ObservedReplica(host.group_metadata.data, state, begun)
+        seen = ObservedReplica(host.group_metadata, state, begun)
         seen.consistent_from = begun
         if isinstance(state, PartitionState) and not machine.has_bit_rot:
             # An interrupted flush has written some rows too early: the rows match the index again when it has been
@@ -257,9 +270,10 @@ class Invariants:
         # The only voter of a group leads before its vote is on disk, so after a crash it may lead the same term again.
         # This is safe: committing needs its disk, so nothing is committed in between, and no other node has seen the
         # term.
-        me = name if len(host.voters) == 1 else f"{name} in incarnation {machine.starts}"
-        other = self._leaders.setdefault((group, raft.term), me)
-        if other != me:
+        replica = f"{name} (of change {host.group_metadata.joined})" if host.group_metadata.joined else name
+        me = f"{replica} in incarnation {machine.starts}"
+        first, other = self._leaders.setdefault((group, raft.term), (replica, replica if len(raft.voters) == 1 else me))
+        if first != replica or other not in (replica, me):
             raise Violation("one leader per term", f"group {group}: {other} and {me} both lead term {raft.term}")
         seen = self._observed.get((name, group))
         if seen is None or seen.term == raft.term:
@@ -315,7 +329,7 @@ class Invariants:
             for part, its_answer in by_partition(self.oracle, self._place_of(request.group), request, answer):
                 self.replied(machine, part, its_answer, asked_at)
         elif isinstance(answer, Written) and isinstance(request, WriteRequest):
-            self._check_written(machine, request, answer)
+            self._check_written(machine, request, answer, asked_at)
         elif isinstance(answer, Found) and isinstance(request, ReadRequest):
             self._check_read(machine, request, answer, asked_at)
         elif isinstance(answer, OutcomeFound) and isinstance(request, OutcomeRequest):
@@ -325,14 +339,14 @@ class Invariants:
         elif isinstance(answer, Written | Found | OutcomeFound | FeedFound):
             raise Violation("responses match requests", f"{machine.name} answers {request} with {answer}")
 
-    def _check_written(self, machine: Machine, request: WriteRequest, answer: Written) -> None:
+    def _check_written(self, machine: Machine, request: WriteRequest, answer: Written, asked_at: Micros) -> None:
         if request.acks == Acks.LEADER:
             return
         receipt, oracle = answer.receipt, self.oracle.group(request.group)
         batch = decode_any(request.commands)
         if isinstance(batch, CommitBatch):
             for part, its_answer in by_transaction(self.oracle, request, answer):
-                self._check_written(machine, part, its_answer)
+                self._check_written(machine, part, its_answer, asked_at)
             return
         results = decode_results(answer.results)
         if isinstance(batch, Release) or (isinstance(batch, CommitRequest) and results[0].status != Status.WRITTEN):
@@ -350,7 +364,7 @@ class Invariants:
                     f"group {request.group}: {machine.name} returns {result} for operation "
                     f"{batch.client}-{sequence}, the log has {expected}",
                 )
-        self._check_durable(machine, request, receipt, oracle)
+        self._check_durable(machine, request, receipt, asked_at)
         acknowledged = self.acknowledged.setdefault(request.group, [])
         if not acknowledged or receipt.index > acknowledged[-1][1]:
             acknowledged.append((machine.now, receipt.index))
@@ -364,26 +378,27 @@ class Invariants:
         host = machine.node.groups.get(group) if machine.node is not None else None
         return machine.has_bit_rot or host is None or host.state is None
 
-    def _check_durable(self, machine: Machine, request: WriteRequest, receipt: Receipt, oracle: GroupOracle) -> None:
-        replicas = self._replicas_of(request.group)
-        if not replicas or any(self.machines[name].wipes or self.machines[name].has_bit_rot for name in replicas):
+    def _check_durable(self, machine: Machine, request: WriteRequest, receipt: Receipt, asked_at: Micros) -> None:
+        """Check that a majority of the replicas has the entry; once a change cannot be cancelled, of the old or the new
+        ones. With acks=all, every node has it that was a replica during the whole request.
+        """
+        place = self._place_of(request.group)
+        if place is None:  # the keyspace was dropped, so its logs may be deleted
             return
-        log, index = oracle.locate(receipt.index)
-        have = [
-            name for name in replicas if is_on_disk(self.machines[name], log.group, index, log.entries[index - 1][0])
-        ]
-        needed = len(replicas) if request.acks == Acks.ALL else majority(len(replicas))
-        if len(have) < needed:
+        log, index = self.oracle.group(request.group).locate(receipt.index)
+        sets = self.placement.sets_since(log.group, asked_at)
+        nodes = {name: self.machines[name] for replicas in sets for name in replicas.nodes}
+        if any(each.wipes or each.has_bit_rot for each in nodes.values()):
+            return
+        have = {name for name, each in nodes.items() if is_on_disk(each, log.group, index, log.entries[index - 1][0])}
+        quorums = [voters for voters in possible_voters(sets[-1]) if len(have & voters) >= majority(len(voters))]
+        throughout = set.intersection(*(voters for replicas in sets for voters in possible_voters(replicas)))
+        if not quorums or (request.acks == Acks.ALL and not throughout <= have):
             raise Violation(
                 "acknowledged is on disk",
                 f"group {request.group}: {machine.name} acknowledges entry {receipt.index}, "
-                f"which is on the disks of {have}, of {list(replicas)}",
+                f"which is on the disks of {sorted(have)}, of {sets[-1].change or list(sets[-1].replicas)}",
             )
-
-    def _replicas_of(self, group: GroupId) -> tuple[NodeId, ...]:
-        """Return the replicas by the newest ring; none if it lacks the keyspace, whose logs may be deleted then."""
-        place = self._place_of(group)
-        return place.partition.replicas if place is not None else ()
 
     def _place_of(self, group: GroupId) -> Place | None:
         rings = [machine.node.ring for machine in self.machines.values() if machine.node and machine.node.ring]

@@ -18,6 +18,7 @@ from chaos.simulation.leaderless_final_checks import (
     MultileaderFinalChecks,
 )
 from chaos.simulation.leaderless_invariants import LeaderlessInvariants
+from chaos.simulation.membership_config import with_moves
 from chaos.simulation.merge_function_config import draw_merge_function_config
 from chaos.simulation.multileader_config import draw_multileader_config
 from chaos.simulation.multileader_invariants import MultileaderInvariants
@@ -61,6 +62,8 @@ class Report:
     elections: int = 0
     installs: int = 0
     hand_overs: int = 0
+    changes: Counter[str] = field(default_factory=Counter)
+    """Changes of replicas and members, by how they ended."""
     unchecked: int = 0
     """Number of histories that the checker could not decide within its limits."""
 
@@ -151,6 +154,7 @@ class SimulationRun:
         report.outcomes = self.traffic.outcomes
         report.elections, report.installs = self.invariants.elections, self.invariants.installs
         report.hand_overs = self.invariants.oracle.hand_overs
+        report.changes = self.invariants.placement.changes
 
 
 def _traceback_tail(error: BaseException | None) -> str:
@@ -180,12 +184,12 @@ merged values, by type or by a function; `transactions` is mode leader with tran
 
 
 def config_of(seed: int, mode: str) -> RunConfig:
-    """Return the complete configuration of a seed: sessions, watchers, device faults, suspensions and rollbacks."""
+    """Return the complete configuration of a seed: sessions, watchers, device faults, suspensions, rollbacks, moves."""
     config = with_device_faults(with_watchers(with_sessions(DRAW_FUNCTIONS[mode](seed))))
     if not tolerates_repeats(config):
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
-    return with_level(with_rollbacks(with_suspensions(config)))
+    return with_moves(with_level(with_rollbacks(with_suspensions(config))))
 
 
 def run_seed(

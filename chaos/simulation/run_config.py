@@ -173,6 +173,10 @@ class RunConfig:
     """For how long after the start of the faults the nodes read only level 1."""
     hand_over_pause_ms: int = 0
     """Mean time between two requests for a hand-over; 0: none."""
+    move_pause_ms: int = 0
+    """Mean time between two requests to change the replicas of a group; 0: none."""
+    replicas_min: int = 0
+    """The fewest replicas that these changes leave to a group."""
 
     @property
     def is_causal(self) -> bool:
@@ -206,6 +210,7 @@ class RunConfig:
             f"faults: {', '.join(self.fault_kinds) or 'none'} "
             f"{scenarios}every {self.fault_gap_ms} ms for {self.fault_duration_ms} ms, "
             f"{self.concurrent_faults} at once; "
+            f"{f'moves every {self.move_pause_ms} ms, to {self.replicas_min} or more; ' * bool(self.move_pause_ms)}"
             f"{cluster.network}"
         )
 

@@ -160,6 +160,8 @@ def inject(cluster: "ProcessCluster", fault: sim_faults.Fault) -> None:
             running = [each for each in cluster.record.nodes if each.listens]
             with suppress(Unavailable):  # a group without a leader has nothing to transfer
                 transfer_leader(running, group, to)
+        case sim_faults.MoveReplicas():
+            raise InvalidRequest("real nodes have no call that moves replicas")
         case sim_faults.Heal():
             cluster.change_faults(InjectedFaults.heal)
             for name in cluster.nodes:

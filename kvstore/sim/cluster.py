@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, assert_never
 
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import (
     ClusterConfig,
     LeaderlessConfig,
@@ -19,7 +19,7 @@ from kvstore.node.config import (
     StorageConfig,
 )
 from kvstore.node.effects import FrameArrived, LinkLost
-from kvstore.node.requests import TransferRequest
+from kvstore.node.requests import ChangeReplicasRequest, Request, TransferRequest
 from kvstore.placement.ring import Ring
 from kvstore.sim.faults import (
     BitRot,
@@ -35,6 +35,7 @@ from kvstore.sim.faults import (
     Heal,
     LeaderTransfer,
     Mend,
+    MoveReplicas,
     NetworkFaults,
     Partition,
     Pause,
@@ -228,8 +229,10 @@ class Simulator:
                 self.machines[node].restore_disk()
             case BitRot(node=node, tables=tables):
                 self.machines[node].flip_bit(tables)
-            case LeaderTransfer():
-                self._transfer(fault)
+            case LeaderTransfer(group=group, to=to):
+                self._ask_leader(group, TransferRequest(group, to))
+            case MoveReplicas(group=group, replicas=replicas):
+                self._ask_leader(METADATA_GROUP, ChangeReplicasRequest(group, replicas))
             case Heal():
                 self._heal()
             case _:
@@ -248,10 +251,9 @@ class Simulator:
             if self.machines[name].node is None:
                 self.machines[name].start()
 
-    def _transfer(self, fault: LeaderTransfer) -> None:
-        leader = self.leader_of(fault.group)
+    def _ask_leader(self, group: GroupId, request: Request) -> None:
+        leader = self.leader_of(group)
         if leader is not None:
-            request = TransferRequest(fault.group, fault.to)
             self.machines[leader].request(self.new_handle(), request, 1_000, lambda answer: None)
 
     def _heal(self) -> None:
@@ -279,6 +281,8 @@ def name_of(fault: Fault) -> str:
             return f"Partition {shape}"
         case Crash(nodes=nodes, in_step=in_step):
             return ("Crash in step" if in_step else "Crash") + (" of several" if len(nodes) > 1 else "")
+        case MoveReplicas(replicas=()):
+            return "MoveReplicas cancel"
         case Pause(in_step=True):
             return "Pause in step"
         case CrashAt(point=point) | StallAt(point=point):

@@ -238,6 +238,17 @@ class LeaderTransfer:
 
 
 @dataclass(frozen=True, slots=True)
+class MoveReplicas:
+    """Ask the cluster to change the replicas of a group, or of the group that has this partition. It may refuse.
+
+    The first is the preferred leader. Without replicas, cancel the change that is in progress.
+    """
+
+    group: GroupId
+    replicas: tuple[NodeId, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Heal:
     """Undo everything that can be undone: partitions, link conditions, disks, clocks, pending failpoints; start all
     nodes.
@@ -270,6 +281,7 @@ Fault = (
     | RestoreDisk
     | BitRot
     | LeaderTransfer
+    | MoveReplicas
     | Heal
 )
 

@@ -281,6 +281,12 @@ def leader_transfer(trial: Trial) -> None:
         assert trial.sees(lambda node=node, request=request: leads(node) or trial.inject(request))  # type: ignore[misc]
 
 
+@about(faults.MoveReplicas)
+def move_replicas(trial: Trial) -> None:
+    with pytest.raises(InvalidRequest):
+        trial.inject(faults.MoveReplicas(METADATA_GROUP, (N2, N3, N1)))
+
+
 @about(faults.Heal)
 def heal(trial: Trial) -> None:
     trial.inject(faults.Crash((N1,)))

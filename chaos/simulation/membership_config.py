@@ -1,0 +1,32 @@
+"""Run configurations in which replicas move while all other faults go on."""
+
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+from chaos.nemesis.moves import SHAPES, TOLERANT_REPLICAS
+from chaos.simulation.run_config import RunConfig
+from kvstore.core.log_entries import GROUPS_LEVEL
+
+MOVES_STREAM: Final = "moves 299"
+"""Label of the random stream. With this number, few seeds of the corpus and of the table of mutants changed."""
+MOVING_SHARE: Final = 0.75
+"""Share of the runs with format level 2 in which replicas move. Below that level they cannot."""
+NEED_TOLERANT_GROUPS: Final = {"wipe", "bitflip", "rollback", "scenario"}
+"""Faults that damage a disk, or need several replicas."""
+
+
+def with_moves(config: RunConfig) -> RunConfig:
+    """Let replicas move, in three runs of eight, from a separate random stream. Most of these get spare nodes."""
+    rng = Random(f"{config.seed}/{MOVES_STREAM}")
+    if config.newest_level < GROUPS_LEVEL or not SHAPES[config.keyspace.mode] or rng.random() >= MOVING_SHARE:
+        return config
+    nodes, replicas = config.cluster.nodes, config.keyspace.replicas
+    spare = rng.choice((1, 1, 2)) if nodes == replicas < 5 else int(nodes == replicas and config.is_causal)
+    is_tolerant = not NEED_TOLERANT_GROUPS.isdisjoint(config.fault_kinds) or rng.random() < 0.5
+    return replace(
+        config,
+        cluster=replace(config.cluster, nodes=nodes + spare),
+        move_pause_ms=rng.choice((100, 500, 500, 2_000)),
+        replicas_min=min(replicas, TOLERANT_REPLICAS) if is_tolerant else 1,
+    )
