@@ -26,7 +26,6 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
-from kvstore.replication.leaderless.handoff import fallback_nodes_of
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
@@ -159,7 +158,7 @@ class ReplicaFactory:
         try:
             return self._open_leaderless_partition(group, group_metadata, where, ring)
         except Corruption:
-            if len(where.partition.replicas) == 1:
+            if where.partition.replicas == (self._me,):
                 raise
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
@@ -184,8 +183,7 @@ class ReplicaFactory:
     def _open_leaderless_partition(
         self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
     ) -> LeaderlessPartition:
-        fallback_nodes = fallback_nodes_of(ring.nodes, where.partition.replicas)
-        host = LeaderlessPartition(
+        return LeaderlessPartition(
             group,
             group_metadata,
             me=self._me,
@@ -196,15 +194,12 @@ class ReplicaFactory:
             settings=self.leaderless_settings(where),
             exchanges=self._exchanges,
             throttle=self.throttle,
-            fallback_nodes=fallback_nodes,
+            ring=ring,
+            is_down=self._liveness.is_down,
             slowness=self._liveness.slowness,
             hedging=self.hedging,
             functions=self.functions,
         )
-        host.replica.down.update(
-            node for node in (*host.replica.peers, *fallback_nodes) if self._liveness.is_down(node)
-        )
-        return host
 
     def _create_multileader_partition(
         self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place

@@ -15,6 +15,7 @@ from kvstore.node.leader.hand_over import SealedRows
 from kvstore.node.leader.partition_group import PartitionGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
+from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.group import load_floor, put_floor
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -69,7 +70,10 @@ class ReplicaLifecycle:
         self._ahead: dict[GroupId, GroupMetadata] = {}
         """Replicas on the disk that came by changes which the metadata does not have yet."""
         self._deleted: set[GroupId] = set()
-        """Groups whose rows are deleted by a batch that may not be on disk yet."""
+        """Groups whose rows are deleted by a batch that may not be on disk yet, or whose hints are being returned."""
+        self._inactive: set[GroupId] = set()
+        """Leaderless replicas that may have been on a lost disk, and wait until the metadata is current."""
+        replicas.hint_stores.has_closed_replica = self._has_closed_replica
         self._reclaimed = 0
 
     # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -130,6 +134,9 @@ class ReplicaLifecycle:
                 self._deleted.add(group)
                 wanted.pop(group, None)
         for group, replicas in wanted.items():
+            if group in self._replicas.hint_stores:
+                self._deleted.add(group)
+                continue
             if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
                 found[group] = self._create_metadata(batch, group, replicas, None)
             self._create(batch, group, found[group], replicas, now, ring)
@@ -180,6 +187,8 @@ class ReplicaLifecycle:
         else:
             host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
             self._replicas.add(host, replicas, where)
+            if isinstance(host, LeaderlessPartition) and not host.replica.configuration.is_current:
+                self._inactive.add(group)
 
     def _partition_group(self, group: GroupId) -> PartitionGroup | None:
         host = self._replicas.host(group)
@@ -220,11 +229,16 @@ class ReplicaLifecycle:
         for group, replicas in self._groups_here(ring, keyspaces).items():
             if group in closed:
                 continue
-            if (known := self._replicas.host(group)) is None:
+            if group in self._replicas.hint_stores:
+                self._deleted.add(group)
+            elif (known := self._replicas.host(group)) is None:
                 group_metadata = load_metadata(self._engine, group)
                 if group_metadata is None or not self._is_current(group_metadata, replicas):
                     group_metadata = self._create_metadata(out.batch, group, replicas, notified_up_to)
                 self._create(out.batch, group, group_metadata, replicas, out.now, ring)
+            elif isinstance(known, LeaderlessPartition):
+                self._replicas.touch(group)
+                known.follow_ring(out, ring)
             elif isinstance(known, MultileaderPartition):
                 where = ring.place_of(group)
                 assert where is not None, "the ring names the partition"
@@ -236,6 +250,9 @@ class ReplicaLifecycle:
         self._notify_groups(metadata)
         self._open_hint_stores(out.batch, ring, metadata.next_group)
         self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
+        for store in self._replicas.hint_stores:
+            self._replicas.hint_stores.follow_ring(store, ring)
+            self._replicas.touch_hint_store(store.group)
 
     def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
         """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""
@@ -339,7 +356,7 @@ class ReplicaLifecycle:
         ring = self._replicas.ring
         assert ring is not None, "a ring has removed them"
         for group in sorted(self._deleted):
-            if self._has_row(group):
+            if group in self._replicas.hint_stores or load_metadata(self._engine, group) is not None:
                 continue
             self._deleted.remove(group)
             replicas = ring.replica_set(group)
@@ -348,10 +365,20 @@ class ReplicaLifecycle:
                 self._create(out.batch, group, row, replicas, out.now, ring)
                 self._notify_groups(self._replicas.metadata)
 
-    def _has_row(self, group: GroupId) -> bool:
-        """Return whether the disk has the row of a replica. That of a hint store does not count."""
-        row = load_metadata(self._engine, group)
-        return row is not None and row.voter_status != HINTS_ONLY
+    def _has_closed_replica(self, group: GroupId) -> bool:
+        """Return whether a replica of the group waits to be opened, or its rows wait to be deleted."""
+        return group in self._ahead or group in self._deleted or any(each[1] == group for each in self._dropped)
+
+    def _activate(self, out: StepOutput) -> None:
+        """Let leaderless replicas take part once the metadata is as new as any that was on a lost disk."""
+        host, ring = self._replicas.metadata_group, self._replicas.ring
+        if host.group_metadata.voter_status or host.state is None or host.state.applied.index < (self._floor or 0):
+            return
+        for group in sorted(self._inactive):
+            partition = self._replicas.touch(group)
+            if isinstance(partition, LeaderlessPartition) and ring is not None:
+                partition.follow_ring(out, ring, is_current=True)
+        self._inactive.clear()
 
     def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
         self._snapshots.schedule_deletion(batch, group_metadata.data)
@@ -375,6 +402,8 @@ class ReplicaLifecycle:
             put_floor(out.batch, self._floor)
         if self._dropped:
             self._remove_dropped(out)
+        if self._inactive:
+            self._activate(out)
 
     def reclaim(self, out: StepOutput, *, full: bool) -> None:
         """Remove old versions of one group, or of all while the disk is full, and a slice of the data to be deleted."""
@@ -391,6 +420,8 @@ class ReplicaLifecycle:
                 self._remove_rows(out.batch, group, self._kept.pop(group))
         if self._deleted:
             self._create_returning(out)
+        if self._inactive:
+            self._activate(out)
         if self._sealed_rows.emptied:
             self._remove_emptied(out)
         self._replicas.hint_stores.update_disk_full()

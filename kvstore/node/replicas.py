@@ -317,8 +317,7 @@ class Replicas:
             host.receive(out, sender, message)  # type: ignore[arg-type]  # node-level ones are named so
             return
         if self.hint_stores.get(group) is None:
-            where = self.ring.place_of(group) if self.ring is not None else None
-            self.hint_stores.on_first_message(out, group, sender, message, where)
+            self.hint_stores.on_first_message(out, group, sender, message, self.ring)
         hint_store = self.touch_hint_store(group)
         if hint_store is not None:
             hint_store.receive(out, sender, message)
@@ -351,7 +350,7 @@ class Replicas:
             for group, host in self._hosts.items()
             if peer in (host.related_nodes if isinstance(host, CausalHost) else host.voters)
         }
-        found.update((host.group, host) for host in self.hint_stores if peer in host.hint_store.replicas)
+        found.update((host.group, host) for host in self.hint_stores if peer in host.hint_store.heirs)
         self.touched.update(found)
         return list(found.values())
 

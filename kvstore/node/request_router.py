@@ -33,7 +33,6 @@ from kvstore.node.leader.spanning import refusal
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.open_requests import OpenRequests, check_bound
 from kvstore.node.replica_factory import CausalHost
 from kvstore.node.requests import (
@@ -407,8 +406,14 @@ def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forw
 
 
 def _forward_if_recovering(node: "Node", out: StepOutput, handle: int, request: Request, host: CausalHost) -> bool:
-    """Forward a request if this node's multileader replica is still recovering and another leader is up."""
-    if not (isinstance(host, MultileaderPartition) and host.replica.is_recovering):
+    """Forward a request if this node's multileader replica is still recovering and another leader is up.
+
+    The same holds for a leaderless replica that coordinates no requests.
+    """
+    if isinstance(host, LeaderlessPartition):
+        if host.replica.is_coordinator or isinstance(request, OutcomeRequest):
+            return False
+    elif not host.replica.is_recovering:
         return False
     other = _preferred_replica(node, out, tuple(host.replica.up))
     if other is not None:

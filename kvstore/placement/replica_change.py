@@ -56,10 +56,11 @@ RAFT_STEPS: Final = (
 RAFT_CANCELLED: Final = Step("cancelling", Confirmers.LEADER, can_cancel=False)
 
 LEADERLESS_STEPS: Final = (
-    Step("preparing", Confirmers.ALL_NODES),
+    Step("preparing", Confirmers.BOTH),
     Step("joint", Confirmers.BOTH),
     Step("copying", Confirmers.AFTER),
-    Step("switching", Confirmers.AFTER, can_cancel=False, is_switched=True),
+    Step("switching", Confirmers.BOTH, can_cancel=False, is_switched=True),
+    Step("retiring", Confirmers.BOTH, can_cancel=False, is_switched=True),
 )
 LEADERLESS_CANCELLED: Final = Step("cancelling", Confirmers.BEFORE, can_cancel=False)
 
@@ -78,7 +79,7 @@ STEPS: Final = {
 }
 """The steps of each kind, followed by that of a cancelled change."""
 
-AVAILABLE_KINDS: Final[set[Kind]] = set()
+AVAILABLE_KINDS: Final[set[Kind]] = {Kind.LEADERLESS}
 
 
 class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):

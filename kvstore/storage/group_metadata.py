@@ -137,7 +137,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     staging_mark: LogPosition = LOG_START
     """The log position of the snapshot being received."""
     staging_cursor: bytes = b""
-    """All rows before this one are on disk."""
+    """All rows before this one are on disk. A new leaderless replica continues its copy at this key."""
     disk: str = ""
     """Multileader mode: the disk where the leader last wrote its log. On another disk the rows are a copy, perhaps
     an older one.

@@ -13,6 +13,7 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import LOG_START, LogPosition
 from kvstore.node.causal_partition import EventDrivenReplica
 from kvstore.node.effects import PeerMessage
+from kvstore.node.leaderless.replica_changes import configuration_of
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.ring import Ring
@@ -93,12 +94,18 @@ class HintStores:
         self._hosts: dict[GroupId, HintStoreHost] = {}
         self.unopened: dict[GroupId, GroupMetadata] = {}
         """Stores on disk whose partitions the node does not know yet: after a start its metadata may be older."""
+        self.has_closed_replica: Callable[[GroupId], bool] = lambda group: False
+        """Whether rows of a replica that is not open are on disk. A store of its group would use the same log."""
 
     def __iter__(self) -> Iterator[HintStoreHost]:
         return iter(self._hosts.values())
 
     def get(self, group: GroupId) -> HintStoreHost | None:
         return self._hosts.get(group)
+
+    def __contains__(self, group: GroupId) -> bool:
+        """Return whether a store of the group is on disk, open or not."""
+        return group in self._hosts or group in self.unopened
 
     def hints(self) -> dict[NodeId, int]:
         """Return the number of hints by target."""
@@ -116,14 +123,14 @@ class HintStores:
             try:
                 if where is None:
                     raise Corruption("the keyspace of these hints was dropped")
-                self._open(group, group_metadata, where)
+                self._open(group, group_metadata, where, ring)
             except Corruption:  # acknowledged hints are lost, as with a lost disk: anti-entropy repairs their keys
                 entry_log.reset(batch, group)
                 delete_metadata(batch, group)
         return known
 
     def _open(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, *, is_new: bool = False
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, *, is_new: bool = False
     ) -> HintStoreHost:
         replicas = where.partition.replicas
         store = HintStore(
@@ -138,7 +145,18 @@ class HintStores:
         )
         host = HintStoreHost(group, group_metadata, store, None if is_new else self._engine)
         self._hosts[group] = host
+        self.follow_ring(host, ring)
         return host
+
+    def follow_ring(self, host: HintStoreHost, ring: Ring) -> None:
+        """Pass the present replicas to a store. It accepts no more hints if this node is to become one of them."""
+        where, replicas = ring.place_of(host.group), ring.replica_set(host.group)
+        assert where is not None and replicas is not None, "the stores of dropped keyspaces are removed"
+        written = configuration_of(replicas, where.keyspace.settings).written
+        heirs = tuple(node for node in written if node != self._me and node not in replicas.dead)
+        up = {node for node in heirs if self._is_up(node)}
+        host.hint_store.set_replicas(() if self._me in replicas.nodes else written, heirs, up)
+        host.wake_at = Millis(0)
 
     def remove_dropped(self, batch: DiskBatch, ring: Ring) -> list[GroupId]:
         """Delete the stores of dropped keyspaces. Return their groups."""
@@ -157,7 +175,7 @@ class HintStores:
     # ── messages ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_first_message(
-        self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage, where: Place | None
+        self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage, ring: Ring | None
     ) -> None:
         """Handle a message for a group without a replica or a store here.
 
@@ -170,14 +188,15 @@ class HintStores:
             return
         if not isinstance(message, Store) or not message.owner:
             return
-        if where is None or where.keyspace.settings.mode != "leaderless":
+        where = ring.place_of(group) if ring is not None and not self.has_closed_replica(group) else None
+        if ring is None or where is None or where.keyspace.settings.mode != "leaderless":
             self.budget.refused += len(message.records)
             why = f"{self._me} has no leaderless partition with group {group}: it keeps no hints for {message.owner}"
             out.send(group, sender, NotStored(message.id, why))
             return
         group_metadata = GroupMetadata(data=0, log_start=LOG_START, voter_status=HINTS_ONLY)
         put_metadata(out.batch, group, group_metadata)
-        self._open(group, group_metadata, where, is_new=True)
+        self._open(group, group_metadata, where, ring, is_new=True)
 
     def update_disk_full(self) -> None:
         """Update whether the disk has space for more hints."""

@@ -9,11 +9,13 @@ from random import Random
 
 from msgspec import json
 from msgspec.msgpack import encode
+from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import (
     ConsistencyNotSupported,
     InvalidRequest,
+    NotReady,
     RequestTooLarge,
 )
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
@@ -25,6 +27,7 @@ from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERIN
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
 from kvstore.node.leaderless.merkle_tree import StateTree
+from kvstore.node.leaderless.replica_changes import configuration_of, encode_round, fallback_nodes_in
 from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import (
     Acks,
@@ -50,8 +53,11 @@ from kvstore.node.requests import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import majority_of
+from kvstore.placement.replica_change import Progress, ReplicaChange
+from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
+from kvstore.replication.leaderless.configuration import ChangeStep, default_quorum
 from kvstore.replication.leaderless.effects import (
     Answer,
     Compared,
@@ -61,6 +67,7 @@ from kvstore.replication.leaderless.effects import (
     PageRequested,
     ReadDone,
     ReadRequested,
+    Reconfigured,
     Refused,
     RepairRequested,
     TombstoneKept,
@@ -71,12 +78,13 @@ from kvstore.replication.leaderless.effects import (
 )
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.reads import TOO_LARGE
+from kvstore.replication.leaderless.reconfiguration import unfinished_work
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.merkle import bits_for
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import GroupMetadata, put_metadata
+from kvstore.storage.group_metadata import GroupMetadata, load_metadata, put_metadata
 
 RESPONSE_TIME_MS = 250
 """Time reserved for the answer to a repair request to reach its client."""
@@ -98,7 +106,8 @@ class LeaderlessPartition(CausalPartition):
         settings: LeaderlessSettings,
         exchanges: ExchangeSettings,
         throttle: Throttle,
-        fallback_nodes: tuple[NodeId, ...],
+        ring: Ring,
+        is_down: Callable[[NodeId], bool],
         slowness: Callable[[NodeId, Millis], float],
         hedging: Hedging,
         functions: MergeFunctionRegistry,
@@ -108,7 +117,9 @@ class LeaderlessPartition(CausalPartition):
         """
         super().__init__(me, where, functions)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
-        self.voters: tuple[NodeId, ...] = where.partition.replicas
+        self._engine, self._is_down = engine, is_down
+        recovering = int(group_metadata.voter_status) == RECOVERING
+        configuration, fallback_nodes, down = self._read_ring(ring, is_current=not recovering)
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
         self.state = CausalState(engine, group_metadata.data, lww=settings.lww)
@@ -121,19 +132,24 @@ class LeaderlessPartition(CausalPartition):
         clock.observe(Stamp(self.state.stamp))
         self.replica: LeaderlessReplica = LeaderlessReplica(
             me=me,
-            replicas=self.voters,
-            settings=settings,
+            configuration=configuration,
+            settings=settings._replace(
+                write_quorum=default_quorum(configuration.write_quorum, len(configuration.replicas))
+            ),
             table=self.state,
             last=self.state.applied.index,
             clock=clock,
             actor=rng.getrandbits(63) | 1,
             rng=rng,
-            recovering=int(self.group_metadata.voter_status) == RECOVERING,
+            recovering=recovering,
             anti_entropy=AntiEntropyDriver(counted, rng, exchanges, throttle),
             fallback_nodes=fallback_nodes,
             slowness=slowness,
             hedging=hedging,
+            throttle=throttle,
+            copy_from=group_metadata.staging_cursor,
         )
+        self.replica.down |= down
 
     @property
     def related_nodes(self) -> tuple[NodeId, ...]:
@@ -141,8 +157,43 @@ class LeaderlessPartition(CausalPartition):
         return self.voters + self.replica.fallback_nodes
 
     def _set_voter_status(self, batch: DiskBatch, voter_status: int) -> None:
-        self.group_metadata = self.group_metadata.with_voter_status(voter_status)
+        self.group_metadata = replace(self.group_metadata, voter_status=voter_status, staging_cursor=b"")
         put_metadata(batch, self.group, self.group_metadata)
+
+    # ── changes of the replicas ──────────────────────────────────────────────────────────────────────────────────
+
+    def _read_ring(self, ring: Ring, *, is_current: bool) -> Reconfigured:
+        where, replicas = ring.place_of(self.group), ring.replica_set(self.group)
+        assert where is not None and replicas is not None, "the ring names the partition"
+        self._partition_place, self.replica_set, self.voters = where, replicas, replicas.nodes
+        configuration = configuration_of(replicas, where.keyspace.settings)._replace(is_current=is_current)
+        fallback_nodes = fallback_nodes_in(ring, replicas)
+        down = {node for node in replicas.nodes + fallback_nodes if node != self._me and self._is_down(node)}
+        return Reconfigured(configuration, fallback_nodes, down)
+
+    def follow_ring(self, out: StepOutput, ring: Ring, *, is_current: bool = False) -> None:
+        """Handle that the replicas, the step of their change, or the nodes of the cluster may be others.
+
+        `is_current`: the ring is known to be no older than any that this node had before it lost its disk.
+        """
+        replica = self.replica
+        event = self._read_ring(ring, is_current=is_current or replica.configuration.is_current)
+        if (event.configuration, event.fallback_nodes) != (replica.configuration, replica.fallback_nodes):
+            self.finish(out, may_propose=True)  # their quorums were computed for the former replicas
+            self.step_replica(out, event)
+
+    def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress:
+        """Return how far this replica is with the present step of a change."""
+        replica = self.replica
+        copied = replica.copied_bytes + (replica.catch_up.copied_bytes if replica.catch_up is not None else 0)
+        waits_for = unfinished_work(replica)
+        if not waits_for and change.step == ChangeStep.COPYING:
+            row = load_metadata(self._engine, self.group)
+            waits_for = "" if row is not None and row.voter_status == RECOVERED else "waits for its disk"
+        has_value = change.step == ChangeStep.PREPARING and self._me in change.before
+        return Progress(
+            not waits_for, waits_for, copied, encode_round(replica.gc_epochs.collected) if has_value else b""
+        )
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -179,13 +230,19 @@ class LeaderlessPartition(CausalPartition):
 
         Raises InvalidRequest, OperationExpired, ConsistencyNotSupported or MergeFunctionMissing.
         """
-        self.check_can_serve()
+        self._check_coordinates()
         needed = self._write_quorum(request)
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         sloppy = self._is_sloppy(request)
         event = WriteRequested(handle, batch.client, commands, needed, deadline, sloppy, batch.atomic)
         self._collected_writes.append((event, len(request.commands)))
+
+    def _check_coordinates(self) -> None:
+        """Check that this replica takes requests of clients. Raises NotReady or MergeFunctionMissing."""
+        if not self.replica.is_coordinator:
+            raise NotReady(f"the replica on {self._me} is arriving, leaving or recovering; nothing was done")
+        self.check_can_serve()
 
     @property
     def has_proposed(self) -> bool:
@@ -202,12 +259,12 @@ class LeaderlessPartition(CausalPartition):
         return request.sloppy == Sloppy.YES
 
     def _write_quorum(self, request: WriteRequest) -> int:
-        count = len(self.voters)
+        count = len(self.replica.replicas)
         if request.write_quorum:
-            return _quorum(request.write_quorum, count, "write")
+            return self._quorum(request.write_quorum, "write")
         match request.acks:
             case Acks.DEFAULT:
-                return self._partition_place.keyspace.settings.w
+                return self.replica.settings.write_quorum
             case Acks.MAJORITY:
                 return majority_of(count)
             case Acks.ALL:
@@ -216,18 +273,29 @@ class LeaderlessPartition(CausalPartition):
             "a leaderless keyspace has no leader: ask for a number of replicas, quorum or all"
         )
 
+    def _quorum(self, requested: int, what: str) -> int:
+        """Return the quorum for a request. While their number changes, the client may count with more replicas."""
+        count = len(self.replica.replicas)
+        if not 1 <= requested <= count:
+            most = max(len(self.voters), self._partition_place.keyspace.settings.replicas)
+            if not 1 <= requested <= most:
+                raise InvalidRequest(
+                    f"a {what} quorum of {requested}: the keyspace has {most} replicas, ask for 1 to {most}"
+                )
+        return min(requested, count)
+
     def read(self, out: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
         """Serve a checked read. Raises InvalidRequest, ConsistencyNotSupported or MergeFunctionMissing."""
         if isinstance(request, OutcomeRequest):
             self._answer_outcome(out, handle, request)
             return
-        self.check_can_serve()
+        self._check_coordinates()
         if request.level != ReadLevel.DEFAULT:
             raise ConsistencyNotSupported(
                 "a leaderless keyspace has no leader: ask for a number of replicas, one, quorum or all"
             )
-        settings = self._partition_place.keyspace.settings
-        needed = _quorum(request.read_quorum or settings.r, len(self.voters), "read")
+        default = default_quorum(self.replica.configuration.read_quorum, len(self.replica.replicas))
+        needed = self._quorum(request.read_quorum, "read") if request.read_quorum else default
         if isinstance(request, ReadRequest):
             self.step_replica(out, ReadRequested(handle, request.keys, needed, deadline))
         else:
@@ -306,7 +374,9 @@ class LeaderlessPartition(CausalPartition):
     def on_slice_done(self, out: StepOutput) -> None:
         """Handle that a slice is on disk. After the last one, the log is not needed up to there."""
         if self.state.is_flushing and self.state.end_slice():
-            self.group_metadata = self.group_metadata.with_log_start(self.state.flushed)
+            catch_up = self.replica.catch_up
+            cursor = catch_up.cursor if catch_up is not None else self.group_metadata.staging_cursor
+            self.group_metadata = replace(self.group_metadata, log_start=self.state.flushed, staging_cursor=cursor)
             put_metadata(out.batch, self.group, self.group_metadata)
             entry_log.compact(out.batch, self.group, Index(self.state.flushed.index))
 
@@ -322,12 +392,6 @@ def _comparison_result(outcome: ExchangeResult) -> ComparedPeer:
         outcome.bytes,
         outcome.ms,
     )
-
-
-def _quorum(requested: int, count: int, what: str) -> int:
-    if not 1 <= requested <= count:
-        raise InvalidRequest(f"a {what} quorum of {requested}: the keyspace has {count} replicas, ask for 1 to {count}")
-    return requested
 
 
 def _check_size(records: list[bytes]) -> None:

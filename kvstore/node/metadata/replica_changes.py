@@ -6,12 +6,13 @@ Reports are in memory only; a new leader gets them again.
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.leaderless.replica_changes import check_no_loss
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import AdvanceChange, BeginChange, CancelChange, Metadata, apply_change
 from kvstore.node.requests import ChangeReplicasRequest, ChangeReport
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import AVAILABLE_KINDS, Confirmers, Progress, ReplicaChange, change_of
+from kvstore.placement.replica_change import AVAILABLE_KINDS, Confirmers, Kind, Progress, ReplicaChange, change_of
 
 
 class ChangeCoordinator:
@@ -35,6 +36,9 @@ class ChangeCoordinator:
         change = change_of(apply_change(metadata, begin).changes, target)
         if change is not None and change.kind not in AVAILABLE_KINDS:
             raise NotYetAvailable("the replicas of partitions in this mode cannot change yet")
+        place, present = metadata.keyspaces.place_of(target), metadata.ring().replica_set(target)
+        if change is not None and change.kind == Kind.LEADERLESS and place is not None and present is not None:
+            check_no_loss(place.keyspace.settings, present)
         if change is not None and (down := [node for node in change.arriving if not self._is_up(node)]):
             raise Unavailable(f"{', '.join(down)} is down, and cannot get a replica: start it, and try again")
         group.propose(out, handle, begin)

@@ -16,6 +16,7 @@ from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PAR
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.config import LimitsConfig
+from kvstore.node.leaderless.replica_changes import check_quorums_overlap
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
@@ -477,6 +478,8 @@ def _with_change(state: Metadata, begin: BeginChange) -> Metadata:
     if after == present.replicas:
         return state
     kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
+    if place is not None and kind == Kind.LEADERLESS:
+        check_quorums_overlap(place.keyspace.settings, len(present.replicas), len(after))
     change = ReplicaChange(state.next_change, group, kind, present.replicas, after)
     return msgspec.structs.replace(
         state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1

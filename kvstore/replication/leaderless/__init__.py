@@ -46,7 +46,8 @@ replicas may still have what it sent before that, so each incarnation writes as 
     crdt_updates.py    updates of CRDTs
     reads.py           reads by key, read repair                  hedging.py        when to query one more replica
     range_reads.py     reads by range, rebuild of a lost disk     staleness.py      stale replicas, many siblings
-    tombstone_gc.py    removal of tombstones, by vote
+    tombstone_gc.py    removal of tombstones, by vote             configuration.py  replicas and quorums in a change
+    reconfiguration.py from one step of a change to the next      catch_up.py       how a new replica gets the records
 
     handoff.py                        hints that a coordinator keeps in memory; fallback nodes for sloppy writes
     hint_store.py                     the hints of a fallback node, on disk

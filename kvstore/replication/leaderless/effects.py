@@ -13,6 +13,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
+from kvstore.replication.leaderless.configuration import Configuration
 from kvstore.replication.leaderless.messages import Message, Record
 
 # ── client requests ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -80,8 +81,19 @@ class WhyNotGcRequested(NamedTuple):
     deadline: Millis
 
 
+class Reconfigured(NamedTuple):
+    """The partition has other replicas or fallback nodes, or their change is at another step.
+
+    `down`: those of them that are unreachable.
+    """
+
+    configuration: Configuration
+    fallback_nodes: tuple[NodeId, ...]
+    down: set[NodeId]
+
+
 Request = WriteRequested | WritesRequested | ReadRequested | PageRequested | RepairRequested | WhyNotGcRequested
-Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed
+Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed | Reconfigured
 
 # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -11,7 +11,7 @@ hint on the disk of such a fallback node counts like that replica. Reads never q
 returned, R + W > N does not guarantee that a read finds the write.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import Corruption
@@ -75,6 +75,12 @@ class Hints:
             else:
                 missed[key] = None
                 self.created += 1
+
+    def discard(self, peer: NodeId) -> None:
+        """Delete the hints for a node that is dead, or no replica any more."""
+        self._missed_keys.pop(peer, None)
+        self._unacknowledged.pop(peer, None)
+        self.overflowed.discard(peer)
 
     def _drop(self, peer: NodeId) -> None:
         self.dropped += 1
@@ -205,6 +211,15 @@ class FallbackNodes:
         if owner is not None:
             self.stored[node] = owner
         return owner is not None
+
+    def keep_only(self, owners: Container[NodeId], nodes: Container[NodeId]) -> list[NodeId]:
+        """Stop counting hints for other replicas than `owners`, and waiting for other nodes than `nodes`. Return the
+        replicas that need another fallback node.
+        """
+        self.stored = {node: owner for node, owner in self.stored.items() if owner in owners}
+        requested = {node: owner for node, owner in self.requested.items() if owner in owners}
+        self.requested = {node: owner for node, owner in requested.items() if node in nodes}
+        return [owner for node, owner in requested.items() if node not in nodes]
 
     def on_refused(self, node: NodeId) -> NodeId | None:
         """Record that a node will not store the hints. Return the replica that they are for; None if the node was

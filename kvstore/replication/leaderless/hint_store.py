@@ -10,6 +10,8 @@ the log to be truncated from its beginning. If hints for an owner that stays dow
 are moved to the end of the log, as in a log-structured store (Rosenblum, Ousterhout: "The Design and Implementation of
 a Log-Structured File System", SOSP 1991). After a crash, hints that were already returned may be returned again;
 merging them changes nothing.
+
+Hints for a node that is dead, or no replica any more, become hints for all other replicas.
 """
 
 from collections import Counter
@@ -127,6 +129,8 @@ class HintStore:
     ) -> None:
         """`up`: the reachable replicas. `throttle` and `budget` are shared by all partitions of the node."""
         self.me, self.replicas, self.settings = me, replicas, settings
+        self.heirs = replicas
+        """The replicas to which hints are returned."""
         self.last = self.persisted = self.log_start = log_start
         self.wake_at: Millis | None = None
         self._up = up & set(replicas)
@@ -149,6 +153,24 @@ class HintStore:
     def is_done(self) -> bool:
         """Whether there are no hints and the log is on disk, so that this store can be closed."""
         return not self._hints and self.persisted == self.last
+
+    # ── changes of the replicas ───────────────────────────────────────────────────────────────────────────────────────
+
+    def set_replicas(self, replicas: tuple[NodeId, ...], heirs: tuple[NodeId, ...], up: set[NodeId]) -> None:
+        """Accept hints for `replicas` from now on. Hints for other nodes than `heirs` are passed on to all heirs."""
+        self.replicas, self.heirs, self._up = replicas, heirs, up & set(heirs)
+
+    def _pass_on_orphans(self, out: HintStoreEffects) -> None:
+        """Turn the hints for nodes that will not take them into hints for all heirs."""
+        for owner in [owner for owner in self._hints if owner not in self.heirs] if self.heirs else ():
+            by_tag: dict[int, list[Record]] = {}
+            for key, hint in list(self._hints[owner].items()):
+                by_tag.setdefault(hint.tag, []).append((key, hint.record))
+                self._remove(owner, key)
+            self._unacknowledged.pop(owner, None)
+            for heir in self.heirs:
+                for tag, records in by_tag.items():
+                    self._store(heir, self._merge(heir, records), tag, out)
 
     # ── log ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -219,12 +241,13 @@ class HintStore:
             case Persisted(end=end):
                 self.persisted = max(self.persisted, end.index)
             case PeerUp(peer=peer):
-                self._up |= {peer} & set(self.replicas)
+                self._up |= {peer} & set(self.heirs)
             case PeerDown(peer=peer):
                 self._up.discard(peer)
                 self._unacknowledged.pop(peer, None)
             case TimePassed():
                 pass
+        self._pass_on_orphans(out)
         self._return_hints(now, out)
         self._move_oldest_hints(out)
         self._compact(out)
@@ -239,7 +262,8 @@ class HintStore:
             problem = (
                 f"{owner} is not a replica of these keys" if owner else f"{self.me} is not a replica of these keys"
             )
-            self._refuse(sender, message, f"{problem}: their replicas are {', '.join(self.replicas)}", out)
+            why = f"{problem}: their replicas are {', '.join(self.replicas)}"
+            self._refuse(sender, message, why if self.replicas else f"{self.me} is becoming a replica", out)
             return
         try:
             changed = self._merge(owner, message.records)
@@ -251,12 +275,16 @@ class HintStore:
             why = "its disk is full" if self._budget.disk_full else f"it has {self._budget.records[owner]} already"
             self._refuse(sender, message, f"{self.me} cannot store more hints for {owner}: {why}", out)
             return
-        if changed:
-            self._budget.accepted += len(changed)
-            kept = self._hints.get(owner, {})
-            tag = min([message.tag, *(kept[key].tag for key in changed if key in kept)])
-            self._append(owner, list(changed.items()), tag, out)
+        self._budget.accepted += len(changed)
+        self._store(owner, changed, message.tag, out)
         out.send_after_fsync.append((sender, Stored(message.id)))
+
+    def _store(self, owner: NodeId, changed: dict[bytes, bytes], tag: int, out: HintStoreEffects) -> None:
+        """Store records that were merged with the hints for their owner."""
+        if changed:
+            kept = self._hints.get(owner, {})
+            tag = min([tag, *(kept[key].tag for key in changed if key in kept)])
+            self._append(owner, list(changed.items()), tag, out)
 
     def _refuse(self, sender: NodeId, message: Store, why: str, out: HintStoreEffects) -> None:
         self._budget.refused += len(message.records)

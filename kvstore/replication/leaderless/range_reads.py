@@ -37,6 +37,11 @@ class Pages:
         """Return the handles of the requests that clients wait for."""
         return [page.request.handle for page in self._open.values()]
 
+    def take_requests(self) -> list[PageRequested]:
+        """End all requests without an answer, and return them."""
+        pages, self._open = self._open.values(), {}
+        return [page.request for page in pages]
+
     def on_page_requested(
         self, replica: "LeaderlessReplica", now: Instant, request: PageRequested, out: Effects
     ) -> None:
@@ -136,8 +141,9 @@ class ReplicaRebuild:
     again.
     """
 
-    def __init__(self, others: int) -> None:
-        self._missing = others
+    def __init__(self, sources: tuple[NodeId, ...], others: int) -> None:
+        """Copy `others` of the `sources`."""
+        self._sources, self._missing = sources, others
         self._copied: set[NodeId] = set()
         self._cursor: dict[NodeId, bytes] = {}
         self._number = 0
@@ -155,7 +161,7 @@ class ReplicaRebuild:
         self._request_page(replica, now, out)
 
     def _request_page(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
-        candidates = [peer for peer in replica.up if peer not in self._copied]
+        candidates = [peer for peer in self._sources if peer not in self._copied and peer not in replica.down]
         if not candidates:
             return
         peer = self._source if self._source in candidates else candidates[0]

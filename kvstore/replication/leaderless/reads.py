@@ -6,9 +6,12 @@ records before the answer leaves (*blocking read repair*). With R more than half
 reads never go back in time. For the same reason, a read of several replicas is answered only when its result is on
 their disks. A read of one replica returns what that replica has at the moment, without any such guarantee.
 
+While the replicas change, a quorum of the second set stores the result as well (`configuration.py`).
+
 If a replica is late and another one is available, the coordinator queries that one, too: see `hedging.py`.
 """
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, encode, merged, most_siblings
@@ -16,6 +19,7 @@ from kvstore.core.errors import Corruption, KvError, QuorumNotMet, RequestTooLar
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.replication.leaderless.configuration import Configuration, copies_in_both, count_among, second_quorum
 from kvstore.replication.leaderless.effects import Effects, ReadDone, ReadRequested, Refused
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Record
 from kvstore.replication.leaderless.record_store import new_writes_in
@@ -43,6 +47,7 @@ class Read:
         "hedge_at",
         "hedge_peer",
         "hedge_sent_at",
+        "holders",
         "is_retried",
         "keys",
         "must_store",
@@ -51,6 +56,7 @@ class Read:
         "records",
         "repaired",
         "requested",
+        "second_quorum",
         "sent_at",
     )
     is_write = False
@@ -80,6 +86,10 @@ class Read:
         self.repaired = 0
         self.must_store: set[NodeId] = set()
         """Replicas that must have the merged records on disk before the answer."""
+        self.second_quorum = 0
+        """How many of the second set must have them, too."""
+        self.holders: Collection[NodeId] = ()
+        """The replicas that had them already; only if there is a second quorum."""
 
     @property
     def responders(self) -> list[NodeId]:
@@ -103,16 +113,35 @@ class Read:
         self, replica: "LeaderlessReplica", now: Instant, replicated: ReplicatedRecords, out: Effects
     ) -> bool:
         """Finish the read when the repaired replicas have stored the merged records (see `write_acks.Waiter`)."""
-        if self.must_store <= replicated.stored:
+        if not replica.reads.is_open(self):
+            return True
+        if self.is_stored_on(replica, replicated.stored):
+            if self.second_quorum:
+                holders = self._holders_with(replica, replicated.stored)
+                self.answered_by = copies_in_both(replica.configuration, self.answered_by, holders)
             replica.reads.finish(self, out)
             return True
-        if not self.must_store <= replicated.stored | replicated.unacknowledged:
+        if not self.is_stored_on(replica, replicated.stored | replicated.unacknowledged):
             replica.reads.fail(self, len(replicated.stored), sorted(replicated.stored), out)
             return True
         if now.monotonic >= self.deadline:
             replica.reads.drop(self)
             return True
         return False
+
+    def is_stored_on(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> bool:
+        """Return whether the read may be answered if these replicas have acknowledged the result."""
+        return self.must_store <= stored and (
+            not self.second_quorum
+            or count_among(self._holders_with(replica, stored), replica.second_set) >= self.second_quorum
+        )
+
+    def _holders_with(self, replica: "LeaderlessReplica", stored: set[NodeId]) -> set[NodeId]:
+        """Return all replicas with the result. The coordinator does not store it unless its own records count."""
+        return {*self.holders, *(node for node in stored if self.counts_self or node != replica.me)}
+
+    def on_reconfigured(self, old: Configuration, new: Configuration) -> None:
+        """Do nothing: a read begins again if its quorums change (`QuorumReads.take_requests`)."""
 
 
 class QuorumReads:
@@ -135,13 +164,22 @@ class QuorumReads:
         """Return the handles of the reads that clients wait for."""
         return [read.handle for read in self._open.values() if read.handle != REPAIR_HANDLE]
 
+    def is_open(self, read: Read) -> bool:
+        return read.number in self._open
+
+    def take_requests(self) -> list[ReadRequested]:
+        """End all reads without an answer, and return the requests of clients. Repairs of rows begin again later."""
+        reads, self._open = self._open.values(), {}
+        return [ReadRequested(r.handle, r.keys, r.needed, r.deadline) for r in reads if r.handle != REPAIR_HANDLE]
+
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_read_requested(
         self, replica: "LeaderlessReplica", now: Instant, request: ReadRequested, out: Effects
     ) -> None:
         """Answer from the coordinator's own records if that is enough; otherwise query other replicas."""
-        if request.needed == 1 and _answer_locally(replica, request, out):
+        stores_twice = bool(replica.second_set) and (request.needed > 1 or not replica.peers)
+        if request.needed == 1 and not stores_twice and _answer_locally(replica, request, out):
             return
         read = Read(replica.next_number(), request.handle, request.keys, request.needed, request.deadline)
         try:
@@ -154,6 +192,9 @@ class QuorumReads:
         self._open[read.number] = read
         replica.hedging.begin()
         self._send_requests(replica, now, read, out)
+        if stores_twice:
+            read.second_quorum = second_quorum(replica.configuration, request.needed, is_write=False)
+            self._finish_if_complete(replica, now, read, out)
 
     def repair_row(self, replica: "LeaderlessReplica", now: Instant, key: bytes, needed: int, out: Effects) -> None:
         """Request the record of a key whose row is damaged from `needed` other replicas."""
@@ -277,7 +318,7 @@ class QuorumReads:
             self._record_latencies(replica, now, read)
         if read.answered_by > 1 and read.handle != REPAIR_HANDLE:
             self.staleness.read(now.monotonic, len(read.keys))
-        if read.full_records:
+        if read.full_records or read.second_quorum:
             self._merge(replica, now, read, out)
             return
         read.records = [replica.table.record(key) for key in read.keys]
@@ -374,7 +415,16 @@ class QuorumReads:
         for missed in lacking.values():
             records.update(missed)
         read.must_store = {replica.me, *lacking}
-        replica.write_replicator.begin(replica, now, list(records.items()), tuple(lacking), read, out)
+        targets = tuple(lacking)
+        if read.second_quorum:
+            read.holders = [peer for peer in read.responders if peer not in lacking]
+            found = {key: record for key, record in zip(read.keys, read.records, strict=True) if record}
+            if not found:
+                read.second_quorum = 0
+            elif not read.is_stored_on(replica, read.must_store):
+                records = found
+                targets += tuple(node for node in replica.second_set if node not in (replica.me, *read.responders))
+        replica.write_replicator.begin(replica, now, list(records.items()), targets, read, out)
 
     # ── completion ────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -13,12 +13,15 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.responder import RowRepair
+from kvstore.replication.leaderless.catch_up import CatchUp
+from kvstore.replication.leaderless.configuration import Configuration, count_among, second_quorum
 from kvstore.replication.leaderless.effects import (
     Compared,
     Effects,
     Event,
     PageRequested,
     ReadRequested,
+    Reconfigured,
     RepairRequested,
     WhyNotGcRequested,
     WriteRequested,
@@ -41,8 +44,9 @@ from kvstore.replication.leaderless.messages import (
 )
 from kvstore.replication.leaderless.range_reads import Pages, ReplicaRebuild, other_replicas_needed
 from kvstore.replication.leaderless.reads import QuorumReads
+from kvstore.replication.leaderless.reconfiguration import plan_recovery, reconfigure
 from kvstore.replication.leaderless.record_store import LOG_TERM, RecordTable, StepLog, merge_versions, new_writes_in
-from kvstore.replication.leaderless.settings import LeaderlessSettings
+from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.leaderless.staleness import SiblingCounter
 from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
 from kvstore.replication.leaderless.write_acks import WriteReplicator
@@ -68,7 +72,7 @@ class LeaderlessReplica:
         self,
         *,
         me: NodeId,
-        replicas: tuple[NodeId, ...],
+        configuration: Configuration,
         settings: LeaderlessSettings,
         table: RecordTable,
         last: Index,
@@ -80,43 +84,72 @@ class LeaderlessReplica:
         fallback_nodes: tuple[NodeId, ...] = (),
         slowness: Callable[[NodeId, Millis], float] = no_slowness,
         hedging: Hedging | None = None,
+        throttle: Throttle | None = None,
+        copy_from: bytes = b"",
     ) -> None:
         """`last` is the last entry of this replica's log; the table contains everything up to it. `actor` must never
         have been used before.
 
-        `recovering`: this replica's disk was lost, with everything that it had acknowledged. Without `anti_entropy`,
-        other replicas are repaired only by hints and reads. `fallback_nodes`: the fallback nodes, in order of
-        preference. `slowness`: returns 0 for a node that responds as usual at that time, otherwise how far it is from
-        that. `hedging`: latencies of the other replicas, shared by all replicas of a node.
+        `recovering`: this replica's disk was lost, with everything that it had acknowledged, or the replica is new.
+        Without `anti_entropy`, other replicas are repaired only by hints and reads. `fallback_nodes`: the fallback
+        nodes, in order of preference. `slowness`: returns 0 for a node that responds as usual at that time, otherwise
+        how far it is from that. `hedging` (latencies of the other replicas) and `throttle` are shared by all replicas
+        of a node. `copy_from`: the key at which a new replica continues its copy.
         """
-        assert me in replicas, f"{me} is not one of the replicas"
-        self.me, self.replicas, self.settings, self.table, self.clock = me, replicas, settings, table, clock
-        self.peers = tuple(node for node in replicas if node != me)
-        self.fallback_nodes, self._slowness = fallback_nodes, slowness
+        self.me, self.settings, self.table, self.clock, self._slowness = me, settings, table, clock, slowness
+        self.set_configuration(configuration, fallback_nodes)
+        self.throttle, self.copy_from = throttle or Throttle(ExchangeSettings()), copy_from
         self.hedging = Hedging(delay_ms_max=settings.retry_ms) if hedging is None else hedging
         self.last, self.persisted = LogPosition(LOG_TERM, last), last
         self.actor, self.counter = actor, 0
-        self.down: set[NodeId] = set()
+        self.down: set[NodeId] = set(configuration.dead)
         """Replicas and fallback nodes that are unreachable."""
         self.hints = Hints(settings.hints_max)
         self.write_replicator, self.reads, self.pages = WriteReplicator(), QuorumReads(), Pages()
+        self.lacks_records = recovering
         self.rebuild: ReplicaRebuild | None = None
-        if recovering and self.peers:
-            self.rebuild = ReplicaRebuild(other_replicas_needed(len(replicas), settings.write_quorum))
-        self.anti_entropy = anti_entropy if self.peers else None
+        self.catch_up: CatchUp | None = None
+        self.copied_bytes = 0
+        """Bytes that the catch-ups of this replica have received, without the present one."""
+        self.anti_entropy = anti_entropy
         self.wake_at: Millis | None = None
         self._rng = rng
         self._number = rng.getrandbits(60)
         self.step_log, self.row_repair, self.sibling_counter = StepLog(), RowRepair(), SiblingCounter()
         self.gc_epochs = GcEpochs(*table.gc_rounds, needs_floor=self.is_recovering)
         self.tombstone_collector = TombstoneCollector(self)
+        plan_recovery(self, None)
+
+    def set_configuration(self, configuration: Configuration, fallback_nodes: tuple[NodeId, ...]) -> None:
+        """Set the configuration and what follows from it. `reconfiguration.py` adapts the work in progress."""
+        me = self.me
+        assert me in configuration.nodes, f"{me} is not one of the replicas"
+        self.configuration, self.fallback_nodes = configuration, fallback_nodes
+        self.replicas, self.second_set = configuration.replicas, configuration.second_set
+        self.is_changing, self.is_coordinator = (
+            configuration.is_changing,
+            configuration.is_current and me in self.replicas,
+        )
+        self.peers = tuple(node for node in self.replicas if node != me)
+        """The other replicas that reads query."""
+        self.written_peers = tuple(node for node in configuration.written if node != me)
+        """The other replicas that get each write."""
+        living = [node for node in configuration.nodes if node != me and node not in configuration.dead]
+        self.senders = tuple(living) if configuration.is_current else ()
+        """The other replicas whose messages are accepted, old and new."""
 
     # ── status ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def is_recovering(self) -> bool:
-        """Whether the disk was lost and is not rebuilt yet. Until then this replica counts for no quorum."""
-        return self.rebuild is not None
+        """Whether the replica is new or has lost its disk, and lacks records. Until then it counts for no read."""
+        return self.lacks_records
+
+    def others_needed(self, replicas: tuple[NodeId, ...]) -> int:
+        """Return how many of these replicas together have every write that this one has acknowledged and lost."""
+        living = sum(node in self.senders for node in replicas)
+        needed = other_replicas_needed(len(replicas), self.settings.write_quorum)
+        return min(living, needed if self.me in replicas else needed + 1)
 
     @property
     def up(self) -> list[NodeId]:
@@ -157,6 +190,18 @@ class LeaderlessReplica:
         if len(names) < needed:
             raise QuorumUnreachable(needed=needed, got=len(names), replicas=" ".join(names))
 
+    def check_writable(self, needed: int, *, sloppy: bool) -> None:
+        """Raise QuorumUnreachable if too few replicas are up for a write. During a change it may need two quorums."""
+        self.check_reachable(needed, sloppy=sloppy)
+        if not self.second_set:
+            return
+        up = [node for node in self.second_set if node not in self.down]
+        spare = len(self.fallback_nodes) - count_among(self.down, self.fallback_nodes) if sloppy else 0
+        needed = second_quorum(self.configuration, needed, is_write=True)
+        if len(up) + spare < needed:
+            why = f"the partition is moving, so a write also needs {needed} of {' '.join(self.second_set)}"
+            raise QuorumUnreachable(f"{why}; nothing was written", needed=needed, got=len(up), replicas=" ".join(up))
+
     # ── events ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def step(self, now: Instant, event: Event) -> Effects:
@@ -164,8 +209,8 @@ class LeaderlessReplica:
         out = Effects()
         match event:
             case Received(sender=sender, message=message):
-                if sender in self.peers or (
-                    sender in self.fallback_nodes and isinstance(message, FALLBACK_NODE_MESSAGES)
+                if sender in self.senders or (
+                    isinstance(message, FALLBACK_NODE_MESSAGES) and sender not in self.configuration.dead
                 ):
                     self._on_message(now, sender, message, out)
             case WriteRequested():
@@ -183,22 +228,26 @@ class LeaderlessReplica:
             case Persisted(end=end):
                 self._on_persisted(now, end, out)
             case PeerUp(peer=peer):
-                self.down.discard(peer)
-                self.hints.send(self, now, out)
-                if self.anti_entropy is not None and peer in self.peers:
-                    self.anti_entropy.on_peer_up(self, now, peer, out)
+                self._on_up(now, peer, out)
             case PeerDown(peer=peer):
                 self._on_down(now, peer, out)
             case RowDamaged(key=key):
                 self.on_damage(key)
             case TimePassed():
                 self._on_time_passed(now, out)
+            case Reconfigured():
+                reconfigure(self, now, event, out)
             case _:
                 assert_never(event)
+        if self.catch_up is not None:
+            self.catch_up.advance(self, now, out)
         self.row_repair.end_step(self, now, out)
         self.step_log.end_step(self, out)
         if self.rebuild is not None and self.rebuild.is_complete(self.persisted):
-            self.rebuild = None
+            self.rebuild, self.lacks_records = None, False
+        if self.catch_up is not None and self.catch_up.is_complete(self):
+            self.copied_bytes += self.catch_up.copied_bytes
+            self.catch_up, self.lacks_records = None, self.rebuild is not None
         self._set_alarm(now)
         out.wake_at, hedge_at = self.wake_at, self.reads.wake_at
         if hedge_at != NEVER and (self.wake_at is None or hedge_at < self.wake_at):
@@ -223,13 +272,18 @@ class LeaderlessReplica:
             case FetchPage():
                 self._on_fetch_page(sender, message, out)
             case PageFetched():
-                if self.rebuild is None or not self.rebuild.on_page_fetched(self, now, sender, message, out):
-                    self.pages.on_page_fetched(self, sender, message, out)
+                self._on_page_fetched(now, sender, message, out)
             case _ if isinstance(message, Collection):
                 self.tombstone_collector.on_message(self, now, sender, message, out)
             case _:
                 if self.anti_entropy is not None:
                     self.anti_entropy.on_message(self, now, sender, message, out)
+
+    def _on_page_fetched(self, now: Instant, sender: NodeId, message: PageFetched, out: Effects) -> None:
+        if self.catch_up is not None and self.catch_up.on_page_fetched(self, now, sender, message):
+            return
+        if self.rebuild is None or not self.rebuild.on_page_fetched(self, now, sender, message, out):
+            self.pages.on_page_fetched(self, sender, message, out)
 
     def _on_repair_requested(self, now: Instant, request: RepairRequested, out: Effects) -> None:
         if self.anti_entropy is None:
@@ -243,12 +297,20 @@ class LeaderlessReplica:
         self.write_replicator.on_persisted(self, now, self.persisted, out)
         self.reads.on_persisted(self.persisted, out)
 
+    def _on_up(self, now: Instant, peer: NodeId, out: Effects) -> None:
+        if peer in self.configuration.dead:
+            return
+        self.down.discard(peer)
+        self.hints.send(self, now, out)
+        if self.anti_entropy is not None and peer in self.senders:
+            self.anti_entropy.on_peer_up(self, now, peer, out)
+
     def _on_down(self, now: Instant, peer: NodeId, out: Effects) -> None:
         self.down.add(peer)
         self.write_replicator.on_down(self, now, peer, out)
         self.reads.on_down(self, now, peer, out)
         self.tombstone_collector.on_down(self, now, peer, out)
-        if self.anti_entropy is not None and peer in self.peers:
+        if self.anti_entropy is not None and peer in self.senders:
             self.anti_entropy.on_peer_down(self, now, peer, out)
 
     def _on_time_passed(self, now: Instant, out: Effects) -> None:
@@ -265,7 +327,7 @@ class LeaderlessReplica:
         if self.rebuild is not None:
             self.rebuild.tick(self, now, out)
         self.tombstone_collector.tick(self, now, out)
-        if self.anti_entropy is not None:
+        if self.anti_entropy is not None and self.senders:
             self.anti_entropy.tick(self, now, out)
 
     def _set_alarm(self, now: Instant) -> None:
@@ -280,7 +342,11 @@ class LeaderlessReplica:
         retry_at = Millis(now.monotonic + self.settings.retry_ms)
         if (busy or not self.hints.is_empty) and (self.wake_at is None or self.wake_at > retry_at):
             self.wake_at = retry_at
-        exchange_at = self.anti_entropy.wake_at(now.monotonic) if self.anti_entropy is not None else None
+        copy_at = self.catch_up.wake_at(self) if self.catch_up is not None else None
+        if copy_at is not None and (self.wake_at is None or copy_at < self.wake_at):
+            self.wake_at = copy_at
+        compares = self.anti_entropy if self.senders else None
+        exchange_at = compares.wake_at(now.monotonic) if compares is not None else None
         if exchange_at is not None and (self.wake_at is None or exchange_at < self.wake_at):
             self.wake_at = exchange_at
         collect_at = self.tombstone_collector.wake_at(self, now)
@@ -312,7 +378,7 @@ class LeaderlessReplica:
         """Reject records that may be older than a tombstone which was removed. The requester sends its request
         again.
         """
-        if isinstance(message, Store) and sender in self.fallback_nodes and not self.gc_epochs.needs_floor:
+        if isinstance(message, Store) and sender not in self.written_peers and not self.gc_epochs.needs_floor:
             out.send.append((sender, Stored(message.id)))  # the coordinator delivered it before it voted in that round
         self.tombstone_collector.on_old_records(self, sender, self.gc_epochs.collected, out)
 

@@ -36,6 +36,10 @@ completed rounds.
 
 The same applies to a record whose row was damaged: it is restored only from responses that are no older than the
 replica's own last vote.
+
+While the replicas change, no round is proposed, agreed to or completed. Each old replica confirms the first step with
+the last round that it has completed, and the largest of these becomes the floor of all replicas, old and new. So a new
+replica accepts no record that is older than a removed tombstone, and any replica can be the next collector.
 """
 
 from collections.abc import Iterator
@@ -61,6 +65,7 @@ if TYPE_CHECKING:
 _KEYS_PER_ROUND: Final = 500
 _RETRY_DELAY_MS: Final = 5_000
 """Delay after a round without agreement."""
+_CHANGING: Final = "waits until the replicas of the partition have changed"
 
 
 class _Round:
@@ -81,8 +86,8 @@ class TombstoneCollector:
     """One replica's part in garbage collection: every replica votes, the first one is the collector."""
 
     def __init__(self, replica: "LeaderlessReplica") -> None:
-        self.is_collector = replica.me == replica.replicas[0]
-        self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms) if self.is_collector else None
+        self.tombstones: Tombstones | None = None
+        self._set_role(replica)
         self.collected = 0
         """Tombstones that this replica has removed since the start."""
         self.objections: dict[NodeId, str] = {}
@@ -97,6 +102,24 @@ class TombstoneCollector:
         self._floor_id = 0
         self._floor_requested_at = Millis(-1 << 40)
 
+    def _set_role(self, replica: "LeaderlessReplica") -> None:
+        self.is_collector = replica.me == replica.replicas[0]
+        if not self.is_collector:
+            self.tombstones = None
+        elif self.tombstones is None:
+            self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms)
+
+    def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
+        """Abort the round, whose voters have changed, and begin or end to be the collector."""
+        self._decision = None
+        if self._round is not None:
+            self._round.objections[replica.me] = _CHANGING
+            self._end_round(replica, now, self._round, out)
+        self._set_role(replica)
+        requests, self._client_requests = self._client_requests, []
+        for request in requests:
+            self.on_why_not_gc_requested(replica, now, request, out)
+
     # ── time ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def handles(self) -> list[int]:
@@ -108,7 +131,7 @@ class TombstoneCollector:
 
     def wake_at(self, replica: "LeaderlessReplica", now: Instant) -> Millis | None:
         """Return when to call `tick`."""
-        if replica.gc_epochs.needs_floor:
+        if replica.gc_epochs.needs_floor and replica.rebuild is not None:
             return Millis(now.monotonic + replica.settings.retry_ms)
         if self.tombstones is None:
             return None
@@ -124,7 +147,7 @@ class TombstoneCollector:
 
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Look for tombstones, end a round that timed out, repeat an unconfirmed decision, and begin the next round."""
-        if replica.gc_epochs.needs_floor:
+        if replica.gc_epochs.needs_floor and replica.rebuild is not None:
             self._request_floor(replica, now, out)
         if self.tombstones is None:
             return
@@ -155,7 +178,9 @@ class TombstoneCollector:
         if self._client_requests:
             request = self._client_requests.pop(0)
             digest = _tombstone_digest(replica, request.key, now.wall)
-            if digest:
+            if digest and replica.is_changing:
+                out.replies.append((request.handle, TombstoneKept(True, True, {replica.me: _CHANGING})))
+            elif digest:
                 self._propose(replica, now, {request.key: digest}, request, out)
             else:
                 is_known = replica.known_or_unknown(request.key) is not EMPTY_VERSIONS
@@ -311,7 +336,7 @@ class TombstoneCollector:
     ) -> None:
         if replica.gc_epochs.needs_floor:
             return
-        if message.round > replica.gc_epochs.collected:
+        if message.round > replica.gc_epochs.collected and not replica.is_changing:
             keys = dict(zip(message.keys, message.digests, strict=True))
             self._remove_tombstones(replica, now, message.round, keys, out)
         out.send_after_fsync.append((sender, Collected(message.round)))
@@ -333,7 +358,7 @@ class TombstoneCollector:
         """Handle records that may be older than a removed tombstone. Unless they were only in transit, their sender
         must first vote.
         """
-        if sender in replica.peers and not replica.gc_epochs.needs_floor:
+        if sender in replica.written_peers and not replica.gc_epochs.needs_floor:
             out.send.append((sender, Propose(0, least, [], [])))
 
     def _request_floor(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
@@ -341,7 +366,8 @@ class TombstoneCollector:
             return
         self._floor_requested_at = now.monotonic
         self._floor_id = self._floor_id or replica.next_number()
-        peers = replica.up if self.is_collector else [replica.replicas[0]]
+        collector = replica.replicas[0]
+        peers = [collector] if collector in replica.senders else replica.up
         out.send += [(peer, GcFloorRequest(self._floor_id)) for peer in peers]
 
     def _on_floor_request(
@@ -360,6 +386,8 @@ def _reason_to_refuse(replica: "LeaderlessReplica") -> str:
     """Return why a replica can agree to nothing now; "" if it can."""
     if replica.is_recovering:
         return "has lost its disk and is being rebuilt"
+    if replica.is_changing:
+        return _CHANGING
     if replica.fallback_nodes and not replica.hints.has_delivered_all:
         return "has undelivered hints for other replicas"
     return ""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Instant, Millis, NodeId
+from kvstore.replication.leaderless.configuration import Configuration
 from kvstore.replication.leaderless.effects import Effects
 from kvstore.replication.leaderless.handoff import FallbackNodes
 from kvstore.replication.leaderless.messages import NotStored, Record, Store, Stored, Superseded
@@ -30,6 +31,10 @@ class Waiter(Protocol):
         self, replica: "LeaderlessReplica", now: Instant, replicated: "ReplicatedRecords", out: Effects
     ) -> bool:
         """Handle an acknowledgement, or the loss of one that was expected. Return True when the request is complete."""
+        ...
+
+    def on_reconfigured(self, old: Configuration, new: Configuration) -> None:
+        """Handle that the partition has other replicas."""
         ...
 
 
@@ -65,6 +70,16 @@ class ReplicatedRecords:
     def count(self, *, sloppy: bool) -> int:
         """Return how many nodes have the records on disk: replicas and, if `sloppy`, fallback nodes."""
         return len(self.stored) + (len(self.fallback_nodes.stored) if sloppy and self.fallback_nodes is not None else 0)
+
+    def holders(self, *, sloppy: bool) -> set[NodeId]:
+        """Return the replicas that have the records on disk and, if `sloppy`, those for which a fallback node has."""
+        kept = self.fallback_nodes.stored.values() if sloppy and self.fallback_nodes is not None else ()
+        return {*self.stored, *kept}
+
+    def possible_holders(self, down: set[NodeId], *, sloppy: bool) -> set[NodeId]:
+        """Return these replicas, and those whose acknowledgement may still come."""
+        asked = self.fallback_nodes.requested.values() if sloppy and self.fallback_nodes is not None else ()
+        return {*self.holders(sloppy=sloppy), *(self.unacknowledged - down), *asked}
 
     def names(self, *, sloppy: bool) -> list[str]:
         """Return the names of these nodes; for a fallback node also the replica that it stores the hints for."""
@@ -148,7 +163,8 @@ class WriteReplicator:
     @staticmethod
     def _add_hint(replica: "LeaderlessReplica", replicated: ReplicatedRecords, owner: NodeId, out: Effects) -> None:
         """Keep a hint for a replica that does not get the records now."""
-        replica.hints.add(owner, replicated.records)
+        if owner in replica.senders:
+            replica.hints.add(owner, replicated.records)
         if replicated.fallback_nodes is not None and replicated.waiter is not None:
             replicated.fallback_nodes.request_for(replica, replicated, owner, out)
 
@@ -230,6 +246,28 @@ class WriteReplicator:
                 and (owner := replicated.fallback_nodes.on_refused(peer)) is not None
             ):
                 self._replace_fallback_node(replica, now, replicated, owner, out)
+
+    def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, old: Configuration, out: Effects) -> None:
+        """Send open writes to the replicas that are new, stop counting those that have left, and count again."""
+        written = replica.configuration.written
+        added = [node for node in replica.written_peers if node not in old.written]
+        for replicated in list(self._open.values()):
+            replicated.stored.intersection_update(written)
+            replicated.unacknowledged.intersection_update((*written, replica.me))
+            orphans: list[NodeId] = []
+            if replicated.fallback_nodes is not None:
+                orphans = replicated.fallback_nodes.keep_only(written, set(replica.fallback_nodes) - replica.down)
+            if replicated.waiter is not None:
+                replicated.waiter.on_reconfigured(old, replica.configuration)
+                replicated.renew(replica)
+                replicated.unacknowledged.update(added)
+                message = Store(replicated.number, replicated.records, tag=replicated.tag)
+                out.send += [(node, message) for node in added if node not in replica.down]
+            for node in sorted(replicated.unacknowledged & replica.down) + orphans:
+                replicated.unacknowledged.discard(node)
+                self._add_hint(replica, replicated, node, out)
+            self._notify_waiter(replica, now, replicated, out)
+            self._close(replicated)
 
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Repeat unanswered requests. After `store_timeout_ms`, keep a hint instead unless a request still waits."""

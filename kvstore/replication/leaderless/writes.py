@@ -38,6 +38,13 @@ from kvstore.core.errors import Corruption, InvalidRequest, KvError, QuorumNotMe
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.placement.hashing import digests_of_change
+from kvstore.replication.leaderless.configuration import (
+    Configuration,
+    copies_in_both,
+    count_among,
+    equivalent_quorum,
+    second_quorum,
+)
 from kvstore.replication.leaderless.crdt_updates import check_contexts, replacement_for
 from kvstore.replication.leaderless.effects import Effects, Refused, WriteDone, WriteRequested
 from kvstore.replication.leaderless.messages import Record, Store, Superseded
@@ -74,7 +81,7 @@ def put_all(
         return None
     most, client, sequence = 1, request.client, puts.first
     try:
-        replica.check_reachable(request.needed, sloppy=request.sloppy)
+        replica.check_writable(request.needed, sloppy=request.sloppy)
         before = table.records(keys)
         if replica.settings.merger is not None and not have_single_sibling(filter(None, before)):
             return None  # merged values are handled one by one, too
@@ -193,6 +200,8 @@ class Write:
         self, replica: "LeaderlessReplica", now: Instant, replicated: ReplicatedRecords, out: Effects
     ) -> bool:
         """Answer the client if possible. Return whether the request is complete, by an answer or its deadline."""
+        if replica.is_changing:
+            return self._is_complete_during_change(replica, replicated, out) or now.monotonic >= self.deadline
         on_disk = replicated.count(sloppy=self.sloppy)
         if on_disk >= self.needed:
             sloppy = len(replicated.stored) < self.needed
@@ -203,6 +212,27 @@ class Write:
             out.replies.append((self.handle, Refused(QuorumNotMet(needed=self.needed, got=on_disk, replicas=names))))
             return True
         return now.monotonic >= self.deadline
+
+    def _is_complete_during_change(
+        self, replica: "LeaderlessReplica", replicated: ReplicatedRecords, out: Effects
+    ) -> bool:
+        """Answer the client if the old and the new replicas each have their quorum, or one of them cannot get it."""
+        configuration, holders = replica.configuration, replicated.holders(sloppy=self.sloppy)
+        second = second_quorum(configuration, self.needed, is_write=True)
+        quorums = ((replica.replicas, self.needed), (replica.second_set, second))
+        if all(count_among(holders, nodes) >= needed for nodes, needed in quorums):
+            sloppy = any(count_among(replicated.stored, nodes) < needed for nodes, needed in quorums)
+            on_disk = copies_in_both(configuration, count_among(holders, replica.replicas), holders)
+            out.replies.append((self.handle, WriteDone(self.results, on_disk, self.siblings, sloppy)))
+            return True
+        possible = replicated.possible_holders(replica.down, sloppy=self.sloppy)
+        for nodes, needed in quorums:
+            if count_among(possible, nodes) < needed:
+                names = ", ".join(replicated.names(sloppy=self.sloppy))
+                error = QuorumNotMet(needed=needed, got=count_among(holders, nodes), replicas=names)
+                out.replies.append((self.handle, Refused(error)))
+                return True
+        return False
 
 
 class WriteGroup:
@@ -224,6 +254,11 @@ class WriteGroup:
         """See `write_acks.Waiter`."""
         self._waiting = [write for write in self._waiting if not write.is_complete(replica, now, replicated, out)]
         return not self._waiting
+
+    def on_reconfigured(self, old: Configuration, new: Configuration) -> None:
+        """See `write_acks.Waiter`."""
+        for write in self._waiting:
+            write.needed = equivalent_quorum(write.needed, len(old.replicas), len(new.replicas), new.write_quorum)
 
 
 def on_writes_requested(
@@ -257,7 +292,7 @@ def on_writes_requested(
         superseded = Superseded(replaced.digests, replaced.runs, most > 1) if all_batched else None
         writes = WriteGroup(waiting)
         replica.write_replicator.begin(
-            replica, now, changed, replica.peers, writes, out, sloppy=sloppy, replaced=superseded
+            replica, now, changed, replica.written_peers, writes, out, sloppy=sloppy, replaced=superseded
         )
 
 
@@ -271,7 +306,7 @@ def _execute(
     """
     commands = request.commands.commands if isinstance(request.commands, PutBatch) else request.commands
     try:
-        replica.check_reachable(request.needed, sloppy=request.sloppy)
+        replica.check_writable(request.needed, sloppy=request.sloppy)
         contexts = [_context_of(replica, command) for command in commands]
         known = [replica.table.known(command.key) for command in commands]
         if replica.settings.merges:

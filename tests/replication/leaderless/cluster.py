@@ -17,6 +17,7 @@ from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.placement.hashing import digests_of_change, key_hash, record_digest
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
+from kvstore.replication.leaderless.configuration import Configuration
 from kvstore.replication.leaderless.effects import (
     Answer,
     Effects,
@@ -187,7 +188,8 @@ class LeaderlessCluster:
             for client, sequence, stamp in operations:
                 table.remember(client, sequence, stamp)
         self.replicas[name] = LeaderlessReplica(
-            me=name, replicas=self.names, settings=self.settings, table=table, last=Index(len(self.logs[name])),
+            me=name, configuration=Configuration(self.names), settings=self.settings, table=table,
+            last=Index(len(self.logs[name])),
             clock=HybridClock(), actor=1000 + self.starts, rng=Random(f"{name}{self.starts}"), recovering=recovering,
             fallback_nodes=self.others,
         )  # fmt: skip

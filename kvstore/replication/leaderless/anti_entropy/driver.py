@@ -12,6 +12,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts, Exchanged, ExchangeScheduler
+from kvstore.replication.leaderless.configuration import ChangeStep
 from kvstore.replication.leaderless.effects import Compared, Effects, RepairRequested
 from kvstore.replication.leaderless.messages import CompareTrees, Exchange, Record
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
 RECORDS_PER_STEP: Final = 200
 """Records added to the tree in one step: about 0.5 ms."""
 BUILD_INTERVAL_MS: Final = 10
+CATCH_UP_TICKET: Final = -(1 << 62)
+"""Marks the exchanges of a catch-up. No client request has this handle."""
 
 
 class CountedTree(Protocol):
@@ -135,7 +138,7 @@ class AntiEntropyDriver:
         self, replica: "LeaderlessReplica", now: Instant, request: RepairRequested, out: Effects
     ) -> None:
         """Compare with the requested peers as soon as possible."""
-        peers = [peer for peer in request.peers if peer in replica.peers]
+        peers = [peer for peer in request.peers if peer in replica.peers and peer in replica.senders]
         self._repairs[request.handle] = PendingRepair(peers, request.deadline)
         if not peers:
             self._answer(request.handle, now.monotonic, out)
@@ -144,6 +147,21 @@ class AntiEntropyDriver:
         self._apply_effects(
             replica, scheduler.request_exchanges(now, request.handle, peers=peers, check=request.check), out
         )
+
+    def catch_up_with(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
+        """Pull everything that this replica lacks of a peer's records. `CatchUp.on_compared` gets the result."""
+        scheduler = self._ensure_scheduler(replica, now)
+        self._apply_effects(
+            replica, scheduler.request_exchanges(now, CATCH_UP_TICKET, peers=[peer], catch_up=True), out
+        )
+
+    def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
+        """Handle that the partition has other replicas."""
+        if self._scheduler is not None:
+            if replica.configuration.step != ChangeStep.COPYING:
+                self._scheduler.cancel_requests(CATCH_UP_TICKET)
+            done = self._scheduler.set_peers(now, replica.senders, _scheduled_peers(replica), replica.down)
+            self._apply_effects(replica, done, out)
 
     def _answer(self, handle: int, now: Millis, out: Effects) -> None:
         """Answer a client request when all comparisons are done or its deadline has passed; unfinished ones count as
@@ -162,7 +180,14 @@ class AntiEntropyDriver:
         if self._scheduler is None:
             view = ReplicaViewAdapter(replica, self._counted)
             scheduler = ExchangeScheduler(
-                replica.me, replica.peers, view, self._settings, self._throttle, self._rng, now
+                replica.me,
+                replica.senders,
+                view,
+                self._settings,
+                self._throttle,
+                self._rng,
+                now,
+                _scheduled_peers(replica),
             )
             for peer in replica.down:
                 scheduler.on_peer_down(now, peer)
@@ -188,6 +213,10 @@ class AntiEntropyDriver:
     def _apply_effects(self, replica: "LeaderlessReplica", done: Exchanged, out: Effects) -> None:
         out.send += done.send
         for outcome in done.finished:
+            if outcome.ticket == CATCH_UP_TICKET:
+                if replica.catch_up is not None:
+                    replica.catch_up.on_compared(replica, outcome)
+                continue
             if outcome.complete:
                 replica.hints.clear_overflow(outcome.peer)
             repair = self._repairs.get(outcome.ticket)
@@ -196,3 +225,8 @@ class AntiEntropyDriver:
                 repair.outcomes.append(outcome)
                 if not repair.waiting:
                     self._answer(outcome.ticket, outcome.began, out)
+
+
+def _scheduled_peers(replica: "LeaderlessReplica") -> list[NodeId]:
+    """Return the peers of regular exchanges. A replica that is arriving or leaving has none."""
+    return [peer for peer in replica.peers if replica.is_coordinator and peer in replica.senders]

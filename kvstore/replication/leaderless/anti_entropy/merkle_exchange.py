@@ -134,6 +134,8 @@ class ExchangeResult(msgspec.Struct):
     check: bool = False
     """Whether the replicas were only compared."""
     failed: str = ""
+    catch_up: bool = False
+    """Whether this replica pulls all that it lacks, however young, and pushes nothing (`catch_up.py`)."""
     busy: bool = False
     peer_recovering: bool = False
     leaves: int = 0
@@ -192,6 +194,7 @@ class Comparison:
         self._settings = settings
         self._recovering = ours.recovering
         self._thorough = thorough or outcome.check
+        self._pulls_young = ours.recovering or outcome.catch_up
 
     def run(self) -> Steps[None]:
         """Run the exchange from the first request on. Raise InvalidExchangeReply."""
@@ -203,7 +206,7 @@ class Comparison:
         if compared.bits != tree.bits:
             raise InvalidExchangeReply(f"its tree has {compared.bits} bits instead of {tree.bits}")
         leaves = yield from self._differing_leaves(compared.hashes)
-        if not self._recovering:
+        if not self._recovering or outcome.catch_up:
             leaves = yield from self._still_differing(leaves)
         outcome.leaves = len(leaves)
         if not leaves:
@@ -288,20 +291,21 @@ class Comparison:
         if self.outcome.check:
             return
         peer_lacks = yield from self._pull([each for each in found if each.theirs])
-        yield from self._push(sorted([each.key for each in found if not each.theirs] + peer_lacks))
+        if not self.outcome.catch_up:
+            yield from self._push(sorted([each.key for each in found if not each.theirs] + peer_lacks))
 
     def _pull(self, wanted: list[Difference]) -> Steps[list[bytes]]:
         """Fetch and merge the peer's records of these keys. Return the keys for which the peer lacks something."""
         peer_lacks: list[bytes] = []
         while wanted:
             keys = [each.key for each in wanted[: self._settings.pull_keys]]
-            request = Pull(0, keys, [each.ours for each in wanted[: len(keys)]], self._recovering)
+            request = Pull(0, keys, [each.ours for each in wanted[: len(keys)]], self._pulls_young)
             pulled = yield from _request(request, Pulled)
             count = len(pulled.records)
             if not 1 <= count <= len(keys):
                 raise InvalidExchangeReply(f"{count} records for {len(keys)} keys")
             records = [(key, record) for key, record in zip(keys, pulled.records, strict=False) if record]
-            if not self._recovering:
+            if not self._pulls_young:
                 self.outcome.skipped += count - len(records)
             peer_lacks += self._merge(records)
             wanted = wanted[count:]

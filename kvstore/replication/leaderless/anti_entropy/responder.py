@@ -25,7 +25,6 @@ from kvstore.replication.leaderless.messages import (
     Repaired,
     TreesCompared,
 )
-from kvstore.replication.leaderless.range_reads import other_replicas_needed
 from kvstore.replication.leaderless.settings import ExchangeSettings
 from kvstore.replication.merkle import BITS_MAX, FIRST_BITS, children
 
@@ -154,6 +153,6 @@ class RowRepair:
         """Request the rows from the other replicas."""
         if self._due:
             out.damaged, self._due = self._due, []
-            needed = other_replicas_needed(len(replica.replicas), replica.settings.write_quorum)
+            needed = replica.others_needed(replica.replicas)
             for key in out.damaged:
                 replica.reads.repair_row(replica, now, key, needed, out)

@@ -11,7 +11,7 @@ aborted: nothing has to be undone, and the next one starts from the beginning. T
 the cost of the earlier work is paid off.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from random import Random
 from typing import Final, NamedTuple
 
@@ -101,6 +101,7 @@ class RequestedExchange(NamedTuple):
     ticket: int
     check: bool
     at: Millis
+    catch_up: bool = False
 
 
 class _ActiveExchange:
@@ -137,8 +138,10 @@ class ExchangeScheduler:
         throttle: Throttle,
         rng: Random,
         now: Instant,
+        scheduled: Sequence[NodeId] | None = None,
     ) -> None:
-        """`throttle` may be shared by all replicas of a node."""
+        """`throttle` may be shared by all replicas of a node. Regular exchanges are with `scheduled`, or all."""
+        scheduled = peers if scheduled is None else scheduled
         assert me not in peers, f"{me} must not be one of its own peers"
         self.counts = Counts()
         self.synced: dict[NodeId, Millis] = {}
@@ -149,7 +152,7 @@ class ExchangeScheduler:
         self._settings, self._throttle, self._rng = settings, throttle, rng
         self._number = rng.getrandbits(60)
         self._down: set[NodeId] = set()
-        self._due = {peer: self._aligned(now.monotonic + rng.randrange(settings.interval_ms)) for peer in peers}
+        self._due = {peer: self._aligned(now.monotonic + rng.randrange(settings.interval_ms)) for peer in scheduled}
         self._exchange_counts = dict.fromkeys(peers, 0)
         self._requested: list[RequestedExchange] = []
         self._active: _ActiveExchange | None = None
@@ -204,16 +207,39 @@ class ExchangeScheduler:
         self._fail_unreachable_requests(now, out)
         return self._advance(now, out)
 
-    def request_exchanges(
-        self, now: Instant, ticket: int, *, peers: Sequence[NodeId] | None = None, check: bool = False
+    def set_peers(
+        self, now: Instant, peers: Sequence[NodeId], scheduled: Sequence[NodeId], down: Collection[NodeId]
     ) -> Exchanged:
-        """Compare thoroughly with these peers (None: with all) now. `check`: repair nothing.
+        """Handle that the replicas have changed. Regular exchanges take place only with those in `scheduled`."""
+        out = Exchanged()
+        self._down = {*down, *(peer for peer in self._peers if peer not in peers)}
+        self._peers = tuple(peers)
+        self._exchange_counts = {peer: self._exchange_counts.get(peer, 0) for peer in peers}
+        for peer in scheduled:
+            if peer not in self._due:
+                self._due[peer] = self._aligned(now.monotonic + self._rng.randrange(self._settings.interval_ms))
+        self._due = {peer: self._due[peer] for peer in scheduled}
+        if self._active is not None and self._active.outcome.peer in self._down:
+            self._finish(now, f"{self._active.outcome.peer} is down", out)
+        self._fail_unreachable_requests(now, out)
+        return self._advance(now, out)
+
+    def request_exchanges(
+        self,
+        now: Instant,
+        ticket: int,
+        *,
+        peers: Sequence[NodeId] | None = None,
+        check: bool = False,
+        catch_up: bool = False,
+    ) -> Exchanged:
+        """Compare thoroughly with these peers (None: with all) now. `check`: repair nothing. `catch_up`: only pull.
 
         Each comparison ends with an ExchangeResult with this ticket; if the peer is down, with a failed one at once.
         """
         out = Exchanged()
         wanted = [peer for peer in self._peers if peers is None or peer in peers]
-        self._requested += [RequestedExchange(peer, ticket, check, now.monotonic) for peer in wanted]
+        self._requested += [RequestedExchange(peer, ticket, check, now.monotonic, catch_up) for peer in wanted]
         self._fail_unreachable_requests(now, out)
         return self._advance(now, out)
 
@@ -319,7 +345,7 @@ class ExchangeScheduler:
         thorough = requested is not None or self._exchange_counts[peer] % self._settings.thorough_every == 0
         outcome = ExchangeResult(peer, now.monotonic)
         if requested is not None:
-            outcome.ticket, outcome.check = requested.ticket, requested.check
+            outcome.ticket, outcome.check, outcome.catch_up = requested.ticket, requested.check, requested.catch_up
         self._active = _ActiveExchange(Comparison(self._ours, self._settings, outcome, thorough=thorough), requested)
         return True
 
@@ -377,14 +403,14 @@ class ExchangeScheduler:
             retry_at = Millis(now.monotonic + self._jitter(settings.busy_ms))
             if exchange.requested is not None:
                 self._requested.append(exchange.requested._replace(at=retry_at))
-            else:
+            elif outcome.peer in self._due:
                 self._due[outcome.peer] = retry_at
             return
         self.counts.add(outcome)
         out.finished.append(outcome)
         if outcome.complete and not outcome.peer_recovering:
             self.synced[outcome.peer] = outcome.began
-        if not outcome.check:
+        if not outcome.check and outcome.peer in self._due:
             due = now.monotonic + self._jitter(settings.retry_ms if failed else settings.interval_ms)
             self._due[outcome.peer] = Millis(due) if failed else self._aligned(due)
 

@@ -1,0 +1,56 @@
+"""Translates between the metadata's changes of replicas (`placement/replica_change.py`) and leaderless replicas."""
+
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.ids import NodeId
+from kvstore.core.text_format import format_names
+from kvstore.placement.keyspaces import Settings
+from kvstore.placement.replica_change import ReplicaSet
+from kvstore.placement.ring import Ring
+from kvstore.replication.leaderless.configuration import ChangeStep, Configuration, default_quorum
+from kvstore.replication.leaderless.handoff import fallback_nodes_of
+
+_ROUND_BYTES = 8
+
+
+def configuration_of(replicas: ReplicaSet, settings: Settings) -> Configuration:
+    """Return the configuration of a partition with these replicas."""
+    settled = Configuration(
+        replicas.replicas, dead=replicas.dead, read_quorum=settings.read_quorum, write_quorum=settings.write_quorum
+    )
+    change = replicas.change
+    if change is None:
+        return settled
+    floor = max((int.from_bytes(value, "big") for value in change.values.values()), default=0)
+    return settled._replace(before=change.before, after=change.after, step=ChangeStep(change.step), floor=floor)
+
+
+def encode_round(number: int) -> bytes:
+    """Encode the last GC round that a replica has completed, for its confirmation of the first step."""
+    return number.to_bytes(_ROUND_BYTES, "big")
+
+
+def fallback_nodes_in(ring: Ring, replicas: ReplicaSet) -> tuple[NodeId, ...]:
+    """Return the fallback nodes of a partition: members of the cluster without a replica, old or new."""
+    members = [name for name, node in ring.nodes.items() if node.is_member and name not in replicas.nodes]
+    return fallback_nodes_of(members, replicas.replicas)
+
+
+def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
+    """Raise InvalidRequest if reads find every acknowledged write among `before` replicas, but not among `after`."""
+    r, w = (default_quorum(each, after) for each in (settings.read_quorum, settings.write_quorum))
+    overlapped = default_quorum(settings.read_quorum, before) + default_quorum(settings.write_quorum, before) > before
+    if overlapped and r + w <= after:
+        raise InvalidRequest(
+            f"{settings.name} has read quorum {r} and write quorum {w}: with {after} replicas, reads could miss "
+            f"acknowledged writes. Choose at most {r + w - 1} replicas; nothing was changed"
+        )
+
+
+def check_no_loss(settings: Settings, replicas: ReplicaSet) -> None:
+    """Raise InvalidRequest if acknowledged writes may be on dead replicas alone."""
+    if len(replicas.dead) >= default_quorum(settings.write_quorum, len(replicas.replicas)):
+        names = format_names(sorted(replicas.dead))
+        raise InvalidRequest(
+            f"acknowledged writes of {settings.name} may be only on dead replicas ({names}): "
+            "to accept their loss, use `cluster replace` and `cluster commit --force`; nothing was changed"
+        )
