@@ -37,6 +37,7 @@ REMEDIES = {
     "DeadlineExceeded": "try again, or allow more time with --timeout 10s",
     "OutcomeUnknown": "try again; with --if-version or --if-absent the write cannot be applied twice",
     "Overloaded": "try again with fewer concurrent requests",
+    "ChangeIncomplete": "kvstore status shows nodes that are down and moves in progress",
     "InvalidRequest": "see: kvstore help {command}",
     "EmptyKey": "a key has at least one byte",
     "KeyTooLarge": "a key has at most 480 bytes",

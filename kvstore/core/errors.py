@@ -19,6 +19,7 @@ status of the command line.
     │   ├── QuorumUnreachable · QuorumNotMet · NoLeader · NotConnected · NotReady · MergeFunctionMissing
     ├── DeadlineExceeded                (also TimeoutError)
     ├── OutcomeUnknown                  the write was in progress when leadership changed
+    ├── ChangeIncomplete                a change of a keyspace or of the members has not reached its end
     ├── Overloaded                      `.retry_after_ms`
     ├── InvalidRequest                  (also ValueError)
     │   ├── KeyTooLarge · EmptyKey · ValueTooLarge · RequestTooLarge · ConsistencyNotSupported
@@ -198,6 +199,10 @@ class DeadlineExceeded(KvError, TimeoutError, definite=False, retryable=True, ex
 
 class OutcomeUnknown(KvError, definite=False, retryable=True, exit_code=6):
     """Leadership or the connection was lost during the write. Check with `outcome(operation)` whether it happened."""
+
+
+class ChangeIncomplete(KvError, definite=False, exit_code=5):
+    """A change of the cluster has not reached its end. The steps so far remain, and are safe."""
 
 
 class Overloaded(KvError, definite=True, retryable=True, exit_code=5):

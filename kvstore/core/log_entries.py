@@ -9,11 +9,12 @@ The entries of a group that carries many partitions have this payload, which nee
     SealPartition   := [2, partition, hand_over]
     UnsealPartition := [3, partition, hand_over]
     AdoptPartition  := [4, partition, source, settings, Seal]
+    AlterPartition  := [5, partition, revision, history_versions, history_seconds, value_bytes_max]
 
 A partition enters and leaves a group by an entry of the group, because the members learn of new metadata at different
 times. Partitions are opened in the order of their numbers: opening one that is not above the last opened one has no
-effect. The last three changes are steps of a hand-over (`placement/hand_over.py`). The log of a group with a single
-partition may have entries of this kind, too, but only to seal and unseal it.
+effect. Sealing, unsealing and adopting are steps of a hand-over (`placement/hand_over.py`). The log of a group with a
+single partition may have entries of this kind, too, but only to seal, unseal and alter it.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -136,7 +137,17 @@ class AdoptPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     seal: Seal
 
 
-PartitionChange = OpenPartitions | DropPartitions | SealPartition | UnsealPartition | AdoptPartition
+class AlterPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
+    """Change the settings of a partition's state machine. It has no effect unless the revision is newer."""
+
+    partition: GroupId
+    revision: int
+    history_versions: int
+    history_seconds: int
+    value_bytes_max: int
+
+
+PartitionChange = OpenPartitions | DropPartitions | SealPartition | UnsealPartition | AdoptPartition | AlterPartition
 
 
 class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):

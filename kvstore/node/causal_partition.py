@@ -86,6 +86,18 @@ class CausalPartition(EventDrivenReplica):
         self._collected_writes: list[tuple[Any, int]] = []
         """Writes that the replica has not got yet (`WriteRequested` of the mode), and their bytes."""
 
+    def follow_settings(self, where: Place) -> None:
+        """Use the changed settings of the keyspace (`placement/alteration.py`)."""
+        self._partition_place, settings = where, where.keyspace.settings
+        self.merger = self._functions.get(settings.function)
+        self.missing_merge_function = "" if self.merger is not None else settings.function
+        replica = self.replica
+        if isinstance(replica, LeaderlessReplica):
+            replica.settings = replica.settings._replace(write_quorum=settings.w)
+        else:
+            replica.settings = replica.settings._replace(topology=settings.topology, hub=settings.hub)
+        replica.settings = replica.settings._replace(value_bytes_max=settings.value_bytes_max, merger=self.merger)
+
     def replicate(self, out: StepOutput, writes: list[Any]) -> None:
         """Pass writes to the replica, which replicates them together."""
         raise NotImplementedError

@@ -120,6 +120,7 @@ class Node:
         self.usage = UsageCounter()
         self.feeds = Feeds(self.me, self.liveness)
         self.epoch_waiters = EpochWaiters(self.open_requests)
+        self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites()
         self._position_report_at = NEVER
         """When peers get the new disk position, unless a heartbeat is sent first."""
@@ -233,6 +234,8 @@ class Node:
             self.damage += [damage for damage in found if damage not in self.damage]
         if self.epoch_waiters.waiting:
             self.epoch_waiters.answer_ready(out, self.groups.metadata.epoch)
+        if self.stored_epoch_waiters.waiting:
+            self.stored_epoch_waiters.answer_ready(out, self.groups.stored_epoch)
         if effects.replies or out.refusals:
             self._answer(out)
         if out.batch.operations or out.snapshot_groups:

@@ -23,6 +23,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
@@ -120,7 +121,7 @@ class ReplicaFactory:
         if where.keyspace.settings.mode == "multileader":
             return self._create_multileader_partition(batch, group, group_metadata, where)
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
-        settings = where.keyspace.settings
+        settings = partition_settings(where.keyspace)
 
         def open_state(data: int) -> PartitionState:
             history = History(settings.history_versions, settings.history_seconds)

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from kvstore.core.errors import KvError, NoLeader, UnknownKeyspace
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
 from kvstore.node.leader.hand_over import SealedRows
 from kvstore.node.leader.partition_group import PartitionGroup
@@ -201,7 +202,7 @@ class ReplicaLifecycle:
         for group in metadata.groups:
             if isinstance(shared := replicas.touch(group.id), SharedGroup):
                 shared.size = group.size
-        for host in replicas.raft_groups() if metadata.groups else ():
+        for host in replicas.raft_groups() if metadata.level >= GROUPS_LEVEL else ():
             if isinstance(host, PartitionGroup):
                 host.changes.follow(view)
                 if host.seals() or (hand_over is not None and hand_over.source == host.group):
@@ -244,6 +245,8 @@ class ReplicaLifecycle:
                 assert where is not None, "the ring names the partition"
                 known.update_offline_leaders(where)
         for before, after in changes:
+            if before is not None and after is not None and before.settings != after.settings:
+                self._replicas.follow_settings(after)
             for number, partition in enumerate(before.partitions if before else ()):
                 if after is None or after.partitions[number].carrier != partition.carrier:
                     self._remove_partition(out, partition, NoLeader(MOVED) if after else UnknownKeyspace(DROPPED))

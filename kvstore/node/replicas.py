@@ -166,6 +166,14 @@ class Replicas:
         if partition is not None:
             partition.fail_open_requests(out, error)
 
+    def follow_settings(self, keyspace: Keyspace) -> None:
+        """Pass the changed settings of a keyspace to its partitions. Their Raft groups get a step."""
+        for each in keyspace.partitions:
+            partition = self._leader_partitions.get(each.group) or self.causal_partition(each.group)
+            if partition is not None:
+                partition.follow_settings(self.place_of(each.group))
+            self.touch_partition(each.group)
+
     def untouch(self, groups: Iterable[GroupId]) -> None:
         """Handle that the hint stores of these groups were removed."""
         for group in groups:
@@ -183,6 +191,12 @@ class Replicas:
     def metadata(self) -> Metadata:
         host = self._hosts.get(METADATA_GROUP)
         return host.metadata if isinstance(host, MetadataGroup) else Metadata()
+
+    @property
+    def stored_epoch(self) -> int:
+        """The epoch of the metadata with which the node would restart."""
+        host = self._hosts.get(METADATA_GROUP)
+        return host.state.on_disk.epoch if isinstance(host, MetadataGroup) and host.state is not None else 0
 
     def get(self, group: GroupId) -> LeaderPartition | Host | None:
         """Return what clients address by this number: a partition, or group 0."""

@@ -249,8 +249,8 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             _check_founded(node)
             node.groups.touch(METADATA_GROUP)
             node.groups.metadata_group.read_epoch(out, handle)
-        case RingRequest(epoch=epoch):
-            node.epoch_waiters.add(handle, epoch)
+        case RingRequest(epoch=epoch, is_stored=is_stored):
+            (node.stored_epoch_waiters if is_stored else node.epoch_waiters).add(handle, epoch)
         case HoldLevelRequest(held=held):
             node.level_raise.hold(out, handle, held=held)
         case ConflictsRequest():

@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
-from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, NodeId
 from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
 from kvstore.placement.cluster_plan import PlanAction
@@ -169,6 +169,15 @@ class DropKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     """Drop a keyspace with all its data."""
 
     name: str
+    group: GroupId = METADATA_GROUP
+
+
+class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
+    """Replace the settings of a keyspace, if it still has this revision. The answer is the epoch of the new ring."""
+
+    keyspace: KeyspaceId
+    revision: int
+    settings: Settings
     group: GroupId = METADATA_GROUP
 
 
@@ -337,10 +346,19 @@ class RingRequest(msgspec.Struct, frozen=True, gc=False):
     node: str
     epoch: int
     group: GroupId = METADATA_GROUP
+    is_stored: bool = False
+    """Wait until the ring is in its rows on disk. Needs format level 2."""
 
 
 DataRequest = WriteRequest | ReadRequest | PageRequest | HistoryRequest | OutcomeRequest | FeedRequest
-ChangeRequest = CreateKeyspaceRequest | DropKeyspaceRequest | AdmitRequest | ForgetRequest | ChangeHomeRequest
+ChangeRequest = (
+    AlterKeyspaceRequest
+    | CreateKeyspaceRequest
+    | DropKeyspaceRequest
+    | AdmitRequest
+    | ForgetRequest
+    | ChangeHomeRequest
+)
 """Changes that group 0 decides."""
 AdminRequest = (
     ChangeRequest

@@ -66,5 +66,6 @@ class MetadataView(msgspec.Struct, frozen=True):
 
 
 def partition_settings(keyspace: Keyspace) -> PartitionSettings:
-    settings = keyspace.settings
+    """Return the settings with which each partition of a keyspace begins. Only its log changes them."""
+    settings = keyspace.created or keyspace.settings
     return PartitionSettings(keyspace.id, settings.history_versions, settings.history_seconds, settings.value_bytes_max)

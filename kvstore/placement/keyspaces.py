@@ -35,7 +35,7 @@ NO_CARRIER: Final = GroupId(0)
 
 
 class Settings(msgspec.Struct, frozen=True, array_like=True):
-    """Settings of a keyspace, chosen when it is created.
+    """Settings of a keyspace. `alteration.py` says which of them can change.
 
     All modes: `replicas` is the number of nodes that hold each partition, `value_bytes_max` the longest value in bytes.
 
@@ -140,6 +140,10 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     """Multileader mode: offline leaders, which are not nodes of the cluster."""
     home: HomeCluster | None = None
     """Set in an offline leader's own metadata: the cluster that the keyspace belongs to."""
+    revision: int = 0
+    """How often its settings were changed (`alteration.py`)."""
+    created: Settings | None = None
+    """Its first settings, if they were changed."""
 
     @property
     def name(self) -> str:

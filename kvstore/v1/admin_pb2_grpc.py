@@ -45,6 +45,11 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.CreateKeyspaceRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
                 _registered_method=True)
+        self.AlterKeyspace = channel.unary_unary(
+                '/kvstore.v1.Admin/AlterKeyspace',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
+                _registered_method=True)
         self.DropKeyspace = channel.unary_unary(
                 '/kvstore.v1.Admin/DropKeyspace',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.DropKeyspaceRequest.SerializeToString,
@@ -107,6 +112,12 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def CreateKeyspace(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AlterKeyspace(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -183,6 +194,11 @@ def add_AdminServicer_to_server(servicer, server):
             'CreateKeyspace': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateKeyspace,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.CreateKeyspaceRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.SerializeToString,
+            ),
+            'AlterKeyspace': grpc.unary_unary_rpc_method_handler(
+                    servicer.AlterKeyspace,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.SerializeToString,
             ),
             'DropKeyspace': grpc.unary_unary_rpc_method_handler(
@@ -289,6 +305,33 @@ class Admin:
             target,
             '/kvstore.v1.Admin/CreateKeyspace',
             kvstore_dot_v1_dot_admin__pb2.CreateKeyspaceRequest.SerializeToString,
+            kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AlterKeyspace(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/AlterKeyspace',
+            kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.SerializeToString,
             kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
             options,
             channel_credentials,

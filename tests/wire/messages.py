@@ -103,6 +103,7 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.ForgetRequest),
     drawn(requests.ChangeHomeRequest, home=HOMES),
     drawn(requests.DropKeyspaceRequest),
+    drawn(requests.AlterKeyspaceRequest, settings=SETTINGS),
     drawn(requests.TransferRequest),
     drawn(requests.StatusRequest),
     drawn(requests.RingRequest),

@@ -193,6 +193,64 @@ class AsyncClient(AsyncSpace[bytes]):
         self._runtime.cluster_map.add_keyspace(made)
         return KeyspaceInfo.of(made)
 
+    async def alter_keyspace(
+        self,
+        name: str,
+        *,
+        value_bytes_max: int | None = None,
+        history_versions: int | None = None,
+        history_seconds: int | None = None,
+        acks: AcksLevel | None = None,
+        read_quorum: int | None = None,
+        write_quorum: int | None = None,
+        sloppy: bool | None = None,
+        conflicts: ConflictHandling | None = None,
+        topology: ReplicationTopology | None = None,
+        hub: str | None = None,
+        transactions: TransactionStrategy | None = None,
+        force: bool = False,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> KeyspaceInfo:
+        """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
+
+            await db.alter_keyspace("users", history_seconds=600, acks="all")
+
+        The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
+        history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
+        type to all.
+
+        Leaderless reads keep finding every acknowledged write if r + w > n before and after: a smaller quorum takes
+        effect after all nodes have the larger ones, and a smaller read quorum after a repair. `force` skips that, and
+        is needed to give the guarantee up.
+
+        Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction, or ChangeIncomplete if a step needs a node that is
+        down; then call it again.
+        """
+        counts = {
+            "value_bytes_max": value_bytes_max,
+            "history_versions": history_versions,
+            "history_seconds": history_seconds,
+            "read_quorum": read_quorum,
+            "write_quorum": write_quorum,
+        }
+        request = admin_pb2.AlterKeyspaceRequest(
+            name=name,
+            acks=acks,
+            sloppy=sloppy,
+            conflicts=conflicts,
+            topology=topology,
+            hub=hub,
+            transactions=transactions,
+            force=force,
+        )
+        for field, count in counts.items():
+            if count is not None:
+                setattr(request, field, _check_count(field, count))
+        deadline = self._deadline(timeout)
+        changed = await call_admin(self._runtime, request, deadline, repeatable=True)
+        await fetch_ring(self._runtime, deadline, latest=True)
+        return KeyspaceInfo.of(changed)
+
     async def list_keyspaces(self, *, timeout: float | str | None = None) -> list[KeyspaceInfo]:
         """Return all keyspaces, sorted by name."""
         await fetch_ring(self._runtime, self._deadline(timeout))
@@ -229,7 +287,7 @@ class AsyncClient(AsyncSpace[bytes]):
             return  # it may be a newer keyspace of that name, and no delta of the ring would repeat it
         route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:
-            route.is_valid = False
+            route.invalidate()
 
     # --- cluster ------------------------------------------------------------------------------------------------------
 

@@ -149,7 +149,7 @@ class AsyncSpace(KeyspaceView[V]):
         batcher, options = self._default_write_batcher, self._options
         if acks is not None or write is not None or sloppy is not None:
             options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
-        if batcher is None or not batcher.route.is_valid:
+        if batcher is None or not batcher.version.is_current:
             batcher = await self._write_batcher(deadline, options)
         if len(encoded) > batcher.value_bytes_max:
             raise ValueTooLarge(key=data, size=len(encoded), limit=batcher.value_bytes_max)
@@ -220,7 +220,7 @@ class AsyncSpace(KeyspaceView[V]):
         batcher, options = self._default_write_batcher, self._options
         if acks is not None or write is not None or sloppy is not None:
             options, batcher = options.changed(acks=acks, write=write, sloppy=sloppy), None
-        if batcher is None or not batcher.route.is_valid:
+        if batcher is None or not batcher.version.is_current:
             batcher = await self._write_batcher(deadline, options)
         terms = delete_condition_of(batcher.route, data, if_version, context)
         if batcher.route.is_causal and context is None:
@@ -432,7 +432,7 @@ class AsyncSpace(KeyspaceView[V]):
                 consistency=consistency, read=read, max_staleness=max_staleness, as_of=as_of, resolver=resolver
             )
             batcher = None
-        if batcher is None or not batcher.route.is_valid:
+        if batcher is None or not batcher.version.is_current:
             batcher = await self._read_batcher(deadline, options)
         weight = len(data) + OPERATION_BYTES + batcher.route.value_bytes
         if not self._runtime.in_flight_limit.try_acquire(1, weight):

@@ -217,7 +217,7 @@ class KeyspaceView(Generic[V]):
             node is None
             or batcher is None
             or not batcher.reads_latest
-            or not batcher.route.is_valid
+            or not batcher.version.is_current
             or block_deadline.get() != inf
         ):
             raise NotReady("the read needs a request")
@@ -231,7 +231,7 @@ class KeyspaceView(Generic[V]):
         Raises the errors of invalid keys and values.
         """
         node, batcher = self._runtime.direct_node, self._default_write_batcher
-        if node is None or batcher is None or not batcher.is_plain or not batcher.route.is_valid:
+        if node is None or batcher is None or not batcher.is_plain or not batcher.version.is_current:
             return None
         stored, encoded = self._stored_key(key), self._codec.encode(value)
         now, until = self._runtime.clock(), block_deadline.get()

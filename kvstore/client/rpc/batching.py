@@ -22,7 +22,7 @@ from kvstore.client.rpc.request_batch import (
     OPERATION_BYTES,
     READ_BYTES_MAX,
 )
-from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.routing import Route, RouteVersion
 from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
@@ -44,11 +44,21 @@ class Batcher:
     If its batches `may_span`, the partitions of a Raft group share one.
     """
 
-    __slots__ = ("_create_future", "_full", "_groups", "_may_span", "_open_batches", "_runtime", "_shift", "route")
+    __slots__ = (
+        "_create_future",
+        "_full",
+        "_groups",
+        "_may_span",
+        "_open_batches",
+        "_runtime",
+        "_shift",
+        "route",
+        "version",
+    )
 
     def __init__(self, runtime: "ClientRuntime", route: Route, full: bool, may_span: bool) -> None:
         self._runtime, self._create_future = runtime, runtime.loop.create_future
-        self.route, self._shift = route, route.shift
+        self.route, self.version, self._shift = route, route.version, route.shift
         self._groups = route.targets_for(may_span)
         self._full, self._may_span = full, may_span
         self._open_batches: dict[GroupId, Any] = {}
@@ -153,8 +163,8 @@ class Batchers:
 
     def __init__(self, runtime: "ClientRuntime") -> None:
         self._runtime = runtime
-        self._writes: dict[tuple[Route, WriteMode, bool, type[SingleWrites]], WriteBatcher[Any]] = {}
-        self._reads: dict[tuple[Route, ReadMode, bool], ReadBatcher[Any]] = {}
+        self._writes: dict[tuple[RouteVersion, WriteMode, bool, type[SingleWrites]], WriteBatcher[Any]] = {}
+        self._reads: dict[tuple[RouteVersion, ReadMode, bool], ReadBatcher[Any]] = {}
         self._snapshot_reads: dict[tuple[Route, int], ReadBatcher[FullRow]] = {}
         self.open_commits: dict[GroupId, Commits] = {}
         """The open batch of commits of each target."""
@@ -164,25 +174,25 @@ class Batchers:
     ) -> WriteBatcher[Any]:
         if mode.session is not None:
             make = partial(WriteBatcher, self._runtime, route, mode, full, batch_type)
-            return mode.session.batcher((route, mode, full, batch_type), make)
-        batcher = self._writes.get((route, mode, full, batch_type))
+            return mode.session.batcher((route.version, mode, full, batch_type), make)
+        batcher = self._writes.get((route.version, mode, full, batch_type))
         if batcher is None:
-            self._writes = {key: batcher for key, batcher in self._writes.items() if key[0].is_valid}
+            self._writes = {key: batcher for key, batcher in self._writes.items() if key[0].is_current}
             batcher = WriteBatcher(self._runtime, route, mode, full, batch_type)
-            self._writes[route, mode, full, batch_type] = batcher
+            self._writes[route.version, mode, full, batch_type] = batcher
         return batcher
 
     def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher[Any]:
         if mode.session is not None:
             make = partial(ReadBatcher, self._runtime, route, mode, full, False)
-            return mode.session.batcher((route, mode, full), make)
+            return mode.session.batcher((route.version, mode, full), make)
         if mode.as_of:  # not kept: there would be one for each instant
             return ReadBatcher(self._runtime, route, mode, full, not full)
-        batcher = self._reads.get((route, mode, full))
+        batcher = self._reads.get((route.version, mode, full))
         if batcher is None:
-            self._reads = {key: batcher for key, batcher in self._reads.items() if key[0].is_valid}
+            self._reads = {key: batcher for key, batcher in self._reads.items() if key[0].is_current}
             batcher = ReadBatcher(self._runtime, route, mode, full, not full)
-            self._reads[route, mode, full] = batcher
+            self._reads[route.version, mode, full] = batcher
         return batcher
 
     def snapshot_reads(self, route: Route, as_of: int) -> ReadBatcher[FullRow]:

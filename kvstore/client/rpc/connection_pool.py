@@ -266,7 +266,7 @@ class RingUpdater:
         change = self._cluster_map.update(ring, is_latest=is_latest)
         self.on_change()
         for route in change.dropped:
-            route.is_valid = False
+            route.invalidate()
         self._runtime.dispatcher.on_new_leaders(change.new_leaders)
 
     def refresh(self) -> None:

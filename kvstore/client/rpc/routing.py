@@ -34,12 +34,21 @@ def _numbers_of(keyspace: ring_pb2.RingKeyspace) -> tuple[GroupId, ...]:
     return tuple(map(GroupId, compact or (partition.group for partition in keyspace.partitions)))
 
 
+class RouteVersion:
+    """A route with certain settings of its keyspace. What is derived from them is valid while it `is_current`."""
+
+    __slots__ = ("is_current",)
+
+    def __init__(self) -> None:
+        self.is_current = True
+
+
 class Route:
     """Maps the keys of one keyspace to groups. Valid until the keyspace is dropped."""
 
     __slots__ = (
         "_has_estimate", "_may_span", "_targets", "_together", "groups", "info", "is_causal", "is_valid", "shift",
-        "timeline", "value_bytes",
+        "timeline", "value_bytes", "version",
     )  # fmt: skip
 
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
@@ -54,10 +63,20 @@ class Route:
         self.shift = HASH_BITS + 1 - len(self.groups).bit_length()
         """A key's hash, shifted right by this, is its partition."""
         self.timeline = TimelineId(timeline)
-        self.is_valid = True
+        self.is_valid, self.version = True, RouteVersion()
         self.value_bytes = min(VALUE_BYTES_DEFAULT, self.info.value_bytes_max)
         """Estimated size of values in bytes, from recent reads. It limits the number of keys in a request."""
         self._has_estimate = False
+
+    def invalidate(self) -> None:
+        """Handle that the keyspace was dropped, or that the client has ended."""
+        self.is_valid = self.version.is_current = False
+
+    def update_settings(self, keyspace: ring_pb2.RingKeyspace) -> None:
+        info = KeyspaceInfo.of(keyspace)
+        if info != self.info and self.is_valid:
+            self.version.is_current = False
+            self.info, self.version = info, RouteVersion()
 
     def update_value_size(self, value_bytes: int) -> None:
         """Update the estimated value size: at once if it grows, slowly if it shrinks. A response that is too large
@@ -251,6 +270,7 @@ class ClusterMap:
         self._unused.pop(keyspace.name, None)
         route = self.used_routes.get(keyspace.name) or Route(keyspace, self.timeline)
         self.used_routes[keyspace.name], route.timeline = route, self.timeline
+        route.update_settings(keyspace)
         for index, number in enumerate(route.groups):
             if keyspace.raft_groups:
                 shared = self._raft_groups[keyspace.raft_groups[index]]
@@ -281,7 +301,7 @@ class ClusterMap:
         """
         if keyspace.id >= self._next_keyspace:
             if (replaced := self._put_keyspace(keyspace)) is not None:
-                replaced.is_valid = False
+                replaced.invalidate()
             self._take_leaders(keyspace)
 
     def id_of(self, name: str) -> int | None:

@@ -158,7 +158,7 @@ class ClientRuntime:
         """
         never_finalize(dict(vars(self)))
         for route in self.cluster_map.used_routes.values():
-            route.is_valid = False  # so that views look up a new route
+            route.invalidate()  # so that views look up a new route
         self.operation_ids.reset()
         before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
         self.cluster_map.zone, self.cluster_map.local = before.zone, before.local
@@ -221,7 +221,7 @@ class ClientRuntime:
         while self.cleanup_tasks and (left_s := deadline - self.clock()) > 0:
             await wait(self.cleanup_tasks, timeout=left_s)
         for route in self.cluster_map.used_routes.values():
-            route.is_valid = False
+            route.invalidate()
         self.in_flight_limit.close(ClientClosed)
         self.rings.fail(ClientClosed)
         self.dispatcher.close()

@@ -104,6 +104,58 @@ class BaseClient(Space[bytes]):
             )
         )
 
+    def alter_keyspace(
+        self,
+        name: str,
+        *,
+        value_bytes_max: int | None = None,
+        history_versions: int | None = None,
+        history_seconds: int | None = None,
+        acks: AcksLevel | None = None,
+        read_quorum: int | None = None,
+        write_quorum: int | None = None,
+        sloppy: bool | None = None,
+        conflicts: ConflictHandling | None = None,
+        topology: ReplicationTopology | None = None,
+        hub: str | None = None,
+        transactions: TransactionStrategy | None = None,
+        force: bool = False,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> KeyspaceInfo:
+        """Change settings of a keyspace while it is in use, and return all of them. See `create_keyspace`.
+
+            db.alter_keyspace("users", history_seconds=600, acks="all")
+
+        The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
+        history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
+        type to all.
+
+        Leaderless reads keep finding every acknowledged write if r + w > n before and after: a smaller quorum takes
+        effect after all nodes have the larger ones, and a smaller read quorum after a repair. `force` skips that, and
+        is needed to give the guarantee up.
+
+        Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction, or ChangeIncomplete if a step needs a node that is
+        down; then call it again.
+        """
+        return self._thread.run(
+            self._inner.alter_keyspace(
+                name,
+                value_bytes_max=value_bytes_max,
+                history_versions=history_versions,
+                history_seconds=history_seconds,
+                acks=acks,
+                read_quorum=read_quorum,
+                write_quorum=write_quorum,
+                sloppy=sloppy,
+                conflicts=conflicts,
+                topology=topology,
+                hub=hub,
+                transactions=transactions,
+                force=force,
+                timeout=timeout,
+            )
+        )
+
     def list_keyspaces(self, *, timeout: float | str | None = None) -> list[KeyspaceInfo]:
         """Return all keyspaces, sorted by name."""
         return self._thread.run(self._inner.list_keyspaces(timeout=timeout))

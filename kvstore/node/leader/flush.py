@@ -89,6 +89,18 @@ NEW_KEYS_MIN = 256
 _APPLIED = Struct(">QQ")
 _STAMP = Struct(">Q")
 _META = Struct(">QQQQQQ")
+_ALTERED = Struct(">QQQQQ")
+
+
+class AlteredSettings(NamedTuple):
+    """The settings of a partition after an `AlterPartition`. They are part of its state, and need format level 2."""
+
+    revision: int
+    history_versions: int
+    history_seconds: int
+    value_bytes_max: int
+    history_from: int
+    """The stamp before which replicas may have deleted history, by earlier settings."""
 
 
 class PartitionMeta(NamedTuple):
@@ -103,10 +115,11 @@ class PartitionMeta(NamedTuple):
     """The closed timestamp: leaders may have served snapshots up to it (see `proposals.py`)."""
     past_from: int = 0
     """The stamp from which on the past is complete, if less was kept than the keyspace's settings require."""
+    altered: AlteredSettings | None = None
 
     def put(self, batch: DiskBatch, data: int) -> None:
-        term, index = self.applied
-        batch.put(meta_key(data), seal(_META.pack(term, index, *self[1:])))
+        altered = b"" if self.altered is None else _ALTERED.pack(*self.altered)
+        batch.put(meta_key(data), seal(_META.pack(*self.applied, *self[1:5]) + altered))
 
 
 def load_meta(reader: Reader, data: int) -> PartitionMeta:
@@ -115,8 +128,9 @@ def load_meta(reader: Reader, data: int) -> PartitionMeta:
     if record is None:
         return PartitionMeta()
     body = unseal(record, "state meta").ljust(_META.size, b"\0")  # earlier releases wrote less
-    term, index, stamp, redo_until, closed_timestamp, past_from = _META.unpack(body)
-    return PartitionMeta(LogPosition(term, index), stamp, redo_until, closed_timestamp, past_from)
+    term, index, stamp, redo_until, closed_timestamp, past_from = _META.unpack_from(body)
+    altered = AlteredSettings(*_ALTERED.unpack(body[_META.size :])) if len(body) > _META.size else None
+    return PartitionMeta(LogPosition(term, index), stamp, redo_until, closed_timestamp, past_from, altered)
 
 
 def load_applied(reader: Reader, data: int) -> LogPosition:

@@ -14,7 +14,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import digest_of
-from kvstore.node.leader.flush import load_meta
+from kvstore.node.leader.flush import AlteredSettings, load_meta
 from kvstore.node.leader.memtable import NO_WRITES, MemoryTable, TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.row_format import (
     BY_VALUE,
@@ -43,13 +43,24 @@ _PUT = int(Kind.PUT)  # members of an enum are slow to look up
 class History:
     """How much history a partition keeps: up to `versions` of a key, each for `seconds` after it was replaced.
 
-    Versions that exceed the count cannot be read any more; `flush.py` describes when they are deleted.
+    Versions that exceed the count cannot be read any more; `flush.py` describes when they are deleted. Before the stamp
+    `start`, earlier settings may have kept less.
     """
 
-    __slots__ = ("seconds", "versions")
+    __slots__ = ("seconds", "start", "versions")
 
-    def __init__(self, versions: int, seconds: int) -> None:
-        self.versions, self.seconds = versions, seconds
+    def __init__(self, versions: int, seconds: int, start: int = 0) -> None:
+        self.versions, self.seconds, self.start = versions, seconds, start
+
+    def after(self, altered: AlteredSettings | None) -> "History":
+        """Return the history of a partition that began with this one."""
+        if altered is None:
+            return self
+        return History(altered.history_versions, altered.history_seconds, altered.history_from)
+
+    def complete_from(self, stamp: int, versions: int) -> int:
+        """Return from when on every replica has that many versions of each key, if the settings change at `stamp`."""
+        return self.horizon(stamp) if self.is_kept and versions <= self.versions else stamp
 
     @property
     def is_kept(self) -> bool:
@@ -57,13 +68,13 @@ class History:
 
     def horizon(self, stamp: int) -> int:
         """Return the stamp before which superseded versions may be deleted."""
-        return max(0, stamp - ((self.seconds * 1000) << COUNTER_BITS))
+        return max(self.start, stamp - ((self.seconds * 1000) << COUNTER_BITS))
 
     def error(self, why: str) -> HistoryGone:
         """Return the error for reads of history that is not kept."""
         return HistoryGone(
             f"{why}: this keyspace keeps history_versions={self.versions} of a key, and history_seconds={self.seconds} "
-            "of each after it was replaced; create one with more to keep more",
+            "of each after it was replaced; `keyspace alter` keeps more from then on",
             history_versions=self.versions,
             history_seconds=self.seconds,
         )
@@ -75,8 +86,10 @@ class PartitionRows:
     def __init__(self, engine: Engine, data: int, history: History, *, alone: bool) -> None:
         """Load the metadata. Raises Corruption. `alone`: no other replica can repair a damaged row."""
         self._is_single_replica = alone
-        self._engine, self.data, self._history = engine, data, history
+        self._engine, self.data = engine, data
         self._meta = load_meta(engine, data)
+        self._history = self._flushed_history = history.after(self._meta.altered)
+        """The history as of the applied entry, and as of the rows on disk, from which a restart applies entries."""
         self.applied, self.stamp = self._meta.applied, self._meta.stamp
         self.log_time = wall_of(Stamp(self.stamp))
         """The time according to the log, in milliseconds since 1970."""
@@ -314,7 +327,7 @@ class PartitionRows:
         if everything and self._meta.past_from < self._meta.stamp:
             self._meta = self._meta._replace(past_from=self._meta.stamp)
             self._meta.put(batch, self.data)
-        late_enough = history_key(self.data, self._history.horizon(self._meta.stamp))
+        late_enough = history_key(self.data, self._flushed_history.horizon(self._meta.stamp))
         horizon = end if everything else late_enough
         row = b""
         for row, record in islice(self._engine.scan(start, min(end, horizon)), rows_max):
@@ -361,7 +374,7 @@ class PartitionRows:
         """
         if not self.is_expiring:
             return
-        kept_ms = self._history.seconds * 1000 if self._history.is_kept and not everything else 0
+        kept_ms = self._flushed_history.seconds * 1000 if self._flushed_history.is_kept and not everything else 0
         late_enough = expiry_key(self.data, max(0, wall_of(Stamp(self._meta.stamp)) - kept_ms) + 1)
         if late_enough <= self._expired_from:
             return

@@ -23,11 +23,11 @@ from kvstore.core.transaction_messages import (
     latest_earlier_stamp,
 )
 from kvstore.node.leader.client_table import Answers
-from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.spanning import check_spanning_write, runs_of
 from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import Acks, Receipt, WriteRequest
@@ -99,16 +99,19 @@ class LeaderPartition(LeaderPartitionReads):
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
     ) -> None:
         super().__init__(group, carrier, me=me, where=where, clock=clock, forward=forward)
-        settings = where.keyspace.settings
         self.settings = partition_settings(where.keyspace)
-        self.history = History(settings.history_versions, settings.history_seconds)
-        self._default_acks = Acks[settings.acks.upper()]
+        self.history = History(self.settings.history_versions, self.settings.history_seconds)
+        self.follow_settings(where)
         self._collected_writes: list[QueuedWrite] = []
         self._blocked_writes: list[QueuedWrite] = []
         """Writes that wait until a transaction releases their keys."""
         self._is_dropped = False
         self._reads: list[tuple[int, AnyRead]] = []
         self._blocked_reads: list[tuple[int, AnyRead]] = []
+
+    def follow_settings(self, where: Place) -> None:
+        """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""
+        self._partition_place, self._default_acks = where, Acks[where.keyspace.settings.acks.upper()]
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -1,4 +1,4 @@
-"""Log entries that change which partitions a group serves: they open, drop, seal, unseal and adopt partitions.
+"""Log entries that change which partitions a group serves: they open, drop, alter, seal and adopt partitions.
 
 The metadata assigns partitions to the group. The leader compares that with its log, and proposes entries that open or
 adopt the missing partitions and drop the others; a new leader continues. Writes to a new partition follow in the log.
@@ -15,6 +15,7 @@ from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import (
     AdoptPartition,
+    AlterPartition,
     DropPartitions,
     OpenPartitions,
     PartitionChange,
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 
 
 class PartitionChanges:
-    """Proposes the seals of hand-overs, which is all that a group with a single partition needs."""
+    """Proposes new settings and the seals of hand-overs, which is all that a group with a single partition needs."""
 
     def __init__(self, group: "PartitionGroup") -> None:
         self._group = group
@@ -46,6 +47,8 @@ class PartitionChanges:
         """The index of this leader's last entry with changes."""
         self._sealing: GroupId | None = None
         """The partition that this entry seals."""
+        self._to_alter: set[GroupId] | None = None
+        """At a leader: the partitions that may have older settings than the metadata. None: any of them."""
 
     def accepts_writes(self, partition: GroupId, state: PartitionState | None) -> bool:
         """Return whether this leader, which has applied its log, may propose writes for a partition with this
@@ -59,17 +62,42 @@ class PartitionChanges:
         return self._sealing if self._sealing is not None and self._is_unapplied else None
 
     def on_role_changed(self) -> None:
-        self.is_outdated, self.end = True, Index(0)
+        self.is_outdated, self.end, self._to_alter = True, Index(0), None
 
     def on_applied(self, out: StepOutput) -> None:
         """Handle that entries were applied while one with changes is in progress."""
         if not self._is_unapplied:
             self.end = Index(0)
+            self.is_outdated |= bool(self._to_alter)  # the entry may have opened, adopted or unsealed one of them
             self._group.announce_commit(out)  # a hand-over waits for every replica
 
     def follow(self, metadata: MetadataView) -> None:
         """Handle new metadata."""
+        if self._to_alter is not None:
+            changes = metadata.keyspaces.changes_since(self.metadata.keyspaces)
+            self._to_alter |= self._altered(after for _, after in changes if after)
         self.metadata, self.is_outdated = metadata, True
+
+    def _altered(self, keyspaces: Iterable[Keyspace]) -> set[GroupId]:
+        """Return this group's partitions of those keyspaces whose settings were changed."""
+        partitions = (each for keyspace in keyspaces if keyspace.revision for each in keyspace.partitions)
+        return {each.group for each in partitions if (each.carrier or each.group) == self._group.group}
+
+    def _missing_settings(self) -> list[PartitionChange]:
+        """Return the changes that give the open partitions the settings of the metadata."""
+        if self._to_alter is None:
+            self._to_alter = self._altered(self.metadata.keyspaces)
+        changes: list[PartitionChange] = []
+        for partition in sorted(self._to_alter):
+            place, state = self.metadata.keyspaces.place_of(partition), self._group.state_of(partition)
+            if place is None or not self._owns(partition) or (state and state.revision >= place.keyspace.revision):
+                self._to_alter.remove(partition)
+            elif state is not None:
+                revision, new = place.keyspace.revision, place.keyspace.settings
+                changes.append(
+                    AlterPartition(partition, revision, new.history_versions, new.history_seconds, new.value_bytes_max)
+                )
+        return changes
 
     @property
     def _is_unapplied(self) -> bool:
@@ -84,7 +112,7 @@ class PartitionChanges:
         if self._is_unapplied:
             return False
         self.is_outdated = False
-        changes = self._missing(out)
+        changes = [*self._missing_settings(), *self._missing(out)]
         if not changes:
             return True
         if not self._group.proposals.propose_entry(out, [], changes):

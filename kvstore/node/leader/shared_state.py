@@ -18,6 +18,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import (
     AdoptPartition,
+    AlterPartition,
     DropPartitions,
     Entry,
     GroupEntry,
@@ -301,6 +302,10 @@ class SharedEntry:
                 if state is None or (state.has_applied(position.index) and change.partition not in self.touched):
                     return
                 if state.apply_seal(position.index, entry.first_stamp, change):
+                    self.touched[change.partition] = partitions.dirty[change.partition] = state
+            case AlterPartition():
+                state = shared.to_change(change.partition)
+                if state is not None and state.alter(entry.first_stamp, change):
                     self.touched[change.partition] = partitions.dirty[change.partition] = state
             case AdoptPartition() if change.seal.hand_over > partitions.adopted:
                 closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)

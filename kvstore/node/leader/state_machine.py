@@ -28,6 +28,7 @@ from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import (
+    AlterPartition,
     Entry,
     LogPosition,
     Seal,
@@ -52,7 +53,7 @@ from kvstore.node.leader.client_table import (
     Answers,
     ClientTable,
 )
-from kvstore.node.leader.flush import Flush, PartitionMeta
+from kvstore.node.leader.flush import AlteredSettings, Flush, PartitionMeta
 from kvstore.node.leader.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
 from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
 from kvstore.node.leader.transactions import (
@@ -95,7 +96,9 @@ class PartitionState(PartitionRows):
         self.offset = offset
         self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
         """Set while the partition is being handed over. It then serves no requests."""
-        self._value_bytes_max = value_bytes_max
+        self.altered = self._meta.altered
+        """The settings that the log has set; None while the partition has those of its creation."""
+        self._value_bytes_max = value_bytes_max if self.altered is None else self.altered.value_bytes_max
         self.client_table = ClientTable(engine, data, alone=alone, has_run_table=is_shared)
         self.open = OpenTransactions(engine, data)
         self.is_redoing = False
@@ -129,6 +132,9 @@ class PartitionState(PartitionRows):
         if is_group_entry(entry.payload):
             content = decode_entry(entry.payload)
             for change in content.changes:
+                if isinstance(change, AlterPartition):
+                    self.alter(content.first_stamp, change)
+                    continue
                 assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
                 self.apply_seal(entry.index, content.first_stamp, change)
             self.advance(position, content.next_stamp, max(self.closed_timestamp, content.closed_timestamp))
@@ -225,6 +231,24 @@ class PartitionState(PartitionRows):
     def has_applied(self, index: int) -> bool:
         return self.applied.index >= index + self.offset
 
+    # ── settings ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def revision(self) -> int:
+        """The revision of the keyspace whose settings the partition has."""
+        return 0 if self.altered is None else self.altered.revision
+
+    def alter(self, stamp: int, change: AlterPartition) -> bool:
+        """Change the settings by an entry with this stamp. Return whether that had an effect."""
+        if change.revision <= self.revision or self.seal is not None:
+            return False
+        history_from = self._history.complete_from(stamp, change.history_versions)
+        self.altered = AlteredSettings(
+            change.revision, change.history_versions, change.history_seconds, change.value_bytes_max, history_from
+        )
+        self._history, self._value_bytes_max = self._history.after(self.altered), change.value_bytes_max
+        return True
+
     # ── hand-overs ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def apply_seal(self, index: Index, stamp: int, change: SealPartition | UnsealPartition) -> bool:
@@ -320,7 +344,7 @@ class PartitionState(PartitionRows):
         """Begin a flush of everything applied so far. `group_stamp`: from where a shared group would replay its log."""
         assert not self.is_flushing, "one flush at a time"
         after = PartitionMeta(
-            self.applied, self.stamp, closed_timestamp=self.closed_timestamp, past_from=self._meta.past_from
+            self.applied, self.stamp, Index(0), self.closed_timestamp, self._meta.past_from, self.altered
         )
         self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
         self._flush = Flush(
@@ -386,7 +410,7 @@ class PartitionState(PartitionRows):
             return False
         flush = self._flush
         self._meta, self._flush, self._stored_seal = flush.after, None, self._flushing_seal
-        self._flushing = NO_WRITES
+        self._flushing, self._flushed_history = NO_WRITES, self._flushed_history.after(flush.after.altered)
         if len(flush.keys) >= DEFERRED_ENTRIES_MIN:
             self.deferred_free.add(flush.keys)
             flush.table.free_memory(self.deferred_free)

@@ -40,6 +40,7 @@ from kvstore.node.metadata.state import (
     DEFAULT_KEYSPACE,
     AdmitLeader,
     BeginChange,
+    AlterKeyspace,
     BeginHandOver,
     Change,
     ChangeHome,
@@ -53,6 +54,7 @@ from kvstore.node.metadata.state import (
     check_partition_limits,
     decode_change,
     encode_change,
+    plan_alteration,
     plan_in_groups,
     plan_own_replicas,
     with_defaults,
@@ -61,6 +63,7 @@ from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import (
     AdminResult,
     AdmitRequest,
+    AlterKeyspaceRequest,
     ChangeHomeRequest,
     ChangeRequest,
     CreateKeyspaceRequest,
@@ -341,6 +344,8 @@ class MetadataGroup(RaftGroup):
         if isinstance(request, DropKeyspaceRequest):
             now.ring().keyspace(request.name)
             return DropKeyspace(request.name)
+        if isinstance(request, AlterKeyspaceRequest):
+            return plan_alteration(now, AlterKeyspace(request.keyspace, request.revision, request.settings))
         if isinstance(request, AdmitRequest):
             return AdmitLeader(request.keyspace, request.leader, request.before)
         if isinstance(request, ForgetRequest):
@@ -391,8 +396,8 @@ class MetadataGroup(RaftGroup):
             if handle and (error or term != entry.term):
                 out.reply(handle, Failure.of(error or self._not_leader()))
             elif handle:
-                has_begun = isinstance(change, BeginHandOver | BeginChange)
-                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_begun else b""))
+                has_epoch = isinstance(change, BeginHandOver | BeginChange | AlterKeyspace)
+                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_epoch else b""))
         self._notify_if_changed(out)
 
     has_collected_writes = has_proposed = False

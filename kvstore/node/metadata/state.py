@@ -10,13 +10,14 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.errors import InvalidRequest, KeyspaceExists, Unavailable, UnknownKeyspace, VersionSkew, WrongMode
+from kvstore.core.errors import InvalidRequest, KeyspaceExists, NotYetAvailable, Unavailable, UnknownKeyspace, VersionSkew, WrongMode
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leaderless.replica_changes import check_quorums_overlap
+from kvstore.placement.alteration import altered, check_alteration
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
@@ -27,6 +28,7 @@ from kvstore.placement.ring_plan import CarrierGroup, NodeLoad, choose_groups, p
 from kvstore.placement.spreading import SpreadTrial
 
 DEFAULT_KEYSPACE = "default"
+ALTERING_NEEDS_LEVEL = "changing a keyspace needs format level 2: `kvstore cluster level` shows what it waits for"
 
 
 class Metadata(msgspec.Struct, frozen=True):
@@ -164,6 +166,14 @@ class CancelChange(msgspec.Struct, frozen=True, tag="cancel change"):
     number: int
 
 
+class AlterKeyspace(msgspec.Struct, frozen=True, tag="alter"):
+    """Replace the settings that a keyspace has at this revision."""
+
+    keyspace: KeyspaceId
+    revision: int
+    settings: Settings
+
+
 class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
     """Drop a keyspace with all its data."""
 
@@ -203,6 +213,7 @@ GroupChange = (
     | BeginHandOver
     | AdvanceHandOver
     | CancelHandOver
+    | AlterKeyspace
     | SetTrial
     | SetNode
     | BeginChange
@@ -330,6 +341,8 @@ def apply_change(state: Metadata, change: Change) -> Metadata:
             return _with_next_step(state, change)
         case CancelChange(number=number):
             return _with_cancellation(state, number)
+        case AlterKeyspace():
+            return _replace_keyspace(state, altered(_keyspace_to_alter(state, change), change.settings))
         case DropKeyspace():
             return _without_keyspace(state, change)
         case AdmitLeader():
@@ -550,6 +563,23 @@ def _add_keyspace(
         next_group=max(state.next_group, partitions[-1].group + 1),
         next_keyspace=state.next_keyspace + 1,
     )
+
+
+def plan_alteration(state: Metadata, change: AlterKeyspace) -> AlterKeyspace:
+    """Check a change of settings. Raises NotYetAvailable, UnknownKeyspace, Unavailable or InvalidRequest."""
+    if state.level < GROUPS_LEVEL:
+        raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+    check_alteration(_keyspace_to_alter(state, change), change.settings, [node.id for node in state.nodes])
+    return change
+
+
+def _keyspace_to_alter(state: Metadata, change: AlterKeyspace) -> Keyspace:
+    keyspace, name = state.keyspaces.by_id(change.keyspace), change.settings.name
+    if keyspace is None:
+        raise UnknownKeyspace(f"keyspace {quoted(name)} was dropped", keyspace=name)
+    if keyspace.revision != change.revision:
+        raise Unavailable(f"another change of keyspace {quoted(name)} came first: try again")
+    return keyspace
 
 
 def _without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:

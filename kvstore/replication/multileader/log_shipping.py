@@ -360,14 +360,18 @@ class LogShipper:
 
     def __init__(self) -> None:
         self._unavailable: set[NodeId] | None = None
+        self._layout = (ALL_TO_ALL, "")
+        """The topology and the preferred hub by which the links have their shares."""
         self.hub: NodeId | None = None
         """The present hub of a star."""
 
     def update_shares(self, replica: "MultileaderReplica", out: Effects) -> None:
         """Assign the shares of all links again if the set of unavailable leaders has changed."""
         settings, links = replica.settings, replica.links
-        if settings.topology == ALL_TO_ALL:
+        if settings.topology == ALL_TO_ALL == self._layout[0]:
             return
+        if (settings.topology, settings.hub) != self._layout:
+            self._layout, self._unavailable, self.hub = (settings.topology, settings.hub), None, None
         unavailable = replica.down | {peer for peer, link in links.items() if link.catching_up}
         if replica.is_recovering:
             unavailable.add(replica.me)

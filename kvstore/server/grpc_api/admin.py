@@ -15,11 +15,11 @@ import msgspec
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, NotReady, Unavailable
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, NotReady, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.metadata.state import default_partitions
+from kvstore.node.metadata.state import ALTERING_NEEDS_LEVEL, default_partitions
 from kvstore.node.replica_factory import founders_of
 from kvstore.node.requests import (
     LEADERS_EPOCH,
@@ -37,6 +37,7 @@ from kvstore.node.requests import (
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
+from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.server.grpc_api.maintenance import (
     NodeHandle,
@@ -79,12 +80,14 @@ class AdminApi:
 
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
-            leader = self._host.node.leader_of(METADATA_GROUP)
-            if leader is None:
-                raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
-            epoch = int(await self._submit(RingRequest(leader, LEADERS_EPOCH), deadline_ms) or 0)
-            await self.wait_for_ring(lambda ring: ring.epoch >= epoch, deadline_ms)
+            await self._wait_for_latest_ring(deadline_ms)
         return (encode_compact if request.compact else encode_ring)(self._ring(), self._host.node.leader_of)
+
+    async def _wait_for_latest_ring(self, deadline_ms: int) -> None:
+        leader = self._host.node.leader_of(METADATA_GROUP)
+        if leader is None:
+            raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
+        await self._commit(RingRequest(leader, LEADERS_EPOCH), deadline_ms)
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
         settings = _decode_settings(request, founders_of(self._host.config))
@@ -96,6 +99,20 @@ class AdminApi:
                 lambda ring: self._has_leaders(ring, settings.name), min(ELECTION_MS_MAX, deadline_ms)
             )
         return encode_keyspace(self._ring().keyspace(settings.name), self._host.node.leader_of)
+
+    async def alter_keyspace(self, request: pb.AlterKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
+        if self._ring().level < GROUPS_LEVEL:
+            raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+        await self._wait_for_latest_ring(deadline_ms)
+        keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
+        await self._wait_for_all_nodes(deadline_ms)
+        return encode_keyspace(keyspace, self._host.node.leader_of)
+
+    async def _commit(self, request: Request, deadline_ms: int) -> Ring:
+        """Submit a request whose answer is an epoch, and return this node's ring once it has that epoch."""
+        epoch = int(await self._submit(request, deadline_ms) or 0)
+        await self.wait_for_ring(lambda ring: ring.epoch >= epoch, deadline_ms)
+        return self._ring()
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
         await self._submit(DropKeyspaceRequest(request.name), deadline_ms)
