@@ -6,6 +6,7 @@ from chaos.mutations import (
     elections,
     environment,
     hand_over,
+    keyspace_settings,
     known_bugs,
     leaderless,
     log_replication,
@@ -37,6 +38,7 @@ RULES: dict[str, Rule] = {
         transactions,
         shared_groups,
         hand_over,
+        keyspace_settings,
         known_bugs,
         regressions,
     )

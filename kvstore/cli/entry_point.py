@@ -27,6 +27,7 @@ from kvstore.cli.registry import Availability, CliCommand, Parsed, Registry
 from kvstore.cli.shell import backslash
 from kvstore.cli.terminal import Terminal
 from kvstore.cli.verbs import (
+    alter,
     conflicts,
     crdt,
     data,
@@ -38,6 +39,7 @@ from kvstore.cli.verbs import (
     local,
     lock,
     maintenance,
+    members,
     meta,
     nodes,
     top,
@@ -60,8 +62,10 @@ COMMANDS = (
     *export_keys.COMMANDS,
     *inspect.COMMANDS,
     *top.COMMANDS,
+    *members.COMMANDS,
     *maintenance.COMMANDS,
     *keyspaces.COMMANDS,
+    *alter.COMMANDS,
     *nodes.COMMANDS,
     *local.COMMANDS,
     *backslash.COMMANDS,

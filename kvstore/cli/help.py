@@ -291,7 +291,7 @@ EQUIVALENTS = {
     "list": _LIST_KEYS,
     "lpush": _QUEUE,
     "ls": _LIST_KEYS,
-    "member": ("", "status", ""),
+    "member": ("", "cluster members", "also: cluster leave, cluster replace"),
     "monitor": ("", "watch", "shows writes"),
     "mset": ("KEY VALUE", "put KEY VALUE", "once for each key; import reads many keys from a file"),
     "multi": ("", "begin", "in the shell; on the command line, txn runs the commands of a file"),

@@ -24,6 +24,7 @@ ELLIPSIS = "…"
 _TRUNCATABLE = (Shape.KEY, Shape.VALUE)
 _WORD = re.compile(r"[^\s,]*,|[^\s,]+")
 _STATES = {"up": "good", "ok": "good", "DOWN": "bad", "NO": "bad", "paused": "warn", "not": "warn"}
+_STATES |= {"joining": "warn", "leaving": "warn", "drained": "warn", "dead": "bad", "gone": "faint"}
 
 
 def draw_rows(

@@ -117,6 +117,84 @@ class TransferLeaderReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class PlanRequest(_message.Message):
+    __slots__ = ("leave", "replace", "weight", "replicas", "rebalance", "commit", "clear", "paused", "cancel", "drain", "undrain", "balancing")
+    LEAVE_FIELD_NUMBER: _ClassVar[int]
+    REPLACE_FIELD_NUMBER: _ClassVar[int]
+    WEIGHT_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    REBALANCE_FIELD_NUMBER: _ClassVar[int]
+    COMMIT_FIELD_NUMBER: _ClassVar[int]
+    CLEAR_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
+    CANCEL_FIELD_NUMBER: _ClassVar[int]
+    DRAIN_FIELD_NUMBER: _ClassVar[int]
+    UNDRAIN_FIELD_NUMBER: _ClassVar[int]
+    BALANCING_FIELD_NUMBER: _ClassVar[int]
+    leave: str
+    replace: ReplaceNode
+    weight: NodeWeight
+    replicas: KeyspaceReplicas
+    rebalance: bool
+    commit: CommitPlan
+    clear: bool
+    paused: bool
+    cancel: bool
+    drain: str
+    undrain: str
+    balancing: bool
+    def __init__(self, leave: _Optional[str] = ..., replace: _Optional[_Union[ReplaceNode, _Mapping]] = ..., weight: _Optional[_Union[NodeWeight, _Mapping]] = ..., replicas: _Optional[_Union[KeyspaceReplicas, _Mapping]] = ..., rebalance: _Optional[bool] = ..., commit: _Optional[_Union[CommitPlan, _Mapping]] = ..., clear: _Optional[bool] = ..., paused: _Optional[bool] = ..., cancel: _Optional[bool] = ..., drain: _Optional[str] = ..., undrain: _Optional[str] = ..., balancing: _Optional[bool] = ...) -> None: ...
+
+class ReplaceNode(_message.Message):
+    __slots__ = ("node", "successor")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    SUCCESSOR_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    successor: str
+    def __init__(self, node: _Optional[str] = ..., successor: _Optional[str] = ...) -> None: ...
+
+class NodeWeight(_message.Message):
+    __slots__ = ("node", "weight")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    WEIGHT_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    weight: int
+    def __init__(self, node: _Optional[str] = ..., weight: _Optional[int] = ...) -> None: ...
+
+class KeyspaceReplicas(_message.Message):
+    __slots__ = ("keyspace", "replicas")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    replicas: int
+    def __init__(self, keyspace: _Optional[str] = ..., replicas: _Optional[int] = ...) -> None: ...
+
+class CommitPlan(_message.Message):
+    __slots__ = ("force", "version")
+    FORCE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    force: bool
+    version: int
+    def __init__(self, force: _Optional[bool] = ..., version: _Optional[int] = ...) -> None: ...
+
+class PlanReply(_message.Message):
+    __slots__ = ("plan_json",)
+    PLAN_JSON_FIELD_NUMBER: _ClassVar[int]
+    plan_json: bytes
+    def __init__(self, plan_json: _Optional[bytes] = ...) -> None: ...
+
+class MoveReplicasRequest(_message.Message):
+    __slots__ = ("group", "replicas")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    REPLICAS_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    replicas: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, group: _Optional[int] = ..., replicas: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class MoveReplicasReply(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class ForgetLeaderRequest(_message.Message):
     __slots__ = ("name",)
     NAME_FIELD_NUMBER: _ClassVar[int]

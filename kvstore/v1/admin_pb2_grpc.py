@@ -65,6 +65,16 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.TransferLeaderRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.TransferLeaderReply.FromString,
                 _registered_method=True)
+        self.Plan = channel.unary_unary(
+                '/kvstore.v1.Admin/Plan',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.PlanRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.PlanReply.FromString,
+                _registered_method=True)
+        self.MoveReplicas = channel.unary_unary(
+                '/kvstore.v1.Admin/MoveReplicas',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasReply.FromString,
+                _registered_method=True)
         self.Repair = channel.unary_unary(
                 '/kvstore.v1.Admin/Repair',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.RepairRequest.SerializeToString,
@@ -136,6 +146,18 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeader(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Plan(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def MoveReplicas(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -215,6 +237,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.TransferLeader,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.TransferLeaderRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.TransferLeaderReply.SerializeToString,
+            ),
+            'Plan': grpc.unary_unary_rpc_method_handler(
+                    servicer.Plan,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.PlanRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.PlanReply.SerializeToString,
+            ),
+            'MoveReplicas': grpc.unary_unary_rpc_method_handler(
+                    servicer.MoveReplicas,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasReply.SerializeToString,
             ),
             'Repair': grpc.unary_unary_rpc_method_handler(
                     servicer.Repair,
@@ -414,6 +446,60 @@ class Admin:
             '/kvstore.v1.Admin/TransferLeader',
             kvstore_dot_v1_dot_admin__pb2.TransferLeaderRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.TransferLeaderReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Plan(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/Plan',
+            kvstore_dot_v1_dot_admin__pb2.PlanRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.PlanReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MoveReplicas(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/MoveReplicas',
+            kvstore_dot_v1_dot_admin__pb2.MoveReplicasRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.MoveReplicasReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -54,7 +54,7 @@ COLUMNS = (
 
 
 def create(context: Context, parsed: Parsed) -> CliResult:
-    history_s = _whole_seconds(context, parsed.seconds("history"))
+    history_s = whole_seconds(context, parsed.seconds("history"))
     made = context.client.create_keyspace(
         str(parsed.word("name")),
         mode=parsed.text("mode") or "leader",
@@ -64,8 +64,8 @@ def create(context: Context, parsed: Parsed) -> CliResult:
         history_versions=parsed.number("history_versions"),
         history_seconds=history_s,
         acks=parsed.text("wait_for") or "",
-        read_quorum=_quorum(parsed, "read_quorum"),
-        write_quorum=_quorum(parsed, "write_quorum"),
+        read_quorum=quorum_of(parsed, "read_quorum"),
+        write_quorum=quorum_of(parsed, "write_quorum"),
         sloppy=parsed.flag("hints_count"),
         conflicts=parsed.text("conflicts") or "",
         topology=parsed.text("topology") or "",
@@ -75,10 +75,10 @@ def create(context: Context, parsed: Parsed) -> CliResult:
     )
     levels = f" r={made.read_quorum} w={made.write_quorum}" if made.is_leaderless else ""
     message = f"OK  keyspace {made.name}: {made.mode} mode, n={made.replicas}{levels}, {made.partitions} partitions"
-    return DoneResult(message=message, facts=_facts(made), raw=made.name, notes=_warnings(made))
+    return DoneResult(message=message, facts=facts_of(made), raw=made.name, notes=warnings_of(made))
 
 
-def _quorum(parsed: Parsed, name: str) -> int:
+def quorum_of(parsed: Parsed, name: str) -> int:
     """Return a quorum; 0 if it was not given, which means the default of the mode."""
     quorum = parsed.number(name)
     if quorum == 0:
@@ -90,19 +90,19 @@ def _quorum(parsed: Parsed, name: str) -> int:
     return quorum or 0
 
 
-def _warnings(info: "KeyspaceInfo") -> list[str]:
+def warnings_of(info: "KeyspaceInfo") -> list[str]:
     """Return warnings about guarantees that these settings do not provide."""
     from kvstore.client.results import settings_of
-    from kvstore.placement.guarantees import warnings_of
+    from kvstore.placement import guarantees
 
-    return warnings_of(settings_of(info)) if info.is_leaderless else []
+    return guarantees.warnings_of(settings_of(info)) if info.is_leaderless else []
 
 
 def _wrap_warning(warning: str, width: int) -> list[str]:
     return textwrap.wrap(warning, max(40, min(100, width)), initial_indent="  ! ", subsequent_indent="    ")
 
 
-def _whole_seconds(context: Context, seconds: float | None) -> int | None:
+def whole_seconds(context: Context, seconds: float | None) -> int | None:
     """Return the seconds, rounded up: keyspaces keep their history for whole seconds."""
     if seconds is None:
         return None
@@ -112,7 +112,7 @@ def _whole_seconds(context: Context, seconds: float | None) -> int | None:
     return whole
 
 
-def _facts(info: Any) -> dict[str, Any]:
+def facts_of(info: Any) -> dict[str, Any]:
     return dict(zip((column.name for column in COLUMNS), _row(info), strict=True))
 
 
@@ -168,12 +168,12 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
     ]
     lines += [
         StyledLine(line, "warn")
-        for warning in _warnings(info)
+        for warning in warnings_of(info)
         for line in _wrap_warning(warning, context.terminal.width)
     ]
     return ReportResult(
         blocks=[StyledLine(info.name, "strong"), *lines, StyledLine(), table],
-        document=_facts(info) | {"layout": layout},
+        document=facts_of(info) | {"layout": layout},
     )
 
 

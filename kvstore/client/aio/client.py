@@ -8,6 +8,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from kvstore.client import codecs
+from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.config import Target, configured_target, parse_url
 from kvstore.client.options import (
@@ -19,6 +20,7 @@ from kvstore.client.options import (
     ReplicationMode,
     ReplicationTopology,
     TransactionStrategy,
+    check_count,
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
@@ -172,13 +174,13 @@ class AsyncClient(AsyncSpace[bytes]):
         request = admin_pb2.CreateKeyspaceRequest(
             name=name,
             mode=mode,
-            replicas=_check_count("replicas", replicas),
-            partitions=_check_count("partitions", partitions),
-            value_bytes_max=_check_count("value_bytes_max", value_bytes_max),
+            replicas=check_count("replicas", replicas),
+            partitions=check_count("partitions", partitions),
+            value_bytes_max=check_count("value_bytes_max", value_bytes_max),
             acks=acks,
             if_absent=if_absent,
-            read_quorum=_check_count("read_quorum", read_quorum),
-            write_quorum=_check_count("write_quorum", write_quorum),
+            read_quorum=check_count("read_quorum", read_quorum),
+            write_quorum=check_count("write_quorum", write_quorum),
             sloppy=sloppy,
             conflicts=conflicts,
             topology=topology,
@@ -186,9 +188,9 @@ class AsyncClient(AsyncSpace[bytes]):
             transactions=transactions,
         )
         if history_versions is not None:
-            request.history_versions = _check_count("history_versions", history_versions)
+            request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:
-            request.history_seconds = _check_count("history_seconds", history_seconds)
+            request.history_seconds = check_count("history_seconds", history_seconds)
         made = await self._request(request, timeout, repeatable=if_absent)
         self._runtime.cluster_map.add_keyspace(made)
         return KeyspaceInfo.of(made)
@@ -245,7 +247,7 @@ class AsyncClient(AsyncSpace[bytes]):
         )
         for field, count in counts.items():
             if count is not None:
-                setattr(request, field, _check_count(field, count))
+                setattr(request, field, check_count(field, count))
         deadline = self._deadline(timeout)
         changed = await call_admin(self._runtime, request, deadline, repeatable=True)
         await fetch_ring(self._runtime, deadline, latest=True)
@@ -291,6 +293,14 @@ class AsyncClient(AsyncSpace[bytes]):
 
     # --- cluster ------------------------------------------------------------------------------------------------------
 
+    @property
+    def cluster(self) -> AsyncClusterAdmin:
+        """The members of the cluster, and changes of them.
+
+        await db.cluster.drain("n2")
+        """
+        return AsyncClusterAdmin(self._runtime, self._deadline)
+
     async def status(self, *, whole_cluster: bool = True, timeout: float | str | None = None) -> ClusterStatus:
         """Return the status reports of all nodes; `.healthy` summarizes them.
 
@@ -319,7 +329,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         request = admin_pb2.RepairRequest(keyspace=keyspace, check=check)
         if partition is not None:
-            request.partition = _check_count("partition", partition)
+            request.partition = check_count("partition", partition)
         reply = await self._request(request, timeout, repeatable=True)
         return [RepairResult.of(pair) for pair in reply.pairs]
 
@@ -379,9 +389,3 @@ class AsyncClient(AsyncSpace[bytes]):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._target}{' (closed)' if self._runtime.closed else ''}>"
-
-
-def _check_count(name: str, number: int) -> int:
-    if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < 1 << 32:
-        raise InvalidRequest(f"{name} must be a whole number from 0 to {(1 << 32) - 1}, got {number!r}")
-    return number

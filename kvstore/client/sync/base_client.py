@@ -12,6 +12,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
+from kvstore.client.sync.cluster_admin import ClusterAdmin
 from kvstore.client.sync.space import Space
 from kvstore.placement.nodes import NodeInfo
 
@@ -177,6 +178,14 @@ class BaseClient(Space[bytes]):
         set.
         """
         self._thread.run(self._inner.drop_keyspace(name, if_exists=if_exists, timeout=timeout))
+
+    @property
+    def cluster(self) -> ClusterAdmin:
+        """The members of the cluster, and changes of them.
+
+        db.cluster.drain("n2")
+        """
+        return ClusterAdmin(self._inner.cluster, self._thread)
 
     def status(self, *, whole_cluster: bool = True, timeout: float | str | None = None) -> ClusterStatus:
         """Return the status reports of all nodes; `.healthy` summarizes them.

@@ -23,11 +23,11 @@ from kvstore.core.transaction_messages import (
     latest_earlier_stamp,
 )
 from kvstore.node.leader.client_table import Answers
+from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.spanning import check_spanning_write, runs_of
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import Acks, Receipt, WriteRequest

@@ -39,8 +39,8 @@ from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.metadata.state import (
     DEFAULT_KEYSPACE,
     AdmitLeader,
-    BeginChange,
     AlterKeyspace,
+    BeginChange,
     BeginHandOver,
     Change,
     ChangeHome,

@@ -10,7 +10,15 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.errors import InvalidRequest, KeyspaceExists, NotYetAvailable, Unavailable, UnknownKeyspace, VersionSkew, WrongMode
+from kvstore.core.errors import (
+    InvalidRequest,
+    KeyspaceExists,
+    NotYetAvailable,
+    Unavailable,
+    UnknownKeyspace,
+    VersionSkew,
+    WrongMode,
+)
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal

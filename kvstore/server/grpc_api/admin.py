@@ -15,7 +15,16 @@ import msgspec
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, NotReady, NotYetAvailable, Unavailable
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    NoLeader,
+    NotReady,
+    NotYetAvailable,
+    OutcomeUnknown,
+    Unavailable,
+)
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
@@ -24,16 +33,19 @@ from kvstore.node.replica_factory import founders_of
 from kvstore.node.requests import (
     LEADERS_EPOCH,
     AdminResult,
+    ChangeReplicasRequest,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
     ForgetRequest,
     HandOverRequest,
+    PlanRequest,
     Request,
     RingRequest,
     StatusRequest,
     TransferRequest,
 )
+from kvstore.placement.cluster_plan import ShowPlan
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
@@ -48,6 +60,7 @@ from kvstore.server.grpc_api.maintenance import (
     scrub,
     why_not_gc,
 )
+from kvstore.server.grpc_api.plan_actions import decode_action
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import admin_pb2_grpc, ring_pb2
 from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring
@@ -58,6 +71,7 @@ PROPAGATION_MS_MAX = 3_000
 """Milliseconds to wait until all running nodes have the ring with a created or dropped keyspace."""
 STATUS_MS_MAX = 1_500
 """Milliseconds for other nodes to report their status."""
+MOVES_NEED_LEVEL = "changes of members need format level 2: `kvstore cluster level` shows what it waits for"
 SERVICE = pb.DESCRIPTOR.services_by_name["Admin"]
 CALLS = {
     call.input_type.name: (re.sub(r"\B(?=[A-Z])", "_", call.name).lower(), GetMessageClass(call.output_type))
@@ -142,6 +156,25 @@ class AdminApi:
         place = self._ring().place_of(partition)
         if place is not None and place.partition.replicas[0] != to:
             raise Unavailable("the hand-over was cancelled, because a replica was down or late: try again")
+
+    async def plan(self, request: pb.PlanRequest, deadline_ms: int) -> pb.PlanReply:
+        if self._ring().level < GROUPS_LEVEL:  # the leader of group 0 may run a version that drops the request
+            raise NotYetAvailable(MOVES_NEED_LEVEL)
+        if (action := decode_action(request)) is not None:
+            await self._submit(PlanRequest(action), deadline_ms)
+        try:
+            return pb.PlanReply(plan_json=await self._submit(PlanRequest(ShowPlan()), deadline_ms))
+        except KvError as error:
+            if action is None:
+                raise
+            raise OutcomeUnknown(f"the action was executed, but the plan cannot be read: {error}") from error
+
+    async def move_replicas(self, request: pb.MoveReplicasRequest, deadline_ms: int) -> None:
+        if self._ring().level < GROUPS_LEVEL:
+            raise NotYetAvailable(MOVES_NEED_LEVEL)
+        if not request.replicas:
+            raise InvalidRequest("a partition needs at least one replica")
+        await self._commit(ChangeReplicasRequest(GroupId(request.group), tuple(request.replicas)), deadline_ms)
 
     async def forget_leader(self, request: pb.ForgetLeaderRequest, deadline_ms: int) -> None:
         await self._submit(ForgetRequest(NodeId(request.name)), deadline_ms)

@@ -1,0 +1,49 @@
+"""Rules for changing the settings of a keyspace."""
+
+from collections.abc import Callable
+from typing import Any
+
+from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.core.log_entries import AlterPartition
+from kvstore.node.leader.mvcc_store import History
+from kvstore.node.leader.state_machine import PartitionState
+from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
+
+
+def _collect_by_new_history(alter: Callable[..., bool]) -> Callable[..., bool]:
+    def broken(self: PartitionState, stamp: int, change: AlterPartition) -> bool:
+        has_effect = alter(self, stamp, change)
+        self._flushed_history = self._history
+        return has_effect
+
+    return broken
+
+
+async def _skip(*args: Any) -> None:
+    """Replace a step of a change."""
+
+
+RULES = (
+    Rule(
+        "longer-history-begins-at-the-change",
+        "A longer history does not include the time in which replicas have deleted old versions.",
+        replace_with(History, "complete_from", lambda self, stamp, versions: 0),
+    ),
+    Rule(
+        "shorter-history-waits-for-the-flush",
+        "Old versions are deleted by the settings on disk, because a restart applies the later entries again.",
+        wrap_with(PartitionState, "alter", _collect_by_new_history),
+    ),
+    Rule(
+        "larger-quorums-are-stored-first",
+        "A quorum is lowered only after all nodes have the larger other one on disk.",
+        replace_with(KeyspaceAlteration, "_wait_until_stored", _skip),
+        mode="leaderless",
+    ),
+    Rule(
+        "repair-before-a-smaller-read-quorum",
+        "The read quorum is lowered only after earlier writes are on all replicas.",
+        replace_with(KeyspaceAlteration, "_repair", _skip),
+        mode="leaderless",
+    ),
+)

@@ -1,0 +1,251 @@
+"""Displays the plan of a cluster: its members, its moves, and their progress."""
+
+import textwrap
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kvstore.cli.cluster_view import natural_order
+from kvstore.cli.context import Context
+from kvstore.cli.formats import format_count, size, span
+from kvstore.cli.results import Column, Shape, StyledLine, TableResult
+
+if TYPE_CHECKING:
+    from kvstore.placement.cluster_plan import ClusterPlan, Member, Move, RunningMove
+
+Block = StyledLine | TableResult
+MOVES_SHOWN_MAX = 20
+TEXT_COLUMNS = 100
+STALLED_S = 5.0
+"""Time in one step after which the progress display says what a move waits for."""
+LINE_INTERVAL_S = 10.0
+"""Interval of progress lines without a terminal, unless a move ends or waits for something new."""
+
+# ── members ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+_YES = ("no", "yes")
+MEMBER_COLUMNS = (
+    Column("node"),
+    Column("state", Shape.STATE),
+    Column("zone"),
+    Column("machine"),
+    Column("voter"),
+    Column("weight", Shape.NUMBER),
+    Column("leads", Shape.NUMBER, title="groups led"),
+    Column("replicas", Shape.NUMBER),
+    Column("bytes", Shape.SIZE, title="data"),
+)
+CHANGE_COLUMNS = (
+    Column("node"),
+    Column("state", Shape.STATE),
+    Column("zone"),
+    Column("replicas", align_right=True),
+    Column("data", align_right=True),
+)
+
+
+def state_text(state: str, *, is_up: bool, is_drained: bool) -> str:
+    """Return the state of a member in a few words.
+
+    >>> state_text("up", is_up=True, is_drained=True), state_text("leaving", is_up=False, is_drained=False)
+    ('drained', 'DOWN (leaving)')
+    """
+    if state in ("dead", "gone"):
+        return state
+    marks = ", ".join([state] * (state != "up") + ["drained"] * is_drained)
+    return (marks or "up") if is_up else f"DOWN ({marks})" if marks else "DOWN"
+
+
+def _state(member: "Member") -> str:
+    return state_text(member.state, is_up=member.is_up, is_drained=member.is_drained)
+
+
+def members_of(plan: "ClusterPlan", *, with_gone: bool = False) -> list["Member"]:
+    members = (each for each in plan.members if with_gone or each.state != "gone")
+    return sorted(members, key=lambda each: natural_order(each.node))
+
+
+def member_table(members: Sequence["Member"]) -> TableResult:
+    rows = [
+        (m.node, _state(m), m.zone, m.machine or None, _YES[m.is_voter], m.weight, m.leads, m.replicas, m.bytes)
+        for m in members
+    ]
+    shown = {"machine": any(m.machine for m in members), "weight": len({m.weight for m in members}) > 1}
+    columns = tuple(replace(column, format_for_display=shown.get(column.name, True)) for column in MEMBER_COLUMNS)
+    return TableResult(columns=columns, rows=rows, one="member", many="members")
+
+
+def _arrow(before: str, after: str) -> str:
+    return before if before == after else f"{before} → {after}"
+
+
+def _change_table(plan: "ClusterPlan") -> TableResult:
+    rows = [
+        (
+            each.node,
+            _state(each),
+            each.zone,
+            _arrow(f"{each.replicas:,}", f"{each.replicas_after:,}"),
+            _arrow(size(each.bytes), size(each.bytes_after)),
+        )
+        for each in members_of(plan)
+    ]
+    return TableResult(columns=CHANGE_COLUMNS, rows=rows, one="member", many="members")
+
+
+# ── the plan ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+MOVE_COLUMNS = (
+    Column("what", title="move"),
+    Column("source", title="from"),
+    Column("target", title="to"),
+    Column("bytes", Shape.SIZE, title="copies"),
+    Column("step"),
+)
+
+
+def _move_row(move: "Move", step: str | None) -> tuple[Any, ...]:
+    def place(node: str, zone: str) -> str | None:
+        return f"{node} ({zone})" if node and zone else node or None
+
+    return move.what, place(move.source, move.source_zone), place(move.target, move.target_zone), move.bytes, step
+
+
+def _step_text(running: "RunningMove") -> str:
+    copied = f", {size(running.bytes_copied)}" if running.bytes_copied else ""
+    return f"{running.step} for {span(round(running.step_seconds))}{copied}"
+
+
+def _move_blocks(plan: "ClusterPlan", *, with_all: bool) -> Iterator[Block]:
+    rows = [_move_row(each.move, _step_text(each)) for each in plan.running]
+    rows += [_move_row(each, None) for each in plan.moves]
+    shown = rows if with_all else rows[:MOVES_SHOWN_MAX]
+    columns = (*MOVE_COLUMNS[:-1], replace(MOVE_COLUMNS[-1], format_for_display=bool(plan.running)))
+    yield from (StyledLine(), TableResult(columns=columns, rows=shown, one="move", many="moves"))
+    if len(shown) < len(rows):
+        yield StyledLine(f"and {len(rows) - len(shown):,} more: kvstore cluster plan --all", "faint")
+
+
+def summary(plan: "ClusterPlan") -> str:
+    """Return the work that remains, in one line."""
+    parts = [format_count(len(plan.running) + len(plan.moves), "move"), f"{size(plan.bytes)} to copy"]
+    if plan.hand_overs:
+        parts.append(format_count(plan.hand_overs, "hand-over"))
+    return " · ".join([*parts, f"about {span(max(1, round(plan.seconds)))}"])
+
+
+def paragraphs(title: str, texts: Sequence[str], style: str, width: int) -> list[Block]:
+    """Return a title and its items; nothing if there are none."""
+    columns = max(40, min(TEXT_COLUMNS, width))
+    lines = (
+        line for text in texts for line in textwrap.wrap(text, columns, initial_indent="  ", subsequent_indent="    ")
+    )
+    return [StyledLine(), StyledLine(title, style), *map(StyledLine, lines)] if texts else []
+
+
+def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> list[Block]:
+    """Return the changes, their effect on each member, the moves, and what an operator should know before a commit."""
+    from kvstore.client.aio.cluster_admin import obstacles
+
+    has_moves = bool(plan.running or plan.moves or plan.hand_overs)
+    blocks = [
+        *paragraphs("committed", [str(each) for each in plan.committed], "strong", width),
+        *paragraphs("staged", [str(each) for each in plan.staged], "strong", width),
+    ][1:] or [
+        StyledLine("no change is staged" + ("; the cluster moves replicas" if has_moves else ", and nothing moves"))
+    ]
+    if has_moves or plan.staged or plan.committed:
+        blocks += [StyledLine(), _change_table(plan)]
+        blocks += _move_blocks(plan, with_all=with_all) if plan.running or plan.moves else []
+        blocks += [StyledLine(), StyledLine(summary(plan) if has_moves else "no data moves", "strong")]
+    switches = ["moves are paused: kvstore cluster resume"] * plan.is_paused
+    switches += ["automatic balancing is off: kvstore cluster balance on"] * (not plan.is_balancing)
+    return [
+        *blocks,
+        *paragraphs("waiting", obstacles(plan), "warn", width),
+        *paragraphs("less safe until the moves end", plan.less_safe, "warn", width),
+        *paragraphs("warnings", [*plan.warnings, *switches], "warn", width),
+        *paragraphs("needs --force", plan.needs_force, "bad", width),
+        *paragraphs("cannot be committed", plan.refusals, "bad", width),
+    ]
+
+
+def plan_document(plan: "ClusterPlan") -> dict[str, Any]:
+    import msgspec
+
+    document: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(plan))
+    return document
+
+
+# ── progress ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+ShowPlan = Callable[["ClusterPlan"], None]
+
+
+def progress_text(plan: "ClusterPlan") -> str:
+    moves, copied = plan.moves_done + len(plan.running) + len(plan.moves), _copied(plan)
+    left = f" · about {span(max(1, round(plan.seconds)))} left" if plan.seconds else ""
+    return f"{plan.moves_done:,} of {format_count(moves, 'move')} · {size(copied)} of {size(copied + plan.bytes)}{left}"
+
+
+def _copied(plan: "ClusterPlan") -> int:
+    return plan.bytes_done + sum(each.bytes_copied for each in plan.running)
+
+
+def _stalls(plan: "ClusterPlan") -> list[str]:
+    """Return what the moves wait for, without the short waits that each step has."""
+    from msgspec.structs import replace
+
+    from kvstore.client.aio.cluster_admin import obstacles
+
+    return obstacles(replace(plan, running=tuple(each for each in plan.running if each.step_seconds >= STALLED_S)))
+
+
+@contextmanager
+def progress_display(context: Context) -> Iterator[ShowPlan]:
+    """Show progress on standard error: bars on a terminal, lines elsewhere, nothing with --quiet."""
+    if context.settings.quiet or not context.terminal.stderr_is_terminal:
+        yield _ProgressLines(context).show
+        return
+    from rich.console import Console  # 30 ms
+    from rich.live import Live
+
+    context.terminal.flush()
+    console = Console(stderr=True, no_color=not context.terminal.color)
+    with Live(console=console, transient=True, auto_refresh=False) as live:
+        yield lambda plan: live.update(_bars(plan), refresh=True)
+
+
+def _bars(plan: "ClusterPlan") -> Any:
+    """Return one bar for the whole plan, one for each running move, and what they wait for."""
+    from rich.console import Group
+    from rich.progress_bar import ProgressBar
+    from rich.table import Table
+    from rich.text import Text
+
+    grid = Table.grid(padding=(0, 2))
+    moves, copied = plan.moves_done + len(plan.running) + len(plan.moves), _copied(plan)
+    share = (plan.moves_done / max(1, moves) + copied / max(1, copied + plan.bytes)) / 2
+    grid.add_row(ProgressBar(1, share, width=20), Text(progress_text(plan)))
+    for each in plan.running:
+        move = each.move
+        text = f"{move.what}: {move.source or 'new'} → {move.target or 'removed'}, {_step_text(each)}"
+        grid.add_row(ProgressBar(max(1, move.bytes), each.bytes_copied, width=20), Text(text, "dim"))
+    return Group(grid, *(Text(f"waiting: {reason}", "yellow") for reason in _stalls(plan)))
+
+
+class _ProgressLines:
+    def __init__(self, context: Context) -> None:
+        self._context, self._printed_at = context, 0.0
+        self._moves_done = -1
+        self._stalled: list[str] = []
+
+    def show(self, plan: "ClusterPlan") -> None:
+        stalled, now = _stalls(plan), time.monotonic()
+        is_news = plan.moves_done != self._moves_done or len(stalled) > len(self._stalled)
+        self._moves_done, self._stalled = plan.moves_done, stalled
+        if is_news or now - self._printed_at >= LINE_INTERVAL_S:
+            self._printed_at = now
+            self._context.note("\n".join([progress_text(plan), *(f"  waiting: {reason}" for reason in stalled)]))

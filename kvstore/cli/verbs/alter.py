@@ -1,0 +1,142 @@
+"""kvstore keyspace alter: changes the settings of a keyspace that is in use."""
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.formats import format_count, size, span
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, DoneResult
+from kvstore.cli.verbs import keyspaces, members
+
+if TYPE_CHECKING:
+    from kvstore.client.records import KeyspaceInfo
+    from kvstore.placement.cluster_plan import ClusterPlan
+
+FIXED = ("mode", "partitions")
+HELP = {
+    "mode": "cannot change",
+    "partitions": "cannot change",
+    "n": "replicas of each partition; this moves data, by a plan as in cluster leave",
+    "value_bytes_max": "maximum size of new values; stored ones stay",
+    "read_quorum": "leaderless: replicas that answer a read",
+    "write_quorum": "leaderless, multileader: replicas that must have a write",
+    "conflicts": "from siblings to a merge function and back, to another function, or from crdt:TYPE to crdt",
+    "topology": "multileader: leaders send their writes to all others, to the next one in a ring, or through a hub",
+    "transactions": "leader: default strategy of transactions",
+}
+"""Options of `keyspace create` that have another description here."""
+
+
+def alter(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.placement import alteration
+
+    name, settings = str(parsed.word("name")), _settings(context, parsed)
+    for fixed in FIXED:
+        if fixed in parsed:
+            raise CommandRefused(f"the {fixed} of a keyspace cannot change: {alteration.FIXED[fixed]}")
+    if "n" in parsed:
+        if settings:
+            raise CommandRefused("-n moves data, and the other settings do not", "change them in separate commands")
+        return _set_replicas(context, parsed, name)
+    if not settings:
+        raise CommandRefused("no setting is given", "kvstore help keyspace alter lists them")
+    if parsed.flag("stage") or parsed.flag("no_wait"):
+        raise CommandRefused("--stage and --no-wait are for -n; other settings take effect at once")
+    before = context.client.describe_keyspace(name)
+    if context.settings.timeout is not None:
+        settings["timeout"] = context.settings.timeout
+    after = context.client.alter_keyspace(name, force=parsed.flag("force"), **settings)
+    message = f"OK  keyspace {name}: {', '.join(_differences(before, after)) or 'it has these settings already'}"
+    return DoneResult(message=message, facts=keyspaces.facts_of(after), raw=name, notes=_notes(before, after))
+
+
+def _settings(context: Context, parsed: Parsed) -> dict[str, Any]:
+    """Return the given settings, as arguments of `alter_keyspace`."""
+    settings = {
+        "value_bytes_max": parsed.number("value_bytes_max"),
+        "history_versions": parsed.number("history_versions"),
+        "history_seconds": keyspaces.whole_seconds(context, parsed.seconds("history")),
+        "acks": parsed.text("wait_for"),
+        "sloppy": True if parsed.flag("hints_count") else False if parsed.flag("strict") else None,
+        **{name: keyspaces.quorum_of(parsed, name) or None for name in ("read_quorum", "write_quorum")},
+        **{name: parsed.text(name) for name in ("conflicts", "topology", "hub", "transactions")},
+    }
+    return {name: value for name, value in settings.items() if value is not None}
+
+
+def _differences(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
+    def text(name: str, value: Any) -> str:
+        if value is None or isinstance(value, bool):
+            return "none" if value is None else "yes" if value else "no"
+        return size(value) if name == "value_bytes_max" else span(value) if name == "history_seconds" else str(value)
+
+    old, new = keyspaces.facts_of(before), keyspaces.facts_of(after)
+    return [
+        f"{name.removesuffix('_seconds').replace('_', ' ')} {text(name, old[name])} → {text(name, new[name])}"
+        for name in new
+        if old[name] != new[name]
+    ]
+
+
+def _notes(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
+    """Return what the change does not do for existing data, and the warnings that are new."""
+    from kvstore.client.results import settings_of
+    from kvstore.placement.alteration import quorums_overlap
+
+    notes = [each for each in keyspaces.warnings_of(after) if each not in keyspaces.warnings_of(before)]
+    if after.history_seconds > before.history_seconds or after.history_versions > before.history_versions:
+        notes.append("the longer history begins now")
+    if quorums_overlap(settings_of(after)) and not quorums_overlap(settings_of(before)):
+        notes.append(f"reads find all writes from now on, and earlier ones after: kvstore cluster repair {after.name}")
+    return notes
+
+
+def _set_replicas(context: Context, parsed: Parsed, name: str) -> CliResult:
+    wanted = parsed.number("n") or 0
+
+    def outcome(plan: "ClusterPlan") -> str:
+        info = context.client.describe_keyspace(name)
+        if info.replicas != wanted:
+            raise members.cancelled(f"{name} has n={info.replicas}")
+        quorums = f", r={info.read_quorum} w={info.write_quorum}" if info.is_leaderless else ""
+        return f"keyspace {name} has {format_count(wanted, 'replica')} of each partition{quorums}"
+
+    return members.apply_change(context, parsed, lambda: context.client.cluster.set_replicas(name, wanted), outcome)
+
+
+def _options() -> tuple[Option, ...]:
+    """Return the options of `keyspace create`, those that cannot change last."""
+    created = [each for each in keyspaces.COMMANDS[0].options if each.name != "if_absent"]
+    options = [
+        replace(each, help=HELP.get(each.name, each.help), group="sloppy" if each.name == "hints_count" else "")
+        for each in sorted(created, key=lambda each: each.name in FIXED)
+    ]
+    strict = Option("strict", kind=ArgumentType.FLAG, group="sloppy", help="leaderless: hints do not count")
+    force = "accept that leaderless reads may miss acknowledged writes; with -n, what the plan lists"
+    planned = (
+        replace(each, help=force if each.name == "force" else f"-n: {each.help}") for each in members.PLAN_OPTIONS
+    )
+    return (*options[: -len(FIXED)], strict, *planned, *options[-len(FIXED) :])
+
+
+COMMANDS = (
+    CliCommand(
+        ("keyspace", "alter"),
+        "change the settings of a keyspace while it is in use",
+        alter,
+        section="keyspaces",
+        arguments=(Argument("name", ArgumentType.KEYSPACE),),
+        options=_options(),
+        examples=(
+            Example("keyspace alter users --history 1h --history-versions 100"),
+            Example("keyspace alter carts --read-quorum 1 --write-quorum 3"),
+            Example("keyspace alter users -n 5"),
+        ),
+        about="Settings that are not given stay as they are. A leaderless keyspace with r + w > n keeps that\n"
+        "during the change: a smaller quorum needs all nodes, and a smaller read quorum a repair first. That may\n"
+        "take up to 60 s, or --timeout.\n"
+        "Exit code 5: a node was down or the repair was incomplete; run the command again.",
+        advice={"NotYetAvailable": members.ADVICE["NotYetAvailable"]},
+    ),
+)

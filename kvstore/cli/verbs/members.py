@@ -1,0 +1,382 @@
+"""Verbs that change the members of a cluster and move its replicas.
+
+A verb that changes the placement stages its change, shows the plan, asks, commits and waits. With --stage it ends after
+the first step, so that several changes move their data once.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from kvstore.cli import plan_view
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.formats import format_count, span
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
+
+if TYPE_CHECKING:
+    from kvstore.placement.cluster_plan import ClusterPlan, Member
+
+REFUSED, INCOMPLETE, INTERRUPTED = 1, 5, 130
+SECTION = "inspection and repair"
+FOLLOW = "kvstore cluster plan --wait shows the progress"
+Outcome = Callable[["ClusterPlan"], str]
+"""Returns the message for the settled cluster. Raises CommandRefused if the change was cancelled meanwhile."""
+
+
+def _done(message: str, plan: "ClusterPlan") -> DoneResult:
+    return DoneResult(message=f"OK  {message}", facts=plan_view.plan_document(plan), raw=message)
+
+
+def _report(context: Context, plan: "ClusterPlan", *, with_all: bool = False) -> ReportResult:
+    blocks = plan_view.plan_blocks(plan, context.terminal.width, with_all=with_all)
+    if plan.staged:
+        commit = "" if plan.refusals else f"kvstore cluster commit{' --force' * bool(plan.needs_force)} begins; "
+        blocks += [StyledLine(), StyledLine(f"{commit}kvstore cluster clear discards the staged changes", "faint")]
+    return ReportResult(blocks=blocks, document=plan_view.plan_document(plan))
+
+
+def _member(plan: "ClusterPlan", node: str) -> "Member":
+    return next(each for each in plan.members if each.node == node)
+
+
+def _follow(context: Context, is_done: Callable[["ClusterPlan"], bool] = lambda plan: plan.is_settled) -> "ClusterPlan":
+    """Show the progress until the plan `is_done`. Raises ChangeIncomplete after --timeout."""
+    try:
+        with plan_view.progress_display(context) as show:
+            for plan in context.client.cluster.progress(timeout=context.settings.timeout):
+                if is_done(plan):
+                    break
+                if plan.is_paused and not plan.running and not plan.is_settled:
+                    raise CommandRefused("the moves are paused", "kvstore cluster resume continues them", INCOMPLETE)
+                if not plan.is_settled:
+                    show(plan)
+    except KeyboardInterrupt:
+        advice = f"{FOLLOW}; kvstore cluster cancel cancels it"
+        raise CommandRefused("interrupted: the change continues in the cluster", advice, INTERRUPTED) from None
+    return plan
+
+
+# ── staging and committing ────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def apply_change(context: Context, parsed: Parsed, stage: Callable[[], "ClusterPlan"], outcome: Outcome) -> CliResult:
+    """Stage a change and, without --stage, commit it. If it is not committed, it does not stay staged."""
+    if parsed.flag("stage"):
+        return _report(context, stage())
+    if staged := context.client.cluster.plan().staged:
+        raise CommandRefused(
+            f"changes are staged already: {', '.join(map(str, staged))}",
+            "add --stage and run kvstore cluster commit for all of them, or discard them with kvstore cluster clear",
+            REFUSED,
+        )
+    from kvstore.core.errors import InvalidRequest
+
+    try:
+        plan = _review_and_commit(context, parsed, stage())
+    except (CommandRefused, InvalidRequest, KeyboardInterrupt):
+        context.client.cluster.clear()
+        raise
+    return _finish(context, parsed, plan, outcome)
+
+
+def _review_and_commit(context: Context, parsed: Parsed, plan: "ClusterPlan") -> "ClusterPlan":
+    force = parsed.flag("force")
+    if plan.refusals:
+        raise CommandRefused("; ".join(plan.refusals), "nothing was changed", REFUSED)
+    if plan.needs_force and not force:
+        raise CommandRefused("; ".join(plan.needs_force), "nothing was changed; --force accepts this", REFUSED)
+    if context.is_for_people and not context.settings.quiet:
+        blocks = [*plan_view.plan_blocks(plan, context.terminal.width), StyledLine()]
+        context.renderer().show(ReportResult(blocks=blocks, document=None))
+    else:
+        context.note("\n".join([plan_view.summary(plan), *plan.less_safe, *plan.warnings, *plan.needs_force]))
+    context.confirm(f"Commit: {', '.join(map(str, plan.staged))}?")
+    return context.client.cluster.commit(force=force, version=plan.version)
+
+
+def _finish(context: Context, parsed: Parsed, plan: "ClusterPlan", outcome: Outcome) -> CliResult:
+    if parsed.flag("no_wait"):
+        return _done(f"committed; {FOLLOW}", plan)
+    began = time.monotonic()
+    plan = _follow(context)
+    return _done(f"{outcome(plan)} ({span(max(1, round(time.monotonic() - began)))})", plan)
+
+
+def cancelled(what: str) -> CommandRefused:
+    return CommandRefused(f"the change was cancelled: {what}", "kvstore cluster plan shows the state", INCOMPLETE)
+
+
+def _have_left(nodes: Sequence[str], plan: "ClusterPlan") -> str:
+    if staying := [node for node in nodes if _member(plan, node).state != "gone"]:
+        raise cancelled(f"{', '.join(staying)} did not leave")
+    return f"{', '.join(nodes)} {'has' if len(nodes) == 1 else 'have'} left the cluster"
+
+
+def leave(context: Context, parsed: Parsed) -> CliResult:
+    nodes = list(dict.fromkeys(map(str, parsed.words("nodes"))))
+
+    def stage() -> "ClusterPlan":
+        return [context.client.cluster.leave(node) for node in nodes][-1]
+
+    return apply_change(context, parsed, stage, lambda plan: _have_left(nodes, plan))
+
+
+def replace(context: Context, parsed: Parsed) -> CliResult:
+    old, new = str(parsed.word("old")), str(parsed.word("new"))
+
+    def outcome(plan: "ClusterPlan") -> str:
+        return f"{_have_left([old], plan)}, and {new} has {format_count(_member(plan, new).replicas, 'replica')}"
+
+    return apply_change(context, parsed, lambda: context.client.cluster.replace(old, new), outcome)
+
+
+def weight(context: Context, parsed: Parsed) -> CliResult:
+    node, wanted = str(parsed.word("node")), parsed.number("weight") or 0
+
+    def outcome(plan: "ClusterPlan") -> str:
+        member = _member(plan, node)
+        return f"{node} has weight {member.weight} and {format_count(member.replicas, 'replica')}"
+
+    return apply_change(context, parsed, lambda: context.client.cluster.set_weight(node, wanted), outcome)
+
+
+def balance(context: Context, parsed: Parsed) -> CliResult:
+    cluster, action = context.client.cluster, parsed.text("action")
+    if action == "now":
+        return apply_change(context, parsed, cluster.rebalance, lambda _: "the cluster is balanced")
+    if parsed.flag("stage"):
+        raise CommandRefused("--stage is for balance now; on and off take effect at once")
+    plan = cluster.plan() if action is None else cluster.set_balancing(action == "on")
+    state = "on" if plan.is_balancing else "off"
+    message = f"{'OK  ' * bool(action)}automatic balancing is {state}"
+    return DoneResult(message=message, facts={"is_balancing": plan.is_balancing}, raw=state)
+
+
+def commit(context: Context, parsed: Parsed) -> CliResult:
+    plan = context.client.cluster.plan()
+    if not plan.staged:
+        raise CommandRefused("no change is staged", "stage one, as in: kvstore cluster leave NODE --stage", REFUSED)
+    leaving = [each.node for each in plan.staged if hasattr(each, "node") and not hasattr(each, "weight")]
+
+    def outcome(settled: "ClusterPlan") -> str:
+        return "all moves have ended" + (f"; {_have_left(leaving, settled)}" if leaving else "")
+
+    return _finish(context, parsed, _review_and_commit(context, parsed, plan), outcome)
+
+
+def show_plan(context: Context, parsed: Parsed) -> CliResult:
+    plan = _follow(context) if parsed.flag("wait") else context.client.cluster.plan()
+    return _report(context, plan, with_all=parsed.flag("all"))
+
+
+def clear(context: Context, parsed: Parsed) -> CliResult:
+    staged = context.client.cluster.plan().staged
+    message = f"discarded: {', '.join(map(str, staged))}" if staged else "no change was staged"
+    return _done(message, context.client.cluster.clear())
+
+
+def pause(context: Context, parsed: Parsed) -> CliResult:
+    plan = context.client.cluster.pause()
+    running = f"; {format_count(len(plan.running), 'running move')} will end as usual" if plan.running else ""
+    return _done(f"no move begins until kvstore cluster resume{running}", plan)
+
+
+def resume(context: Context, parsed: Parsed) -> CliResult:
+    plan = context.client.cluster.resume()
+    return _done("moves may begin again" + ("" if plan.is_settled else f"; {FOLLOW}"), plan)
+
+
+def cancel(context: Context, parsed: Parsed) -> CliResult:
+    plan = context.client.cluster.plan()
+    parts = [*map(str, plan.committed), *[format_count(len(plan.running), "running move")] * bool(plan.running)]
+    if not parts:
+        return _done("nothing to cancel" + "; kvstore cluster clear discards staged changes" * bool(plan.staged), plan)
+    context.confirm(f"Cancel: {', '.join(parts)}? Replicas that have moved stay there, and dead nodes stay dead.")
+    plan = context.client.cluster.cancel()
+    if plan.is_balancing:
+        context.defer_note("automatic balancing may move replicas again: kvstore cluster balance off stops it")
+    return _done(f"cancelled: {', '.join(parts)}", plan)
+
+
+# ── verbs without a plan ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def members(context: Context, parsed: Parsed) -> CliResult:
+    plan = context.client.cluster.plan()
+    listed = plan_view.members_of(plan, with_gone=parsed.flag("all"))
+    blocks: list[plan_view.Block] = [plan_view.member_table(listed)]
+    if plan.staged or not plan.is_settled:
+        blocks += [StyledLine(), StyledLine("changes are staged or in progress: kvstore cluster plan", "faint")]
+    if not plan.staged:
+        blocks += plan_view.paragraphs("warnings", plan.warnings, "warn", context.terminal.width)
+    documents = {each["node"]: each for each in plan_view.plan_document(plan)["members"]}
+    return ReportResult(blocks=blocks, document={"members": [documents[each.node] for each in listed]})
+
+
+def drain(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.core.errors import ChangeIncomplete
+
+    node, cluster = str(parsed.word("node")), context.client.cluster
+    plan = cluster.drain(node)
+    if parsed.flag("no_wait"):
+        return _done(f"{node} transfers its leaderships; kvstore cluster members shows how many are left", plan)
+    try:
+        plan = next(p for p in cluster.progress(timeout=context.settings.timeout or 30) if not _member(p, node).leads)
+    except ChangeIncomplete:
+        raise CommandRefused(
+            f"{node} still leads {format_count(_member(cluster.plan(), node).leads, 'group')}: no other replica has "
+            "taken over. It stays drained",
+            "kvstore status --detail shows partitions whose other replicas are down, or that have only one",
+            INCOMPLETE,
+        ) from None
+    if down := [each.node for each in plan_view.members_of(plan) if not each.is_up and each.node != node]:
+        context.defer_note(
+            f"warning: {', '.join(down)} is down, so stopping {node} may leave partitions without quorum"
+        )
+    return _done(f"{node} leads nothing; after its maintenance: kvstore cluster undrain {node}", plan)
+
+
+def undrain(context: Context, parsed: Parsed) -> CliResult:
+    node = str(parsed.word("node"))
+    return _done(f"{node} may lead again", context.client.cluster.undrain(node))
+
+
+def move(context: Context, parsed: Parsed) -> CliResult:
+    word, source, target = (str(parsed.word(name)) for name in ("partition", "source", "target"))
+    keyspace, partitions = context.db.info(), context.db.partitions()
+    digits = word.removeprefix("p")
+    if not digits.isdecimal() or int(digits) >= len(partitions):
+        raise CommandRefused(f"partition {word}: {keyspace.name} has p00 to p{len(partitions) - 1:02d}")
+    partition, name = partitions[int(digits)], f"p{int(digits):02d} of {keyspace.name}"
+    if source not in partition.replicas or target in partition.replicas:
+        raise CommandRefused(f"{name} is on {' '.join(partition.replicas)}: FROM is one of these nodes, TO another one")
+    if not keyspace.is_leaderless:
+        context.note("all partitions of its Raft group move along")
+    after = [target if node == source else node for node in partition.replicas]
+    context.client.cluster.move(partition.group, after)
+    facts: dict[str, Any] = {"keyspace": keyspace.name, "partition": partition.number, "replicas": after}
+    if parsed.flag("no_wait"):
+        return DoneResult(message=f"OK  {name} moves to {' '.join(after)}; {FOLLOW}", facts=facts)
+    plan = _follow(context, lambda p: all((m.move.source, m.move.target) != (source, target) for m in p.running))
+    context.client.describe_keyspace(keyspace.name)
+    if target not in context.db.partitions()[partition.number].replicas:
+        raise cancelled(f"{name} is still on {source}")
+    if plan.is_balancing:
+        context.defer_note("automatic balancing may move it again: kvstore cluster balance off stops that")
+    return DoneResult(message=f"OK  {name} is on {' '.join(after)}", facts=facts)
+
+
+_NODE = Argument("node", ArgumentType.NODE)
+_NO_WAIT = Option("no_wait", kind=ArgumentType.FLAG, help="end at once; the cluster continues by itself")
+_FORCE = Option("force", kind=ArgumentType.FLAG, help="accept what the plan lists under `needs --force`")
+_STAGE = Option("stage", kind=ArgumentType.FLAG, help="only stage the change; cluster commit begins all staged ones")
+PLAN_OPTIONS = (_STAGE, _FORCE, _NO_WAIT)
+_PLANNED = (
+    "It shows the plan, asks for confirmation unless --yes is given, and waits for the moves. They continue\n"
+    "after Ctrl-C and after --timeout.\n"
+    "Exit code 1: refused; 5: the moves are paused, were cancelled, or have not ended at --timeout."
+)
+ADVICE = {
+    "InvalidRequest": "kvstore cluster members shows the nodes, kvstore cluster plan the changes",
+    "NotYetAvailable": "kvstore cluster level shows the format level",
+    "ChangeIncomplete": FOLLOW,
+    "NoLeader": "changes need a majority of the voters of the metadata group: see kvstore status",
+}
+
+
+def _verb(name: str, summary: str, run: Callable[[Context, Parsed], CliResult], **parts: Any) -> CliCommand:
+    return CliCommand(("cluster", name), summary, run, section=SECTION, advice=ADVICE, **parts)
+
+
+COMMANDS = (
+    _verb(
+        "members",
+        "list the nodes with their states, zones and shares of the data",
+        members,
+        options=(Option("all", kind=ArgumentType.FLAG, help="also nodes that have left"),),
+        about="joining: catches up, has no replicas yet. leaving: its replicas move away. drained: leads nothing.\n"
+        "dead: declared lost; its replicas are being replaced. gone: has left. Voters elect the metadata leader.\n"
+        "A node joins with kvstore node run --config FILE --join HOST:PORT, or with kvstore local add.",
+    ),
+    _verb(
+        "leave",
+        "move the replicas of nodes to the others, then remove them",
+        leave,
+        arguments=(Argument("nodes", ArgumentType.NODE, "NODE", many=True),),
+        options=PLAN_OPTIONS,
+        examples=(Example("cluster leave n4"), Example("cluster leave n4 n5 --yes --no-wait")),
+        about=f"A node that is down needs --force: it is declared dead, and cannot return.\n{_PLANNED}",
+    ),
+    _verb(
+        "replace",
+        "give the replicas of a lost node to a new one",
+        replace,
+        arguments=(Argument("old", ArgumentType.NODE), Argument("new", ArgumentType.NODE)),
+        options=PLAN_OPTIONS,
+        examples=(Example("cluster replace n3 n6"),),
+        about=f"OLD is down for good, and NEW has joined. The other replicas copy the data to it, once.\n{_PLANNED}",
+    ),
+    _verb(
+        "weight",
+        "change a node's share of the replicas",
+        weight,
+        arguments=(_NODE, Argument("weight", ArgumentType.NUMBER, help="1 to 10000; nodes begin with 100")),
+        options=PLAN_OPTIONS,
+        examples=(Example("cluster weight n2 200"),),
+        about=_PLANNED,
+    ),
+    _verb(
+        "drain",
+        "move all leaderships off a node, for a maintenance",
+        drain,
+        arguments=(_NODE,),
+        options=(_NO_WAIT,),
+        examples=(Example("cluster drain n2"),),
+        about="The node keeps its replicas. It stays drained after restarts, until cluster undrain.\n"
+        "Exit code 5: it still leads after 30 s, or --timeout.",
+    ),
+    _verb("undrain", "let a drained node lead again", undrain, arguments=(_NODE,)),
+    _verb(
+        "plan",
+        "show staged changes and moves: bytes, time, risks, and what they wait for",
+        show_plan,
+        options=(
+            Option("wait", kind=ArgumentType.FLAG, help="show the progress until all moves have ended"),
+            Option("all", kind=ArgumentType.FLAG, help=f"list all moves, not only {plan_view.MOVES_SHOWN_MAX}"),
+        ),
+        examples=(Example("cluster plan"), Example("cluster plan --wait --timeout 1h")),
+    ),
+    _verb("commit", "begin the staged changes", commit, options=(_FORCE, _NO_WAIT), about=_PLANNED),
+    _verb("clear", "discard the staged changes", clear),
+    _verb("pause", "begin no further moves; running ones end as usual", pause),
+    _verb("resume", "continue moves after a pause", resume),
+    _verb(
+        "cancel",
+        "cancel the committed changes and the running moves",
+        cancel,
+        about="Replicas that have moved stay there, a leaving node stays a member, dead nodes stay dead. A move in\n"
+        "its last steps ends as usual. It asks for confirmation unless --yes is given.",
+    ),
+    _verb(
+        "balance",
+        "show automatic balancing, switch it on or off, or balance once",
+        balance,
+        arguments=(Argument("action", ArgumentType.CHOICE, required=False, choices=("on", "off", "now")),),
+        options=PLAN_OPTIONS,
+        examples=(Example("cluster balance off"), Example("cluster balance now --stage")),
+    ),
+    _verb(
+        "move",
+        "move one replica of a partition to another node, without a plan",
+        move,
+        arguments=(
+            Argument("partition", help="as in keyspace describe, such as p03"),
+            Argument("source", ArgumentType.NODE, "FROM"),
+            Argument("target", ArgumentType.NODE, "TO"),
+        ),
+        options=(_NO_WAIT,),
+        examples=(Example("cluster move p03 n1 n4 -k carts"),),
+        about="Zones are not checked. In mode leader, all partitions of the same Raft group move along.",
+    ),
+)

@@ -1,0 +1,157 @@
+"""AsyncClusterAdmin: changes the members of a cluster and the placement of its replicas."""
+
+from asyncio import sleep
+from collections.abc import AsyncIterator, Callable, Sequence
+from math import inf
+from typing import Any, Final
+
+import msgspec
+
+from kvstore.client.deadlines import seconds_of
+from kvstore.client.options import check_count
+from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError
+from kvstore.placement.cluster_plan import ClusterPlan
+from kvstore.v1 import admin_pb2 as pb
+
+POLL_INTERVAL_S: Final = 0.25
+_PLANS = msgspec.json.Decoder(ClusterPlan)
+
+
+class AsyncClusterAdmin:
+    """The members of a cluster and its plan. `db.cluster` returns it.
+
+        await db.cluster.leave("n4")
+        plan = await db.cluster.plan()
+        await db.cluster.commit(version=plan.version)
+        await db.cluster.wait()
+
+    `leave`, `replace`, `set_weight`, `set_replicas` and `rebalance` stage a change: nothing moves before `commit`.
+    Methods return the plan after their effect, and may be repeated. They raise InvalidRequest with the reason of a
+    refusal, NotYetAvailable below format level 2, and Unavailable while the metadata group has no majority.
+    """
+
+    def __init__(self, runtime: ClientRuntime, deadline: Callable[[float | str | None], float]) -> None:
+        self._runtime, self._deadline = runtime, deadline
+
+    async def plan(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Return the members, the staged and committed changes, and the moves that are running or still to come."""
+        return await self._request(timeout)
+
+    async def leave(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage the removal of a node. Its replicas move to other nodes first."""
+        return await self._request(timeout, leave=node)
+
+    async def replace(self, node: str, successor: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage the replacement of a node that is lost for good by one that has joined. The lost one cannot return."""
+        return await self._request(timeout, replace=pb.ReplaceNode(node=node, successor=successor))
+
+    async def set_weight(self, node: str, weight: int, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage another share of the replicas for a node. The default weight is 100."""
+        return await self._request(timeout, weight=pb.NodeWeight(node=node, weight=check_count("weight", weight)))
+
+    async def set_replicas(self, keyspace: str, replicas: int, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage another number of replicas for a keyspace."""
+        change = pb.KeyspaceReplicas(keyspace=keyspace, replicas=check_count("replicas", replicas))
+        return await self._request(timeout, replicas=change)
+
+    async def rebalance(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage one round of balancing. It also runs while automatic balancing is off."""
+        return await self._request(timeout, rebalance=True)
+
+    async def commit(self, *, force: bool = False, version: int = 0, timeout: float | str | None = None) -> ClusterPlan:
+        """Commit the staged changes. This does not wait for the moves; see `wait`.
+
+        `force` accepts what `needs_force` of the plan lists. With the `version` of a plan, the commit is refused if
+        other changes were staged since.
+        """
+        return await self._request(timeout, commit=pb.CommitPlan(force=force, version=check_count("version", version)))
+
+    async def clear(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Discard the staged changes."""
+        return await self._request(timeout, clear=True)
+
+    async def pause(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Begin no further moves until `resume`. Running moves end as usual."""
+        return await self._request(timeout, paused=True)
+
+    async def resume(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Continue after `pause`."""
+        return await self._request(timeout, paused=False)
+
+    async def cancel(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Cancel the committed changes and the running moves. Replicas that have moved stay, and so do dead nodes."""
+        return await self._request(timeout, cancel=True)
+
+    async def drain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Begin to move all leaderships off a node, and keep them away until `undrain`. Its replicas stay."""
+        return await self._request(timeout, drain=node)
+
+    async def undrain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Let a drained node lead again."""
+        return await self._request(timeout, undrain=node)
+
+    async def set_balancing(self, enabled: bool, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Switch automatic balancing on or off."""
+        return await self._request(timeout, balancing=enabled)
+
+    async def move(self, group: int, replicas: Sequence[str], *, timeout: float | str | None = None) -> None:
+        """Begin to move a partition to these nodes at once, without a plan. The first is the preferred leader.
+
+        `group` is that of `partitions()` or `where()`. In mode `leader`, all partitions of its Raft group move along.
+        Automatic balancing may move them again.
+        """
+        if isinstance(replicas, str) or not replicas:
+            raise InvalidRequest(f"replicas must be a list of at least one node, got {replicas!r}")
+        request = pb.MoveReplicasRequest(group=check_count("group", group), replicas=replicas)
+        await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)
+
+    async def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Wait until no move is running or due; without `timeout`, for any time.
+
+        Raises ChangeIncomplete at the timeout, with what the moves wait for. They continue.
+        """
+        ends_at = self._end_of(timeout)
+        plan = await self._poll(None, ends_at)
+        while not plan.is_settled:
+            plan = await self._poll(plan, ends_at)
+        await fetch_ring(self._runtime, self._deadline(None), latest=True)
+        return plan
+
+    async def progress(self, *, timeout: float | str | None = None) -> AsyncIterator[ClusterPlan]:
+        """Yield the plan several times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
+        ends_at, plan = self._end_of(timeout), None
+        while True:
+            plan = await self._poll(plan, ends_at)
+            yield plan
+
+    def _end_of(self, timeout: float | str | None) -> float:
+        return inf if timeout is None else self._runtime.clock() + seconds_of(timeout, "timeout")
+
+    async def _poll(self, last: ClusterPlan | None, ends_at: float) -> ClusterPlan:
+        """Return the plan after a pause. While none is available, return the last one with the reason."""
+        if last is None:
+            return await self._request(None)
+        if self._runtime.clock() >= ends_at:
+            reasons = "; ".join(obstacles(last)) or f"{len(last.running) + len(last.moves)} moves remain"
+            raise ChangeIncomplete(f"the change continues after the timeout: {reasons}")
+        await sleep(POLL_INTERVAL_S)
+        try:
+            return await self._request(None)
+        except KvError as error:
+            if not error.retryable:
+                raise
+            return msgspec.structs.replace(last, waits_for=(f"the plan cannot be read: {error}",))
+
+    async def _request(self, timeout: float | str | None, **action: Any) -> ClusterPlan:
+        reply = await call_admin(self._runtime, pb.PlanRequest(**action), self._deadline(timeout), repeatable=True)
+        return _PLANS.decode(reply.plan_json)
+
+
+def obstacles(plan: ClusterPlan) -> list[str]:
+    """Return what the moves of a plan wait for, each running one with its partitions and its step."""
+    running = [
+        f"{each.move.what} ({each.step}): {', '.join(each.waits_for)}" for each in plan.running if each.waits_for
+    ]
+    return [*running, *plan.waits_for]

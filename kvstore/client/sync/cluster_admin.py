@@ -1,0 +1,105 @@
+"""Generated from kvstore/client/aio/cluster_admin.py by tests/conventions/regenerate.py: do not edit."""
+
+from collections.abc import Iterator, Sequence
+
+from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
+from kvstore.client.sync.loop_thread import Handle
+from kvstore.placement.cluster_plan import ClusterPlan
+
+
+class ClusterAdmin(Handle):
+    """The members of a cluster and its plan. `db.cluster` returns it.
+
+        db.cluster.leave("n4")
+        plan = db.cluster.plan()
+        db.cluster.commit(version=plan.version)
+        db.cluster.wait()
+
+    `leave`, `replace`, `set_weight`, `set_replicas` and `rebalance` stage a change: nothing moves before `commit`.
+    Methods return the plan after their effect, and may be repeated. They raise InvalidRequest with the reason of a
+    refusal, NotYetAvailable below format level 2, and Unavailable while the metadata group has no majority.
+    """
+
+    _inner: AsyncClusterAdmin
+
+    def plan(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Return the members, the staged and committed changes, and the moves that are running or still to come."""
+        return self._thread.run(self._inner.plan(timeout=timeout))
+
+    def leave(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage the removal of a node. Its replicas move to other nodes first."""
+        return self._thread.run(self._inner.leave(node, timeout=timeout))
+
+    def replace(self, node: str, successor: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage the replacement of a node that is lost for good by one that has joined. The lost one cannot return."""
+        return self._thread.run(self._inner.replace(node, successor, timeout=timeout))
+
+    def set_weight(self, node: str, weight: int, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage another share of the replicas for a node. The default weight is 100."""
+        return self._thread.run(self._inner.set_weight(node, weight, timeout=timeout))
+
+    def set_replicas(self, keyspace: str, replicas: int, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage another number of replicas for a keyspace."""
+        return self._thread.run(self._inner.set_replicas(keyspace, replicas, timeout=timeout))
+
+    def rebalance(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Stage one round of balancing. It also runs while automatic balancing is off."""
+        return self._thread.run(self._inner.rebalance(timeout=timeout))
+
+    def commit(self, *, force: bool = False, version: int = 0, timeout: float | str | None = None) -> ClusterPlan:
+        """Commit the staged changes. This does not wait for the moves; see `wait`.
+
+        `force` accepts what `needs_force` of the plan lists. With the `version` of a plan, the commit is refused if
+        other changes were staged since.
+        """
+        return self._thread.run(self._inner.commit(force=force, version=version, timeout=timeout))
+
+    def clear(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Discard the staged changes."""
+        return self._thread.run(self._inner.clear(timeout=timeout))
+
+    def pause(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Begin no further moves until `resume`. Running moves end as usual."""
+        return self._thread.run(self._inner.pause(timeout=timeout))
+
+    def resume(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Continue after `pause`."""
+        return self._thread.run(self._inner.resume(timeout=timeout))
+
+    def cancel(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Cancel the committed changes and the running moves. Replicas that have moved stay, and so do dead nodes."""
+        return self._thread.run(self._inner.cancel(timeout=timeout))
+
+    def drain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Begin to move all leaderships off a node, and keep them away until `undrain`. Its replicas stay."""
+        return self._thread.run(self._inner.drain(node, timeout=timeout))
+
+    def undrain(self, node: str, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Let a drained node lead again."""
+        return self._thread.run(self._inner.undrain(node, timeout=timeout))
+
+    def set_balancing(self, enabled: bool, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Switch automatic balancing on or off."""
+        return self._thread.run(self._inner.set_balancing(enabled, timeout=timeout))
+
+    def move(self, group: int, replicas: Sequence[str], *, timeout: float | str | None = None) -> None:
+        """Begin to move a partition to these nodes at once, without a plan. The first is the preferred leader.
+
+        `group` is that of `partitions()` or `where()`. In mode `leader`, all partitions of its Raft group move along.
+        Automatic balancing may move them again.
+        """
+        self._thread.run(self._inner.move(group, replicas, timeout=timeout))
+
+    def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
+        """Wait until no move is running or due; without `timeout`, for any time.
+
+        Raises ChangeIncomplete at the timeout, with what the moves wait for. They continue.
+        """
+        return self._thread.run(self._inner.wait(timeout=timeout))
+
+    def progress(self, *, timeout: float | str | None = None) -> Iterator[ClusterPlan]:
+        """Yield the plan several times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
+        ends_at, plan = (self._inner._end_of(timeout), None)
+        while True:
+            plan = self._thread.run(self._inner._poll(plan, ends_at))
+            yield plan

@@ -1,0 +1,169 @@
+"""Changes of a keyspace's settings, by the real client on simulated clusters."""
+
+import pytest
+
+from kvstore.core.errors import (
+    ChangeIncomplete,
+    HistoryGone,
+    InvalidRequest,
+    KvError,
+    NotYetAvailable,
+    QuorumUnreachable,
+    UnknownKeyspace,
+    UnknownMergeFunction,
+    ValueTooLarge,
+)
+from kvstore.core.ids import KeyspaceId
+from kvstore.node.requests import AlterKeyspaceRequest
+from kvstore.placement.alteration import check_alteration
+from kvstore.placement.keyspaces import Keyspace, Settings
+from kvstore.placement.nodes import OfflineLeader
+from kvstore.testing import SimCluster
+from tests.node.three_nodes import SteppedCluster
+
+
+def nodes_of(cluster):
+    return [machine.node for machine in cluster._cluster.up()]
+
+
+def revisions(cluster):
+    return {each.state.revision for node in nodes_of(cluster) for each in node.groups.leader_partitions()}
+
+
+def test_history_and_limits_change_on_all_replicas_and_survive_hand_overs_and_restarts():
+    with SimCluster(seed=1, history_versions=0, value_bytes_max=100, partitions=2) as cluster:
+        db, other = cluster.client(), cluster.client()
+        old = other.put("a", b"1")
+        other.put("a", b"2")
+        cluster.kill("n3")
+        cluster.sleep(3)
+        info = db.alter_keyspace("default", history_versions=8, value_bytes_max=1000, acks="leader")
+        assert (info.history_versions, info.history_seconds, info.acks) == (8, 60, "leader")
+        cluster.start("n3")
+        new = other.put("a", b"x" * 500, acks="all")
+        other.put("a", b"4")
+        other.set("tags").add("x" * 300)
+        partition = db.partitions()[db.where("a").partition]
+        db.hand_over(partition.group, partition.replicas[1])
+        cluster.sleep(6)
+        cluster.kill("n1", "n2", "n3")
+        for node in cluster.nodes:
+            cluster.start(node, wait=node == "n3")
+        assert other.get("a", as_of=new) == b"x" * 500
+        with pytest.raises(HistoryGone):
+            other.get("a", as_of=old)
+        cluster.sleep(1)
+        assert revisions(cluster) == {1}
+        db.alter_keyspace("default", value_bytes_max=10)
+        with pytest.raises(ValueTooLarge):
+            db.put("a", b"x" * 11)
+        with pytest.raises(ValueTooLarge):
+            other.set("tags").add("y")
+
+
+def test_a_partition_with_a_group_of_its_own_is_altered_by_its_log():
+    cluster = SteppedCluster(single_groups=True)
+    cluster.run(2_000)
+    keyspace = cluster.nodes["n1"].ring.keyspace("default")
+    request = AlterKeyspaceRequest(keyspace.id, 0, Settings("default", history_seconds=5))
+    assert isinstance(cluster.answer("n1", request).error(), NotYetAvailable)
+    cluster.raise_level()
+    while not hasattr(cluster.answer("n1", request), "json"):
+        cluster.run(10)
+    cluster.run(300)
+    partitions = [each for node in cluster.nodes.values() for each in node.groups.leader_partitions()]
+    own = [each for each in partitions if each.carrier.group == each.group and each.state is not None]
+    assert own and {each.state.revision for each in own} == {1}
+    assert "came first" in cluster.answer("n1", request).message
+
+
+def test_a_smaller_read_quorum_finds_the_writes_of_the_smaller_write_quorum():
+    settings = {"leaderless": {"hints_max": 1, "exchange_interval_ms": 3_600_000}}
+    with SimCluster(seed=2, mode="leaderless", conflicts="lww", settings=settings) as cluster:
+        db = cluster.client()
+        cluster.kill("n3")
+        cluster.sleep(3)
+        db.put_many({f"k{n}": b"v" for n in range(20)})
+        with pytest.raises(ChangeIncomplete, match="no answer from n3"):
+            db.alter_keyspace("default", read_quorum=1, write_quorum=3)
+        cluster.start("n3")
+        cluster.sleep(2)
+        info = db.alter_keyspace("default", read_quorum=1, write_quorum=3)
+        assert (info.read_quorum, info.write_quorum) == (1, 3)
+        cluster.kill("n1", "n2")
+        cluster.sleep(3)
+        assert [db.get(f"k{n}") for n in range(20)] == [b"v"] * 20
+        with pytest.raises(QuorumUnreachable):
+            db.put("k0", b"w", timeout=1)
+
+
+def test_no_node_restarts_with_quorums_that_do_not_overlap_the_new_ones():
+    with SimCluster(seed=3, mode="leaderless") as cluster:
+        cluster.sleep(6)
+        cluster.client().alter_keyspace("default", read_quorum=3, write_quorum=1)
+        cluster.partition(["n1"], ["n2"], ["n3"])
+        cluster.kill("n1", "n2", "n3")
+        for node in cluster.nodes:
+            cluster.start(node, wait=False)
+        cluster.sleep(1)
+        assert [node.ring.keyspace("default").settings.r for node in nodes_of(cluster)] == [3, 3, 3]
+
+
+def test_giving_up_overlapping_quorums_needs_force():
+    with SimCluster(seed=4, mode="leaderless") as cluster:
+        db = cluster.client()
+        for change in ({"write_quorum": 1}, {"sloppy": True}):
+            with pytest.raises(InvalidRequest, match="could miss acknowledged writes"):
+                db.alter_keyspace("default", **change)
+        with pytest.raises(UnknownKeyspace):
+            db.alter_keyspace("missing", write_quorum=1)
+        assert db.alter_keyspace("default", write_quorum=1, force=True).write_quorum == 1
+        cluster.kill("n2", "n3")
+        cluster.sleep(3)
+        db.put("a", b"1")
+
+
+def test_topology_and_merge_function_change_while_leaders_write():
+    with SimCluster(seed=5, mode="multileader") as cluster:
+        clients = [cluster.client(near=node) for node in cluster.nodes]
+        changes = ({"topology": "star", "hub": "n2"}, {"hub": "n3"}, {"topology": "ring"}, {"topology": "all-to-all"})
+        for number, (change, hub) in enumerate(zip(changes, ("n2", "n3", None, None), strict=True)):
+            assert clients[0].alter_keyspace("default", **change).hub == (hub or "")
+            for writer, db in enumerate(clients):
+                db.put(f"{number}:{writer}", b"v")
+            cluster.sleep(0.3)  # less than the time after which missing writes are sent again
+            assert [len(list(db.scan(f"{number}:"))) for db in clients] == [3, 3, 3]
+            replicas = [each.replica for node in nodes_of(cluster) for each in node.groups.multileader_partitions()]
+            assert {each.log_shipper.hub for each in replicas} == {hub}
+        assert {link.share.name for each in replicas for link in each.links.values()} == {"OWN"}
+        clients[0].put("tags", b'["a"]')
+        clients[0].put("tags", b'["b"]')
+        with pytest.raises(KvError, match="siblings"):
+            clients[0].get("tags")
+        with pytest.raises(UnknownMergeFunction, match="n1, n2, n3"):
+            clients[0].alter_keyspace("default", conflicts="merge:missing@1")
+        clients[0].alter_keyspace("default", conflicts="merge:json-union@1")
+        assert clients[0].get("tags").replace(b" ", b"") == b'["a","b"]'
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "refusal"),
+    [
+        ({}, {"mode": "leaderless"}, "mode of keyspace k cannot change"),
+        ({}, {"partitions": 16}, "partitions of keyspace k cannot change"),
+        ({}, {"replicas": 5}, "moves data"),
+        ({}, {"write_quorum": 2}, "for modes leaderless and multileader"),
+        ({"mode": "leaderless"}, {"history_seconds": 5}, "history is for mode leader"),
+        ({"mode": "leaderless"}, {"write_quorum": 4}, "no write could ever succeed"),
+        ({"mode": "leaderless"}, {"conflicts": "lww"}, "would not agree"),
+        ({"mode": "leaderless", "conflicts": "lww"}, {"conflicts": "merge:json-union@1"}, "would not agree"),
+        ({"mode": "leaderless"}, {"conflicts": "crdt"}, "different forms"),
+        ({"mode": "leaderless", "conflicts": "crdt"}, {"conflicts": "crdt:set"}, "no longer allow"),
+        ({"mode": "multileader"}, {"topology": "star", "hub": "n9"}, "no such node"),
+        ({"mode": "multileader", "conflicts": "crdt:set"}, {"conflicts": "crdt"}, "offline leaders"),
+    ],
+)
+def test_refusals(before, after, refusal):
+    keyspace = Keyspace(KeyspaceId(1), Settings("k", **before), (), (OfflineLeader("laptop", session=1),))
+    with pytest.raises(InvalidRequest, match=refusal):
+        check_alteration(keyspace, Settings("k", **before | after), ["n1"])
