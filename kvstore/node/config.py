@@ -20,14 +20,17 @@ from kvstore.core.errors import ConfigError
 from kvstore.core.limits import PARTITIONS_MAX, REQUEST_BYTES_MAX
 from kvstore.node.config_schema import (
     Address,
+    Addresses,
     Folder,
     Name,
+    OptionalName,
     References,
     Section,
     as_table,
     build,
     check_distinct,
     check_known,
+    check_value,
     describe_value,
     format_value,
     table_at,
@@ -85,17 +88,28 @@ class MemberConfig(Section):
     peer: Address
     http: Address
     zone: Name = "default"
+    machine: OptionalName = ""
+    """Nodes with the same name here share a server. Empty: it has one of its own."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterConfig(Section):
-    """`[cluster]`: the cluster and its first members, the same on every node. `nodes` is empty for an embedded node."""
+    """`[cluster]`: the cluster and its first members, the same on every founder. `nodes` is empty for an embedded
+    node.
+
+    Once the members have changed, a node takes its own addresses from `nodes`, and its peers from the member list.
+    """
 
     TABLE: ClassVar[str] = "cluster"
     id: Name
     nodes: tuple[MemberConfig, ...] = ()
+    join: Addresses = ()
+    """Client addresses of members. With an empty disk the node joins their cluster, and never founds one."""
 
     def check_section(self) -> None:
+        object.__setattr__(self, "join", tuple(self.join))  # TOML has lists
+        for address in self.join:
+            check_value("cluster.join", address, Address)
         if len(self.nodes) > MEMBERS_MAX:
             raise ConfigError(f"cluster.nodes: expected at most {MEMBERS_MAX} nodes, got {len(self.nodes)}")
         seen: set[str] = set()

@@ -21,6 +21,13 @@ Name = Annotated[
         description='a name of 1 to 64 letters, digits, "_", "." or "-"',
     ),
 ]
+OptionalName = Annotated[
+    str,
+    Meta(
+        pattern=r"\A([A-Za-z0-9_][A-Za-z0-9_.-]{0,63})?\Z",
+        description='a name of up to 64 letters, digits, "_", "." or "-"',
+    ),
+]
 Folder = Annotated[str, Meta(min_length=1, description='a folder such as "./n1"')]
 Address = Annotated[
     str,
@@ -29,6 +36,7 @@ Address = Annotated[
         description='an address as "127.0.0.1:7401", with a port from 1 to 65535',
     ),
 ]
+Addresses = Annotated[tuple[Address, ...], Meta(description='a list of addresses such as ["10.0.0.1:7401"]')]
 References = Annotated[
     tuple[Annotated[str, Meta(pattern=r"\A[A-Za-z_][\w.]*:[A-Za-z_]\w*\Z")], ...],
     Meta(description='a list of functions such as ["shop.merging:cart"]'),

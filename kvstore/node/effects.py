@@ -12,6 +12,7 @@ import msgspec
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import GroupId, Incarnation, Millis, NodeId
 from kvstore.node.requests import Answer, Request
+from kvstore.placement.member_list import MemberList
 from kvstore.replication.leaderless.messages import Message as LeaderlessMessage
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.messages import Message as RaftMessage
@@ -54,6 +55,10 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """The newest format level that the sender reads."""
     holds_level: bool = False
     """Whether the format level of the cluster is held back at the sender."""
+    members_epoch: int = 0
+    """The epoch of the sender's member list; 0 if it has none."""
+    member_list: MemberList | None = None
+    """That list, if the receiver may lack it (`member_tracker.py`)."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):
@@ -126,6 +131,13 @@ class PeerRefused(msgspec.Struct, frozen=True, gc=False):
     why: str
 
 
+class MemberListArrived(msgspec.Struct, frozen=True, gc=False):
+    """A node answered with its member list. `sender` is None for the answer to a `JoinRequest`."""
+
+    sender: NodeId | None
+    member_list: MemberList
+
+
 class ClientRequest(msgspec.Struct, frozen=True, gc=False):
     """A client's request. The answer goes to `handle`; the client waits until `deadline` (monotonic clock)."""
 
@@ -168,6 +180,7 @@ Event = (
     | OfflineLeaderMessages
     | OfflineLeaderDisconnected
     | PeerRefused
+    | MemberListArrived
     | ClientRequest
     | Persisted
     | RowsWritten
@@ -181,6 +194,7 @@ class ClusterFormation(msgspec.Struct, frozen=True):
     """
 
     members: dict[str, int]
+    member_list: MemberList | None = None
 
 
 class Effects(msgspec.Struct, eq=False):
@@ -201,5 +215,7 @@ class Effects(msgspec.Struct, eq=False):
     """Why the node cannot continue: its own data is damaged, and peers cannot repair it. The process ends with this
     text.
     """
+    removal: str | None = None
+    """The message with which the node ends, because it is no member any more. Only `founding` is carried out."""
     rollback_proof: str | None = None
     """Proof by a peer that this node's disk is older than it was. No other effect of this step may be carried out."""

@@ -58,6 +58,10 @@ class Environment(Protocol):
         """End this node for this reason."""
         ...
 
+    def end_as_removed(self, reason: str) -> None:
+        """End this node, because it was removed from the cluster."""
+        ...
+
     def restart_as_new_incarnation(self, reason: str) -> None:
         """End this node, and restart it on the same disk as a new incarnation, which is recorded in the manifest."""
         ...
@@ -80,6 +84,9 @@ def execute_effects(effects: Effects, environment: Environment) -> None:
         return
     if effects.founding is not None:
         environment.record_founding(effects.founding)
+    if effects.removal is not None:
+        environment.end_as_removed(effects.removal)
+        return
     if effects.level > FIRST_LEVEL:
         environment.record_level(effects.level)
     for peer, messages in effects.send.items():

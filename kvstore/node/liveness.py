@@ -14,7 +14,7 @@ whether its sender has been founded, and the incarnation of the receiver that is
 
 So the first start of a cluster needs all its nodes; afterwards none of them is special. A founded node records a new
 incarnation of a peer only when that peer reports that it is founded with it: then its own disk has recorded that it was
-wiped.
+wiped. Once the members have changed, the member list decides instead (`member_tracker.py`).
 
 *Disks that were rolled back* (`storage/rollback.py`). A heartbeat also has the position of its sender's disk, and the
 last position of the receiver's disk that the sender knows. A node ignores a peer whose disk is behind the last known
@@ -39,6 +39,7 @@ from typing import Final
 from kvstore.core import format_levels
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import ClusterFormation, DiskSeen, NodeHeartbeat
+from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft.replica import next_tick
 from kvstore.storage.disk_history import DiskHistory, refutes, writer_of
 
@@ -150,6 +151,7 @@ class Peer:
     newest_level: int = format_levels.FIRST_LEVEL
     """The newest format level that it reads."""
     holds_level: bool = False
+    members_epoch: int = 0
 
     def mark_down(self) -> None:
         """Record that it is down. Its next process may be of another version."""
@@ -166,11 +168,18 @@ class PeerChange(Enum):
 class Identity:
     """Identity of this node, and the members at the founding as recorded on its disk (empty: not founded yet)."""
 
-    __slots__ = ("boot", "founded", "incarnation", "me", "members", "place")
+    __slots__ = ("boot", "founded", "incarnation", "me", "member_list", "members", "place")
 
     def __init__(
-        self, me: NodeId, incarnation: Incarnation, boot: int, members: dict[str, int], place: str = ""
+        self,
+        me: NodeId,
+        incarnation: Incarnation,
+        boot: int,
+        members: dict[str, int],
+        place: str = "",
+        member_list: MemberList | None = None,
     ) -> None:
+        self.member_list = member_list
         self.me, self.incarnation, self.boot = me, incarnation, boot
         self.set_members(dict(members))
         self.place = place
@@ -178,6 +187,10 @@ class Identity:
 
     def set_members(self, members: dict[str, int]) -> None:
         self.members, self.founded = members, bool(members)
+
+    @property
+    def members_epoch(self) -> int:
+        return 0 if self.member_list is None else self.member_list.epoch
 
     @property
     def wiped(self) -> bool:
@@ -188,7 +201,15 @@ class Identity:
 class Liveness:
     """The peers of one node."""
 
-    def __init__(self, identity: Identity, peers: tuple[NodeId, ...], heartbeat_ms: int, timeout_ms: int) -> None:
+    def __init__(
+        self,
+        identity: Identity,
+        peers: tuple[NodeId, ...],
+        heartbeat_ms: int,
+        timeout_ms: int,
+        *,
+        must_join: bool = False,
+    ) -> None:
         self.identity = identity
         self.history: DiskHistory | None = None
         """History of this node's disk; None if none is kept."""
@@ -199,10 +220,27 @@ class Liveness:
         self._heartbeats: dict[NodeId, NodeHeartbeat] = {}
         self._not_seen_yet = set(peers)
         """Peers without a message since the start of this node. After a timeout they count as down."""
+        self._removed: frozenset[NodeId] = frozenset()
         self._started_at: Millis | None = None
         self.next_heartbeat_at = Millis(0)
-        if not peers and not identity.founded:
+        if not peers and not identity.founded and not must_join:
             identity.set_members({identity.me: identity.incarnation})
+
+    def follow(self, listed: MemberList) -> list[NodeId]:
+        """Make the members of a list the peers. Return the nodes that are no peers any more."""
+        members = listed.peers_of(self.identity.me)
+        former = [name for name in self.peers if name not in members]
+        for name in former:
+            del self.peers[name]
+            self._heartbeats.pop(name, None)
+        new = [name for name in members if name not in self.peers]
+        self.peers.update((name, Peer(PhiAccrualDetector(self._heartbeat_ms))) for name in new)
+        if new:
+            self._started_at = None
+        # replicas that are opened later find out by the timeout that the removed nodes are down
+        self._not_seen_yet |= {*new, *(listed.removed - self._removed)}
+        self._removed = listed.removed
+        return former
 
     def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False) -> NodeHeartbeat:
         identity, history, known = self.identity, self.history, self.peers[peer]
@@ -220,6 +258,7 @@ class Liveness:
             extra and history is not None,
             format_levels.NEWEST_LEVEL,
             self.holds_level,
+            identity.members_epoch,
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
@@ -268,6 +307,7 @@ class Liveness:
         peer.boot, peer.incarnation, peer.last_frame_at = heartbeat.boot, heartbeat.incarnation, now.monotonic
         peer.clock_ahead_ms = heartbeat.wall - now.wall
         peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
+        peer.members_epoch = heartbeat.members_epoch
         self._heartbeats[sender] = heartbeat
         _check_disk(peer, heartbeat)
         return PeerChange.RESTARTED if restarted else None
@@ -277,6 +317,8 @@ class Liveness:
         identity = self.identity
         if identity.founded:
             return self._updated_members()
+        if any(heartbeat.members_epoch for heartbeat in self._heartbeats.values()):
+            return None  # `cluster.nodes` may not have the founders any more
         known: dict[str, int] = {peer: heartbeat.incarnation for peer, heartbeat in self._heartbeats.items()}
         founded = [heartbeat for heartbeat in self._heartbeats.values() if heartbeat.formed]
         if any(heartbeat.recorded == identity.incarnation for heartbeat in founded):
@@ -298,7 +340,7 @@ class Liveness:
 
     def _record(self, members: dict[str, int]) -> ClusterFormation:
         self.identity.set_members(members)
-        return ClusterFormation(members)
+        return ClusterFormation(members, self.identity.member_list)
 
     def is_up(self, peer: NodeId) -> bool:
         """Return whether a peer is up. False for this node itself."""
@@ -312,7 +354,9 @@ class Liveness:
 
     def is_down(self, peer: NodeId) -> bool:
         """Return whether a peer is down. False as long as it may still send its first message to this node."""
-        return peer in self.peers and not self.peers[peer].up and peer not in self._not_seen_yet
+        if peer not in self.peers:
+            return peer in self._removed
+        return not self.peers[peer].up and peer not in self._not_seen_yet
 
     def suspicion(self, peer: NodeId, now: Millis) -> float:
         """Return how likely a peer has failed (`PhiAccrualDetector`), whether it counts as down or not."""
@@ -350,7 +394,7 @@ class Liveness:
         if not self._not_seen_yet:
             return []
         self._started_at = now if self._started_at is None else self._started_at
-        self._not_seen_yet = {name for name in self._not_seen_yet if not self.peers[name].up}
+        self._not_seen_yet = {name for name in self._not_seen_yet if not self.is_up(name)}
         if now - self._started_at <= self._timeout_ms:
             return []
         never, self._not_seen_yet = sorted(self._not_seen_yet), set()

@@ -24,6 +24,7 @@ from kvstore.node.effects import (
     ForwardReply,
     FrameArrived,
     LinkLost,
+    MemberListArrived,
     NodeHeartbeat,
     OfflineLeaderConnected,
     OfflineLeaderDisconnected,
@@ -40,7 +41,8 @@ from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
-from kvstore.node.liveness import Identity, Liveness, PeerChange
+from kvstore.node.liveness import Identity, PeerChange
+from kvstore.node.member_tracker import MemberTracker, create_liveness
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.level_raise import LevelRaise
@@ -91,9 +93,8 @@ class Node:
         self.config, self.identity, self.engine = config, identity, engine
         self.me = identity.me
         self.clock = HybridClock(ahead_ms_max=Millis(config.limits.clock_ahead_ms_max))
-        peers = tuple(NodeId(member.id) for member in config.peers)
-        timeout_ms = config.raft.election_timeout_ms_max
-        self.liveness = Liveness(identity, peers, config.raft.heartbeat_ms, timeout_ms)
+        self.liveness = create_liveness(config, identity, engine)
+        self.member_tracker = MemberTracker(self, self._open_replicas)
         self.open_requests = OpenRequests(config.limits)
         self.open_requests.measure_capacity = self._update_capacity
         self.flush_scheduler = FlushScheduler(config.storage)
@@ -132,7 +133,8 @@ class Node:
         self.history = self.liveness.history = DiskHistory(engine, identity.incarnation, identity.boot)
         self._peer_disks = PeerDisks(engine, self.liveness.peers)
         if identity.founded:
-            check_founders(config, identity.members)
+            if identity.member_list is None:
+                check_founders(config, identity.members)
             self._lifecycle.open(now, wiped=identity.wiped, batch=self._initial_batch)
             self._set_alarms()
         self.level_raise = LevelRaise(engine, self.liveness, self.groups, is_embedded=config.is_embedded)
@@ -167,6 +169,8 @@ class Node:
     def _finish(self, out: StepOutput, heartbeats: bool) -> None:
         """Propose what the events have collected, and do the background work that is due."""
         groups = self.groups
+        if heartbeats or METADATA_GROUP in groups.touched:
+            self.member_tracker.follow_metadata(out)
         if heartbeats:
             self.level_raise.on_heartbeat(out)
             if groups.metadata.changes:
@@ -217,6 +221,8 @@ class Node:
                 self.groups.on_peer_down(out, peer)
             case PeerRefused(peer=peer, why=why):
                 self.refused_peers[peer] = why
+            case MemberListArrived():
+                self.member_tracker.on_member_list(out, event.sender, event.member_list)
             case Stopping():
                 self.open_requests.stopping = True
                 self.groups.transfer_leaderships(out)
@@ -322,7 +328,7 @@ class Node:
     def _on_frame(self, out: StepOutput, frame: FrameArrived) -> None:
         sender = frame.sender
         for _, message in frame.messages:
-            if type(message) is NodeHeartbeat and sender in self.liveness.peers:
+            if type(message) is NodeHeartbeat:
                 self._on_heartbeat(out, frame, message)
         if self.liveness.is_stale(sender, frame.incarnation):
             return
@@ -348,9 +354,10 @@ class Node:
         self.forwards.fail_requests_to(out, peer)
 
     def _on_heartbeat(self, out: StepOutput, frame: FrameArrived, heartbeat: NodeHeartbeat) -> None:
-        if heartbeat.incarnation != frame.incarnation:
-            return
         sender = frame.sender
+        self.member_tracker.on_heartbeat(out, sender, heartbeat)
+        if heartbeat.incarnation != frame.incarnation or sender not in self.liveness.peers:
+            return
         if heartbeat.seen is not None and is_rolled_back(self.history, heartbeat.seen):
             out.effects.rollback_proof = describe_rollback(self.history, sender, heartbeat.seen)
         if self.liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
@@ -363,7 +370,10 @@ class Node:
         if founding is not None:
             out.effects.founding = founding
             if not was_founded:
-                self._lifecycle.open(out.now, wiped=self.identity.wiped, batch=out.batch)
+                self._open_replicas(out)
+
+    def _open_replicas(self, out: StepOutput) -> None:
+        self._lifecycle.open(out.now, wiped=self.identity.wiped, batch=out.batch)
 
     def _on_node_message(self, out: StepOutput, sender: NodeId, message: PeerMessage) -> None:
         if isinstance(message, Forward) and not self.forwards.is_repeated(sender, message.id):
@@ -416,8 +426,7 @@ class Node:
         return due
 
     def _send_heartbeats(self, out: StepOutput) -> None:
-        for peer in self.liveness.peers:
-            out.send(NODE_LEVEL, peer, self.liveness.heartbeat_for(peer, out.now))
+        self.member_tracker.send_heartbeats(out)
         self.open_requests.expire(out)
         self.forwards.expire(out)
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()

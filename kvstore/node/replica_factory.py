@@ -78,6 +78,10 @@ class ReplicaFactory:
         self._archive_headers: Headers = {}
         self._context = GroupContext(snapshots, self._limits, clock, config.raft.lease_reads, self.archive_of)
 
+    @property
+    def has_member_list(self) -> bool:
+        return self._liveness.identity.member_list is not None
+
     def archive_of(self, group: GroupId) -> FeedArchive:
         """Return the feed archive of a group's partitions."""
         limits, headers = self._limits, self._archive_headers
@@ -91,7 +95,8 @@ class ReplicaFactory:
         on_change: Callable[[StepOutput, Index], None],
     ) -> MetadataGroup:
         """Create the replica of group 0, which is on every node. Raises Corruption."""
-        founders = tuple(NodeId(member.id) for member in self._config.cluster.nodes) or (self._me,)
+        listed = self._liveness.identity.member_list
+        founders = tuple(node.id for node in founders_of(self._config)) if listed is None else listed.founders
         raft, group_metadata = self._create_raft_replica(batch, METADATA_GROUP, group_metadata, founders, None, now)
         return MetadataGroup(
             raft,
@@ -331,6 +336,11 @@ def founders_of(config: NodeConfig) -> tuple[NodeInfo, ...]:
     if not config.cluster.nodes:
         return (NodeInfo(NodeId(config.node.id), config.node.zone),)
     return tuple(
-        NodeInfo(NodeId(member.id), member.zone, member.client, member.http, member.peer)
+        NodeInfo(NodeId(member.id), member.zone, member.client, member.http, member.peer, machine=member.machine)
         for member in config.cluster.nodes
     )
+
+
+def description_of(config: NodeConfig) -> NodeInfo:
+    """Return this node as its configuration describes it."""
+    return next(node for node in founders_of(config) if node.id == config.node.id)

@@ -112,7 +112,8 @@ class ReplicaLifecycle:
         if host.damage:
             self._unopened = found
         elif host.metadata.epoch:
-            check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
+            if host.metadata.member_list is None and not self._factory.has_member_list:
+                check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
             self._open_found(batch, found, host.metadata, now)
 
     def _open_found(

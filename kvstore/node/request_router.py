@@ -33,11 +33,13 @@ from kvstore.node.leader.spanning import refusal
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.joining import on_address_report, on_join_request
 from kvstore.node.open_requests import OpenRequests, check_bound
 from kvstore.node.replica_factory import CausalHost
 from kvstore.node.requests import (
     LEADERS_EPOCH,
     Acks,
+    AddressReport,
     AdminResult,
     ChangeReplicasRequest,
     ChangeReport,
@@ -50,6 +52,7 @@ from kvstore.node.requests import (
     HandOverRequest,
     HistoryRequest,
     HoldLevelRequest,
+    JoinRequest,
     OutcomeRequest,
     PageRequest,
     PlanRequest,
@@ -470,6 +473,8 @@ def _change(
     request: ChangeRequest
     | TransferRequest
     | HandOverRequest
+    | JoinRequest
+    | AddressReport
     | HandOverReport
     | UsageReport
     | ChangeReplicasRequest
@@ -496,6 +501,11 @@ def _change(
         assert isinstance(host, MetadataGroup), "changes of the cluster go to group 0"
         if isinstance(request, HandOverRequest):
             node.hand_over_coordinator.on_request(out, handle, host, request)
+        elif isinstance(request, JoinRequest):
+            on_join_request(out, handle, host, request, node.liveness)
+        elif isinstance(request, AddressReport):
+            on_address_report(out, host, request)
+            out.reply(handle, AdminResult())
         elif isinstance(request, HandOverReport | UsageReport):
             node.hand_over_coordinator.on_report(out, host, request)
             out.reply(handle, AdminResult())

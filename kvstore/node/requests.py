@@ -10,12 +10,12 @@ from typing import Final
 import msgspec
 
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
-from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, KeyspaceId, NodeId
 from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
 from kvstore.placement.cluster_plan import PlanAction
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.nodes import HomeCluster, OfflineLeader
+from kvstore.placement.nodes import HomeCluster, NodeInfo, OfflineLeader
 from kvstore.placement.replica_change import Progress
 from kvstore.placement.spreading import NodeUsage
 
@@ -272,6 +272,27 @@ class PlanRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class JoinRequest(msgspec.Struct, frozen=True, gc=False):
+    """Admit a node to the cluster. The answer is JSON, a `MemberList`; if it is empty, the request is repeated."""
+
+    cluster: str
+    node: NodeInfo
+    incarnation: Incarnation
+    timeline: int
+    """Not 0: the node has data. The request only checks that it belongs to this cluster, and the answer is empty."""
+    newest_level: int
+    functions: list[str]
+    """The merge functions of the node."""
+    group: GroupId = METADATA_GROUP
+
+
+class AddressReport(msgspec.Struct, frozen=True, gc=False):
+    """A member as its configuration describes it, which differs from the metadata. It ignores the answer."""
+
+    node: NodeInfo
+    group: GroupId = METADATA_GROUP
+
+
 class RepairRequest(msgspec.Struct, frozen=True, gc=False):
     """Leaderless: compare the replica of a group on `node` with those of `peers` now.
 
@@ -369,6 +390,8 @@ AdminRequest = (
     | ChangeReport
     | UsageReport
     | PlanRequest
+    | JoinRequest
+    | AddressReport
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest

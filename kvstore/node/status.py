@@ -474,7 +474,9 @@ def problems_of(node: "Node") -> list[str]:
     problems = [*node.damage, *node.refused_peers.values()]
     if node.identity.founded and node.groups.metadata_group.damage:
         problems.append(node.groups.metadata_group.damage)
-    if not node.identity.founded:
+    if not node.identity.founded and node.member_tracker.must_ask:
+        problems.append(f"waiting to join the cluster at {', '.join(node.config.cluster.join)}")
+    elif not node.identity.founded:
         missing = [name for name, peer in node.liveness.peers.items() if not peer.up]
         problems.append(
             f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet"

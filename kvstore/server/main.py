@@ -26,13 +26,14 @@ from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService
 from kvstore.server.grpc_api.kv_service import KvService
 from kvstore.server.http_server import HttpServer
+from kvstore.server.joining import join_cluster
 from kvstore.server.logs import reopen_logs, set_up_logs
 from kvstore.server.merge_functions import admit
 from kvstore.server.offline_sync import SyncService
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
-from kvstore.server.storage.data_directory import DataDirectory
+from kvstore.server.storage.data_directory import DataDirectory, is_unused, make_unused
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -54,6 +55,8 @@ RESPONSE_GRACE_S = 1.0
 """Seconds for open session requests to be answered and their responses read, when the node stops."""
 DRAIN_S_MAX = 5.0
 """Seconds for running calls to finish when the node stops."""
+REMOVED = 9
+"""The exit status of a node that was removed from its cluster. A restart ends in the same way."""
 
 _SERVICES = (
     kv_pb2.DESCRIPTOR.services_by_name["Kv"].full_name,
@@ -65,7 +68,7 @@ _SERVICES = (
 
 
 def run(config: NodeConfig) -> int:
-    """Serve until SIGTERM or SIGINT. Return the exit status: 1 if the node could not start or failed."""
+    """Serve until SIGTERM or SIGINT. Return the exit status: 1 if the node could not start or failed, or REMOVED."""
     if not __debug__:
         raise SystemExit("kvstore refuses to run with python -O: its assertions are safety checks")
     set_up_logs(config.log, config.node.id)
@@ -132,14 +135,19 @@ async def _serve(config: NodeConfig) -> int:
 
 async def _serve_once(config: NodeConfig, listen: ListenConfig, stop: asyncio.Event) -> int | None:
     """Run the node once. Return the exit status, or None if it must be started again as a new incarnation."""
+    folder = Path(config.node.data)
+    is_new = bool(config.cluster.join) and is_unused(folder)
     runtime = open_runtime(config)
     listeners = Listeners(runtime, listen)
     try:
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
-        stopping = asyncio.ensure_future(stop.wait())
+        stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
         stopping.cancel()
+        joining.cancel()
+        if runtime.is_removed:
+            return REMOVED
         if runtime.must_restart:
             return None
         failed = runtime.ended.done()
@@ -151,6 +159,8 @@ async def _serve_once(config: NodeConfig, listen: ListenConfig, stop: asyncio.Ev
     finally:
         await listeners.close()
         await runtime.close()
+        if is_new and not runtime.identity.founded and not stop.is_set():  # its configuration has to be corrected
+            make_unused(folder)
 
 
 def _handle_signals(stop: asyncio.Event) -> None:

@@ -3,13 +3,16 @@
 Each node dials its peers and sends on the connections that it dialled; it receives on those that its peers dialled. A
 frame that cannot leave now (no connection, a full queue) is dropped: Raft and all other protocols tolerate loss. A
 frame that fails its checksum ends its connection.
+
+A peer is dialled at the address in the member list, in `cluster.nodes` and in its own last greeting, in turn, so it is
+found after a move. A node that is no peer is not dialled: it gets the member list on its own connection.
 """
 
 import asyncio
 import logging
 import socket
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Protocol, cast
 
 from aiohappyeyeballs import start_connection
@@ -19,7 +22,9 @@ from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Incarnation, NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.config_schema import split_address
-from kvstore.node.effects import Addressed, FrameArrived, LinkLost, PeerRefused
+from kvstore.node.effects import Addressed, FrameArrived, LinkLost, MemberListArrived, NodeHeartbeat, PeerRefused
+from kvstore.node.liveness import Liveness
+from kvstore.placement.nodes import is_address
 from kvstore.server.metrics import Metrics
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import (
@@ -67,15 +72,45 @@ class OutgoingPeerConnection(asyncio.Protocol):
     """The connection on which this node sends to one peer. It is dialled again whenever it is lost."""
 
     def __init__(self, peer: NodeId, address: str, greeting: bytes, queue_bytes_max: int, metrics: Metrics) -> None:
-        self.peer, self._address, self._greeting = peer, address, greeting
+        """Without an address, the peer is not dialled until `set_addresses`."""
+        self.peer, self.greeting = peer, greeting
+        self.on_events: EventHandler = lambda *events: None
+        self._known: list[str] = []
+        self._addresses: list[str] = []
+        """The known addresses and the announced one. The first is connected, or is dialled next."""
+        self._has_address = asyncio.Event()
+        self._reader = FrameReader()
         self._queue_bytes_max, self._metrics = queue_bytes_max, metrics
         self._transport: asyncio.WriteTransport | None = None
         self._disconnected = asyncio.Event()
+        self.set_addresses([address])
         self._task = asyncio.get_running_loop().create_task(self._keep_dialling())
 
     @property
     def connected(self) -> bool:
         return self._transport is not None
+
+    def set_addresses(self, addresses: Iterable[str]) -> None:
+        """Replace the addresses, the most likely first. A connection to one that is not among them is closed."""
+        known = [address for address in dict.fromkeys(addresses) if address]
+        if known == self._known:
+            return
+        present = self._addresses[:1] if self.connected else []
+        if not set(present) <= set(known):
+            present = []
+            self.abort()
+        self._known, self._addresses = known, list(dict.fromkeys(present + known))
+        self._has_address.set()
+
+    def on_announced(self, address: str) -> None:
+        """Add the address in the peer's greeting. A connection that works is kept."""
+        if self._known and address not in self._addresses:
+            present = self._addresses[:1] if self.connected else []
+            self._addresses = list(dict.fromkeys([*present, address, *self._known]))
+
+    def _try_next_after(self, address: str) -> None:
+        if self._addresses[:1] == [address]:
+            self._addresses.append(self._addresses.pop(0))
 
     def write(self, frames: list[bytes]) -> None:
         """Send the frames, or drop them if they cannot leave now."""
@@ -88,22 +123,30 @@ class OutgoingPeerConnection(asyncio.Protocol):
             transport.write(frame)
 
     async def _keep_dialling(self) -> None:
-        host, port = split_address(self._address)
         wait_s = REDIAL_S_MIN
         while True:
+            while not self._addresses:
+                self._has_address.clear()
+                await self._has_address.wait()
+            address = self._addresses[0]
             self._disconnected.clear()
             try:
                 async with asyncio.timeout(DIAL_S_MAX):
-                    connection = await _connect(host, port)
+                    connection = await _connect(*split_address(address))
                     await asyncio.get_running_loop().create_connection(lambda: self, sock=connection)
             except OSError:  # includes TimeoutError
                 self.abort()  # the connection may have opened at the last moment
+                self._try_next_after(address)
                 await asyncio.sleep(wait_s)
                 wait_s = min(2 * wait_s, REDIAL_S_MAX)
                 continue
+            if self._addresses[:1] != [address]:  # they have changed meanwhile
+                self.abort()
             connected_at = time.monotonic()
             await self._disconnected.wait()
             refused = time.monotonic() - connected_at < REDIAL_S_MAX
+            if refused:
+                self._try_next_after(address)
             wait_s = min(2 * wait_s, REDIAL_S_MAX) if refused else REDIAL_S_MIN
             await asyncio.sleep(wait_s)
 
@@ -112,7 +155,19 @@ class OutgoingPeerConnection(asyncio.Protocol):
         transport.get_extra_info("socket").setsockopt(
             socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX
         )
-        self._transport.write(self._greeting)
+        self._reader = FrameReader()
+        self._transport.write(self.greeting)
+
+    def data_received(self, data: bytes) -> None:
+        """Read the member list with which the peer answers a node that is no member."""
+        try:
+            messages = [message for frame in self._reader.feed(data) for _, message in decode_messages(frame)]
+        except MalformedFrame:
+            self.abort()
+            return
+        for message in messages:
+            if isinstance(message, NodeHeartbeat) and message.member_list is not None:
+                self.on_events(MemberListArrived(self.peer, message.member_list))
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
@@ -163,6 +218,12 @@ class IncomingPeerConnection(asyncio.Protocol):
     def is_from(self, sender: tuple[NodeId, Incarnation]) -> bool:
         return self._sender == sender
 
+    def answer(self, node: NodeId, frames: list[bytes]) -> None:
+        """Send frames back if the connection is from this node, unless earlier ones are still waiting."""
+        transport = self._transport
+        if self._sender and self._sender[0] == node and transport and not transport.get_write_buffer_size():
+            transport.writelines(frames)
+
     def data_received(self, data: bytes) -> None:
         try:
             frames = self._reader.feed(data)
@@ -191,29 +252,21 @@ def _enable_keepalive(transport: asyncio.BaseTransport) -> None:
 class PeerConnections:
     """All peer connections of one node."""
 
-    def __init__(
-        self, config: NodeConfig, incarnation: Incarnation, on_events: EventHandler, metrics: Metrics, boot: int = 0
-    ) -> None:
+    def __init__(self, config: NodeConfig, liveness: Liveness, on_events: EventHandler, metrics: Metrics) -> None:
         self._config, self.on_events, self._metrics = config, on_events, metrics
-        self._peers = {NodeId(member.id) for member in config.peers}
-        self._members = sorted({NodeId(config.node.id), *self._peers})
+        self._identity, self._peers = liveness.identity, liveness.peers
+        self._members = sorted({self._identity.me, *(NodeId(member.id) for member in config.peers)})
         self._server: asyncio.Server | None = None
         self.incoming: set[IncomingPeerConnection] = set()
         self._last_messages: list[Addressed] = []
         """The messages that were sent last; `_last_frames` has their encoding."""
         self._last_frames: list[bytes] = []
-        greeting = encode_greeting(config.cluster.id, NodeId(config.node.id), incarnation, self._members, boot)
-        queue_bytes_max = config.limits.peer_queue_bytes_max
-        self._links = {
-            NodeId(member.id): OutgoingPeerConnection(
-                NodeId(member.id), member.peer, greeting, queue_bytes_max, metrics
-            )
-            for member in config.peers
-        }
-        self.transports: dict[NodeId, PeerTransport] = {**self._links}
+        self._links: dict[NodeId, OutgoingPeerConnection] = {}
+        self.transports: dict[NodeId, PeerTransport] = {}
         """The transport to each peer. Fault injection replaces them."""
         self.level = FIRST_LEVEL
         """The format level of the cluster, as known to this node."""
+        self.follow_members()
 
     async def listen(self) -> None:
         """Open the peer port. Raises OSError."""
@@ -233,16 +286,45 @@ class PeerConnections:
         Messages are encoded once if several peers get the same, as leaderless replicas do for each write.
         """
         transport = self.transports.get(peer)
-        if transport is None:
-            return False
+        if transport is None or peer not in self._peers:
+            return self._answer_unknown(peer, messages)
         if not _are_identical(messages, self._last_messages):
             self._last_messages, self._last_frames = messages, encode_frames(messages)
         transport.write(self._last_frames)
         return True
 
+    def _answer_unknown(self, node: NodeId, messages: list[Addressed]) -> bool:
+        answers = [each for each in messages if isinstance(each[1], NodeHeartbeat) and each[1].member_list]
+        for connection in self.incoming if answers else ():
+            connection.answer(node, encode_frames(answers[-1:]))
+        return bool(answers)
+
     def connection_to(self, peer: NodeId) -> OutgoingPeerConnection:
-        """Return the connection on which this node sends to a peer. Raises KeyError for an unknown peer."""
+        """Return the connection on which this node sends to another. It is idle while that is no peer."""
+        if peer not in self._links:
+            link = OutgoingPeerConnection(peer, "", b"", self._config.limits.peer_queue_bytes_max, self._metrics)
+            link.on_events = lambda *events: self.on_events(*events)
+            self._links[peer] = self.transports[peer] = link
         return self._links[peer]
+
+    def follow_members(self) -> None:
+        """Dial the present peers, and no other nodes."""
+        identity, cluster = self._identity, self._config.cluster
+        listed = {} if identity.member_list is None else identity.member_list.peers_of(identity.me)
+        configured = {member.id: member.peer for member in cluster.nodes}
+        for peer in dict.fromkeys([*self._peers, *self._links]):
+            link = self.connection_to(peer)
+            link.greeting = encode_greeting(
+                cluster.id,
+                identity.me,
+                identity.incarnation,
+                self._members,
+                identity.boot,
+                has_member_list=identity.member_list is not None,
+                receiver=peer,
+                address=configured.get(identity.me, ""),
+            )
+            link.set_addresses((listed.get(peer, ""), configured.get(peer, "")) if peer in self._peers else ())
 
     def check_greeting(self, frame: pb.Frame) -> tuple[NodeId, Incarnation]:
         """Check a greeting and return the peer's name and incarnation. Raises MalformedFrame to end the connection."""
@@ -253,15 +335,13 @@ class PeerConnections:
             raise MalformedFrame(
                 f"the peer belongs to cluster {greeting.cluster!r}, this node to {self._config.cluster.id!r}"
             )
-        if greeting.node not in self._peers:
-            raise MalformedFrame(f"{greeting.node!r} is not a node of this cluster")
-        if list(greeting.members) != self._members:
-            theirs, ours = ", ".join(greeting.members), ", ".join(self._members)
-            why = (
-                f"{greeting.node} lists the nodes {theirs}, this node {ours}: cluster.nodes must be the same everywhere"
-            )
-            self.on_events(PeerRefused(NodeId(greeting.node), why))
-            raise MalformedFrame(why)
+        me = self._identity.me
+        if greeting.node == me or greeting.receiver not in ("", me):
+            raise MalformedFrame(f"{greeting.node} has dialled {greeting.receiver or 'a peer'}, but this node is {me}")
+        if self._identity.member_list is None and not greeting.has_member_list:
+            self._check_founder(greeting)
+        if greeting.node in self._peers and is_address(greeting.address):
+            self.connection_to(NodeId(greeting.node)).on_announced(greeting.address)
         newest_level = greeting.newest_level or FIRST_LEVEL
         if newest_level < self.level:
             log.warning(
@@ -271,6 +351,18 @@ class PeerConnections:
                 self.level,
             )
         return NodeId(greeting.node), Incarnation(greeting.incarnation)
+
+    def _check_founder(self, greeting: pb.Greeting) -> None:
+        """Check that a node has the same founders. With a member list, the node itself refuses other senders."""
+        if greeting.node not in self._peers:
+            raise MalformedFrame(f"{greeting.node!r} is not a node of this cluster")
+        if list(greeting.members) != self._members:
+            theirs, ours = ", ".join(greeting.members), ", ".join(self._members)
+            why = (
+                f"{greeting.node} lists the nodes {theirs}, this node {ours}: cluster.nodes must be the same everywhere"
+            )
+            self.on_events(PeerRefused(NodeId(greeting.node), why))
+            raise MalformedFrame(why)
 
     def on_malformed(self, sender: tuple[NodeId, Incarnation] | None, error: MalformedFrame) -> None:
         self._metrics.frames_malformed.inc()

@@ -81,6 +81,8 @@ class NodeRuntime:
         """Done when the node has ended. The result is the reason."""
         self.must_restart = False
         """Whether the node ended in order to be started again as a new incarnation."""
+        self.is_removed = False
+        """Whether the node ended because it is no member any more."""
         self.refusal: VersionSkew | None = None
         """The error, if the node ended because its data has another version."""
         manifest = directory.manifest
@@ -90,12 +92,11 @@ class NodeRuntime:
             secrets.randbits(63) | 1,
             {str(name): int(number) for name, number in manifest.members.items()},
             directory.place,
+            manifest.member_list or None,
         )
         recover_if_older(engine, manifest.incarnation)
         self.node = Node(config, self.identity, engine, self.now(), Random(secrets.randbits(64)), functions)
-        self.peer_connections = PeerConnections(
-            config, manifest.incarnation, self.submit, self.metrics, self.identity.boot
-        )
+        self.peer_connections = PeerConnections(config, self.node.liveness, self.submit, self.metrics)
         self.peer_connections.level = manifest.format
         self.sync_streams = SyncStreams(self)
         """Streams with offline leaders; in an embedded node, with the clusters whose keyspaces it leads."""
@@ -216,7 +217,8 @@ class NodeRuntime:
     # ── effects: see `kvstore.node.environment.Environment` ───────────────────────────────────────────────────────────
 
     def record_founding(self, founding: ClusterFormation) -> None:
-        self.directory.record_founding(founding.members)
+        self.directory.record_founding(founding.members, member_list=founding.member_list)
+        self.peer_connections.follow_members()
         self.identity.place = self.directory.place  # the manifest is a new file
 
     def record_level(self, level: int) -> None:
@@ -293,6 +295,12 @@ class NodeRuntime:
             log.critical("node %s ends: %s", self.config.node.id, reason)
             self.ended.set_result(reason)
 
+    def end_as_removed(self, reason: str) -> None:
+        if not self.ended.done():
+            log.warning("%s", reason)
+            self.is_removed = True
+            self.ended.set_result(reason)
+
     def restart_as_new_incarnation(self, reason: str) -> None:
         """End the node and mark it for a restart as a new incarnation: its data is older than before
         (`node/storage/rollback.py`).
@@ -338,7 +346,7 @@ class NodeRuntime:
 
     def _run_periodic_work(self) -> None:
         """Close old snapshots, as they pin old pages of the data file, log changes of the cluster, and measure CPU."""
-        if self.config.peers and (measured := self._cpu_meter.measure()) is not None:
+        if self.node.liveness.peers and (measured := self._cpu_meter.measure()) is not None:
             self.submit(measured)
         self._event_log.log_peers(self.node)
         self._event_log.log_leaderships(self.node)

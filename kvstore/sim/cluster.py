@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, assert_never
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
@@ -50,6 +50,7 @@ from kvstore.sim.faults import (
     Weather,
     WipeDisk,
 )
+from kvstore.sim.joining import keep_joining
 from kvstore.sim.machine import Machine, NullObserver, Observer
 from kvstore.sim.network import ClientNetwork, Network
 from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Micros, RandomStreams, Scheduler, SimClock, Trace
@@ -100,7 +101,7 @@ class Simulator:
         """Offline leaders by name."""
         self._handles = 0
 
-    def _machine(self, number: int, name: NodeId) -> Machine:
+    def _machine(self, number: int, name: NodeId, config: NodeConfig | None = None) -> Machine:
         settings = self.settings
         rates, offsets = settings.clock_rates, settings.wall_offsets_ms
         start = self.streams.stream(f"clock {name}").randrange(1, 1000 * SECOND)
@@ -110,7 +111,7 @@ class Simulator:
             offsets[number] * MILLI if number < len(offsets) else 0,
         )
         return Machine(
-            config_of(settings, self.names, name),
+            config or config_of(settings, self.names, name),
             self.scheduler,
             self.streams,
             self.network,
@@ -119,6 +120,28 @@ class Simulator:
             fsync_us=settings.fsync_us,
             step_us=settings.step_us,
         )
+
+    def add_machine(self, name: str | None = None, zone: str | None = None, machine: str = "") -> Machine:
+        """Start another machine, whose node joins the cluster. It has the next number and zone by default."""
+        number = len(self.names)
+        node = NodeId(name or f"n{number + 1}")
+        assert node not in self.machines, f"there is a machine {node} already"
+        alone = config_of(self.settings, [node], node)
+        line = replace(alone.cluster.nodes[0], zone=zone or f"z{number % 3}", machine=machine)
+        cluster = replace(alone.cluster, nodes=(line,), join=tuple(f"{each}:1" for each in self.names))
+        added = self._machine(number, node, replace(alone, node=replace(alone.node, zone=line.zone), cluster=cluster))
+        if "make_node" in vars(first := self.machines[self.names[0]]):
+            added.make_node = first.make_node
+        self.names.append(node)
+        self.machines[node] = added
+        added.start()
+        keep_joining(self, added)
+        return added
+
+    def retire(self, name: NodeId) -> None:
+        """Cut the power of a machine for good: `Restart` and `Heal` do not start it."""
+        self.machines[name].crash(torn=False)
+        self.machines[name].is_retired = True
 
     # --- running ------------------------------------------------------------------------------------------------------
 
@@ -135,6 +158,8 @@ class Simulator:
         return self.scheduler.run_until(self.now + duration, until)
 
     def _deliver(self, to: NodeId, what: FrameArrived | LinkLost) -> None:
+        if to not in self.machines and to not in self.offline_leaders:
+            return
         if not self.offline_leaders:
             self.machines[to].receive(what)
             return

@@ -5,12 +5,13 @@ empty the inbox, read the clocks, step the node. So the instant of a step is nev
 process can be stopped between reading the clocks and the last of its effects, for any time.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from kvstore.core.errors import Corruption, NotConnected
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Incarnation, Millis, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import (
     Addressed,
@@ -21,6 +22,7 @@ from kvstore.node.effects import (
     Event,
     FrameArrived,
     LinkLost,
+    MemberListArrived,
     OfflineLeaderConnected,
     OfflineLeaderDisconnected,
     OfflineLeaderMessages,
@@ -34,11 +36,13 @@ from kvstore.node.liveness import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests import Answer, Failure, Request
 from kvstore.node.storage.rollback import recover_if_older
+from kvstore.placement.member_list import MemberList
 from kvstore.sim.disk import Disk
 from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.sim.network import Network
 from kvstore.sim.recorded_environment import Failpoint, RecordedEnvironment, find_failpoint
 from kvstore.sim.scheduler import MILLI, SECOND, Micros, RandomStreams, Scheduler, SimClock, WakeUpTimer
+from kvstore.sim.step_lines import describe_step
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
 
@@ -100,6 +104,7 @@ class DiskCopy(NamedTuple):
     incarnation: Incarnation
     manifest: dict[str, int]
     format_level: int
+    member_list: MemberList | None = None
 
 
 class Machine:
@@ -133,6 +138,13 @@ class Machine:
         self._suspended_at: Micros | None = None
         self.failure = ""
         self.manifest: dict[str, int] = {}
+        self.member_list: MemberList | None = None
+        self.is_removed = False
+        """Whether its last process ended because the node is no member any more."""
+        self.is_retired = False
+        """Whether the machine is never started again."""
+        self.refusal = ""
+        """Why its last request to join was refused."""
         self.format_level = FIRST_LEVEL
         """The format level in the manifest."""
         self.connections: dict[ClientConnection, None] = {}
@@ -182,10 +194,12 @@ class Machine:
     def start(self) -> None:
         """Start a node from the content of the disk."""
         assert self.node is None, f"a node runs on {self.name} already"
+        if self.is_retired:
+            return
         self.starts += 1
         rng = self._streams.stream(f"node {self.name} start {self.starts}")
         self.boot = rng.getrandbits(62) + 1
-        identity = Identity(self.name, self.incarnation, self.boot, self.manifest)
+        identity = Identity(self.name, self.incarnation, self.boot, self.manifest, member_list=self.member_list)
         try:
             recover_if_older(self.disk.engine, self.incarnation)
             self.node = self.make_node(self.config, identity, self.disk.engine, self.clock.instant(self.now), rng)
@@ -206,9 +220,9 @@ class Machine:
         if self.node is None:
             return
         self._end_process()
-        for peer in self.config.peers:
+        for peer in self._peers():
             if self._rng.random() < 0.5:
-                self._network.reset(self.name, NodeId(peer.id))
+                self._network.reset(self.name, peer)
         survived, lost = self.disk.lose_power(torn)
         self._log(f"loses power: {survived} unsynced batches survive, {lost} are lost")
 
@@ -224,9 +238,13 @@ class Machine:
             return
         self._end_process()
         self.disk.finish()
-        for peer in self.config.peers:
-            self._network.reset(self.name, NodeId(peer.id))
+        for peer in self._peers():
+            self._network.reset(self.name, peer)
         self._log("ends")
+
+    def _peers(self) -> list[NodeId]:
+        listed = self.member_list
+        return [NodeId(peer.id) for peer in self.config.peers] if listed is None else list(listed.peers_of(self.name))
 
     def flip_bit(self, tables: bytes) -> None:
         """Flip one bit of one row in these tables, if there is any."""
@@ -239,14 +257,16 @@ class Machine:
         self._end_process()
         self.disk.wipe()
         self.incarnation = self._new_incarnation()
-        self.manifest, self.format_level = {}, FIRST_LEVEL
+        self.manifest, self.format_level, self.member_list = {}, FIRST_LEVEL, None
         self.wipes += 1
         self.has_bit_rot = False
         self._log("loses its disk")
 
     def copy_disk(self) -> None:
         """Copy the disk as it is now, with the manifest."""
-        self.copy = DiskCopy(self.disk.engine.copy(), self.incarnation, dict(self.manifest), self.format_level)
+        self.copy = DiskCopy(
+            self.disk.engine.copy(), self.incarnation, dict(self.manifest), self.format_level, self.member_list
+        )
         self._log("has its disk copied")
 
     def restore_disk(self) -> None:
@@ -256,7 +276,7 @@ class Machine:
         self._end_process()
         self.disk.wipe(self.copy.engine.copy())
         self.incarnation, self.manifest = self.copy.incarnation, dict(self.copy.manifest)
-        self.format_level = self.copy.format_level
+        self.format_level, self.member_list = self.copy.format_level, self.copy.member_list
         self.wipes += 1
         self._log("goes back to a copy of its disk")
 
@@ -328,6 +348,7 @@ class Machine:
         self,
         what: FrameArrived
         | LinkLost
+        | MemberListArrived
         | CpuMeasured
         | OfflineLeaderConnected
         | OfflineLeaderMessages
@@ -390,7 +411,7 @@ class Machine:
         if self.node is not node:
             return  # the observer stopped the process
         if self._scheduler.trace.on_line is not None:
-            for line in _describe_step(events, effects):
+            for line in describe_step(events, effects):
                 self._log(line)
         if self._stop_in_step is not None:
             self._step_partially(effects, self._stop_in_step)
@@ -448,6 +469,9 @@ class Machine:
 
     def record_founding(self, founding: ClusterFormation) -> None:
         self.manifest = dict(founding.members)
+        if founding.member_list is not None:
+            self.member_list = founding.member_list
+            self.record_level(GROUPS_LEVEL)
 
     def record_level(self, level: int) -> None:
         self.format_level = max(self.format_level, level)
@@ -477,12 +501,17 @@ class Machine:
         self.failure = reason
         self.observer.failed(self, reason)
 
+    def end_as_removed(self, reason: str) -> None:
+        self._log(f"exits: {reason}")
+        self.is_removed = True
+        self.end()
+
     def restart_as_new_incarnation(self, reason: str) -> None:
         self._log(f"restarts as a new incarnation: {reason}")
         self._end_process()
         self.disk.lose_power(torn=False)
-        for peer in self.config.peers:
-            self._network.reset(self.name, NodeId(peer.id))
+        for peer in self._peers():
+            self._network.reset(self.name, peer)
         self.incarnation = self._new_incarnation()
         self._scheduler.after(RESTART_DELAY, self._start_again, self.starts)
 
@@ -495,25 +524,6 @@ class Machine:
 
     def _log(self, text: str) -> None:
         self._scheduler.trace.log(self.now, f"{self.name} {text}")
-
-
-def _describe_step(events: list[Event], effects: Effects) -> Iterator[str]:
-    """Yield the lines of a step for the trace."""
-    for event in events:
-        if isinstance(event, FrameArrived):
-            for group, message in event.messages:
-                yield f"<- {event.sender} [{group}] {message}"
-        elif not isinstance(event, TimePassed):
-            yield f"<- {event}"
-    for peer, messages in effects.send.items():
-        for group, message in messages:
-            yield f"-> {peer} [{group}] {message}"
-    if effects.batch is not None:
-        yield f"=> disk #{effects.ticket}, {len(effects.batch.operations)} writes"
-    if effects.rows is not None:
-        yield f"=> rows #{effects.rows_ticket}, {len(effects.rows.operations)} writes"
-    for handle, answer in effects.replies:
-        yield f"=> client #{handle} {answer}"
 
 
 class NullObserver:

@@ -28,6 +28,7 @@ from kvstore.node.config import NodeConfig
 from kvstore.node.config_schema import as_table, build, check_known
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node as RunningNode
+from kvstore.node.replica_factory import description_of
 from kvstore.sim import cluster as simulator
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import (
@@ -193,8 +194,8 @@ class SimCluster(Cluster):
     def _new_client(self, near: Node | None, zone: str, options: dict[str, Any]) -> AsyncSimClient:
         home = self._machine(near) if near is not None else None
         zone = zone or (home.config.node.zone if home is not None else "")
-        members = next(iter(self._cluster.machines.values())).config.cluster.nodes
-        addresses = ",".join(member.client for member in members)
+        machines = self._cluster.machines.values()
+        addresses = ",".join(description_of(each.config).client_address for each in machines if not each.is_removed)
         target = parse_url(f"kv://{addresses}/?zone={zone}" if zone else f"kv://{addresses}/")
         name, side = f"client {len(self._clients) + 1}", NodeId("") if home is None else home.name
         return AsyncSimClient(self._cluster, self._loop, name, side, target, **options)
@@ -227,6 +228,8 @@ class SimCluster(Cluster):
         machine = self._machine(n)
         if machine.node is not None:
             return "paused" if machine.paused else "up"
+        if machine.is_removed:
+            return "removed"
         return "ended" if machine.failure else self._end_states.get(machine.name, "killed")
 
     def wait_ready(self, nodes: Iterable[Node] | None = None) -> None:
@@ -294,6 +297,12 @@ class SimCluster(Cluster):
         self.inject(Restart((machine.name,)))
         if wait and not self._loop.is_running():
             self.wait_ready([n])
+
+    def add_node(self, *, zone: str | None = None, wait: bool = True) -> str:
+        name = self._cluster.add_machine(zone=zone).name
+        if wait and not self._loop.is_running():
+            self.wait_ready([name])
+        return name
 
     def pause(self, n: Node) -> None:
         self.inject(Pause(self._running(n).name))

@@ -91,6 +91,18 @@ class DropKeyspaceReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class JoinRequest(_message.Message):
+    __slots__ = ("request",)
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    request: bytes
+    def __init__(self, request: _Optional[bytes] = ...) -> None: ...
+
+class JoinReply(_message.Message):
+    __slots__ = ("member_list",)
+    MEMBER_LIST_FIELD_NUMBER: _ClassVar[int]
+    member_list: bytes
+    def __init__(self, member_list: _Optional[bytes] = ...) -> None: ...
+
 class StatusRequest(_message.Message):
     __slots__ = ("whole_cluster",)
     WHOLE_CLUSTER_FIELD_NUMBER: _ClassVar[int]

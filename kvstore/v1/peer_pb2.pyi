@@ -16,7 +16,7 @@ class Frame(_message.Message):
     def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Addressed, _Mapping]]] = ...) -> None: ...
 
 class Greeting(_message.Message):
-    __slots__ = ("protocol", "cluster", "node", "incarnation", "members", "boot", "newest_level")
+    __slots__ = ("protocol", "cluster", "node", "incarnation", "members", "boot", "newest_level", "has_member_list", "receiver", "address")
     PROTOCOL_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -24,6 +24,9 @@ class Greeting(_message.Message):
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     NEWEST_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    HAS_MEMBER_LIST_FIELD_NUMBER: _ClassVar[int]
+    RECEIVER_FIELD_NUMBER: _ClassVar[int]
+    ADDRESS_FIELD_NUMBER: _ClassVar[int]
     protocol: int
     cluster: str
     node: str
@@ -31,7 +34,10 @@ class Greeting(_message.Message):
     members: _containers.RepeatedScalarFieldContainer[str]
     boot: int
     newest_level: int
-    def __init__(self, protocol: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ..., boot: _Optional[int] = ..., newest_level: _Optional[int] = ...) -> None: ...
+    has_member_list: bool
+    receiver: str
+    address: str
+    def __init__(self, protocol: _Optional[int] = ..., cluster: _Optional[str] = ..., node: _Optional[str] = ..., incarnation: _Optional[int] = ..., members: _Optional[_Iterable[str]] = ..., boot: _Optional[int] = ..., newest_level: _Optional[int] = ..., has_member_list: _Optional[bool] = ..., receiver: _Optional[str] = ..., address: _Optional[str] = ...) -> None: ...
 
 class Addressed(_message.Message):
     __slots__ = ("group", "vote_request", "vote_reply", "append_request", "append_reply", "heartbeat", "heartbeat_reply", "timeout_now", "snapshot_chunk", "snapshot_reply", "term_query", "term_reply", "recovery_query", "recovery_reply", "node_heartbeat", "forward", "forward_reply", "store", "stored", "fetch", "fetched", "fetch_page", "page_fetched", "compare_trees", "trees_compared", "fetch_hashes", "hashes_fetched", "list_leaves", "leaves_listed", "pull", "pulled", "repair", "repaired", "not_stored", "propose", "voted", "collect", "collected", "gc_floor_request", "gc_floor_reply", "commits", "applied", "truncated", "fetch_state", "state_fetched", "fetch_tree", "tree_fetched")
@@ -322,7 +328,7 @@ class RecoveryReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., nonce: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class NodeHeartbeat(_message.Message):
-    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level")
+    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list")
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     WALL_FIELD_NUMBER: _ClassVar[int]
@@ -334,6 +340,8 @@ class NodeHeartbeat(_message.Message):
     EXTRA_FIELD_NUMBER: _ClassVar[int]
     NEWEST_LEVEL_FIELD_NUMBER: _ClassVar[int]
     HOLDS_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    MEMBERS_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_LIST_FIELD_NUMBER: _ClassVar[int]
     incarnation: int
     boot: int
     wall: int
@@ -345,7 +353,9 @@ class NodeHeartbeat(_message.Message):
     extra: bool
     newest_level: int
     holds_level: bool
-    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ...) -> None: ...
+    members_epoch: int
+    member_list: bytes
+    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ...) -> None: ...
 
 class DiskSeen(_message.Message):
     __slots__ = ("incarnation", "boot", "position")

@@ -51,7 +51,15 @@ def encode_frames(messages: list[Addressed], bytes_max: int = TICK_BYTES_MAX) ->
 
 
 def encode_greeting(
-    cluster: str, node: NodeId, incarnation: Incarnation, members: Iterable[NodeId], boot: int = 0
+    cluster: str,
+    node: NodeId,
+    incarnation: Incarnation,
+    members: Iterable[NodeId],
+    boot: int = 0,
+    *,
+    has_member_list: bool = False,
+    receiver: str = "",
+    address: str = "",
 ) -> bytes:
     """Encode the first frame of a connection. `members` are the nodes in the sender's list, including itself."""
     greeting = pb.Greeting(
@@ -62,6 +70,9 @@ def encode_greeting(
         members=sorted(members),
         boot=boot,
         newest_level=format_levels.NEWEST_LEVEL,
+        has_member_list=has_member_list,
+        receiver=receiver,
+        address=address,
     )
     return _encode(pb.Frame(greeting=greeting))
 

@@ -26,6 +26,7 @@ from kvstore.node.requests import (
     Request,
     WriteRequest,
 )
+from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft import messages as raft
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire import leaderless_messages, multileader_messages
@@ -246,6 +247,9 @@ def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None
     to.formed, to.recorded, to.position = message.formed, message.recorded, message.position
     to.starts.extend(chain.from_iterable(message.starts))
     to.extra, to.newest_level, to.holds_level = message.extra, message.newest_level, message.holds_level
+    to.members_epoch = message.members_epoch
+    if message.member_list is not None:
+        to.member_list = msgspec.msgpack.encode(message.member_list)
     if message.seen is not None:
         to.seen.incarnation, to.seen.boot, to.seen.position = msgspec.structs.astuple(message.seen)
 
@@ -265,7 +269,16 @@ def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
         it.extra,
         it.newest_level or FIRST_LEVEL,
         it.holds_level,
+        it.members_epoch,
+        _member_list_of(it.member_list) if it.member_list else None,
     )
+
+
+def _member_list_of(data: bytes) -> MemberList:
+    try:
+        return msgspec.msgpack.decode(data, type=MemberList)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise MalformedFrame(f"not a member list: {error}") from error
 
 
 def _disk_seen_of(it: pb.DiskSeen) -> DiskSeen:

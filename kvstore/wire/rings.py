@@ -114,6 +114,7 @@ def _encode_nodes(ring: Ring) -> pb.Ring:
                 peer_address=node.peer_address,
             )
             for node in ring.nodes.values()
+            if node.is_member
         ],
     )
 

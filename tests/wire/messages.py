@@ -6,12 +6,14 @@ from typing import Any, NewType, Union, get_args, get_origin, get_type_hints
 import msgspec
 from hypothesis import strategies as st
 
+from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node import requests
 from kvstore.node.effects import Addressed, Forward, ForwardReply, NodeHeartbeat
 from kvstore.node.requests import Acks, ReadLevel, Sloppy
 from kvstore.placement.cluster_plan import Replace, StageChange
 from kvstore.placement.keyspaces import Settings
+from kvstore.placement.member_list import ListedNode, MemberList
 from kvstore.placement.nodes import HomeCluster, NodeInfo
 from kvstore.placement.replica_change import Progress
 from kvstore.placement.spreading import NodeUsage
@@ -92,6 +94,8 @@ HOMES = drawn(
 ADMIN_REQUESTS = st.one_of(
     drawn(requests.RepairRequest),
     drawn(requests.ScrubRequest),
+    drawn(requests.JoinRequest, node=st.just(NodeInfo(NodeId("n4"), machine="m"))),
+    st.just(requests.AddressReport(NodeInfo(NodeId("n4"), peer_address="a:1"))),
     drawn(requests.HoldLevelRequest),
     st.just(requests.UsageReport("n1", NodeUsage(5_000, 0.9, 1.5, {1: 7}))),
     st.just(requests.PlanRequest(StageChange(Replace("n3", "n6")))),
@@ -154,7 +158,10 @@ BY_KIND: dict[type, st.SearchStrategy[Any]] = {
     **LEADERLESS,
     **MULTILEADER,
     NodeHeartbeat: drawn(
-        NodeHeartbeat, newest_level=st.integers(1, 9), starts=st.lists(st.tuples(U64, U64), max_size=3)
+        NodeHeartbeat,
+        newest_level=st.integers(1, 9),
+        starts=st.lists(st.tuples(U64, U64), max_size=3),
+        member_list=st.none() | drawn(MemberList, nodes=st.lists(drawn(ListedNode), max_size=2).map(tuple)),
     ),
     Forward: drawn(Forward, request=DATA_REQUESTS | ADMIN_REQUESTS),
     ForwardReply: drawn(ForwardReply, answer=ANSWERS),

@@ -19,7 +19,7 @@ from kvstore.core.errors import (
     VersionSkew,
     WrongMode,
 )
-from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
+from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Incarnation, KeyspaceId, NodeId, TimelineId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
@@ -29,6 +29,7 @@ from kvstore.placement.alteration import altered, check_alteration
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
+from kvstore.placement.member_list import MemberList, updated_list
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, HomeCluster, NodeInfo, OfflineLeader, with_session
 from kvstore.placement.replica_change import KIND_OF_MODE, Kind, Lineage, ReplicaChange, change_of, lineage_after
 from kvstore.placement.ring import Ring
@@ -59,6 +60,8 @@ class Metadata(msgspec.Struct, frozen=True):
     """The keyspace that spreads under load."""
     spreads_kept: int = 0
     spreads_undone: int = 0
+    member_list: MemberList | None = None
+    """Derived from `nodes`; None until a node joins, is removed or changes its peer address."""
     voters: tuple[NodeId, ...] = ()
     """The voters of group 0. Empty while the cluster has only its founders, which all vote."""
     changes: tuple[ReplicaChange, ...] = ()
@@ -151,6 +154,8 @@ class SetNode(msgspec.Struct, frozen=True, tag="node"):
     """Add a node, or replace the description of the one with its name."""
 
     node: NodeInfo
+    joined_as: Incarnation = Incarnation(0)
+    """The incarnation of a node that has asked to join."""
 
 
 class BeginChange(msgspec.Struct, frozen=True, tag="change"):
@@ -321,6 +326,15 @@ def _own_rows(state: Metadata) -> list[tuple[NodeId, ...]]:
 
 def apply_change(state: Metadata, change: Change) -> Metadata:
     """Return the state after a change. Raises KvError if the change is invalid; then no node changes its state."""
+    after = _after_change(state, change)
+    if after.nodes is state.nodes or not state.epoch:
+        return after
+    joined_as = change.joined_as if isinstance(change, SetNode) else Incarnation(0)
+    listed = updated_list(state.member_list, state.ring(), after.ring(), joined_as)
+    return msgspec.structs.replace(after, member_list=listed)
+
+
+def _after_change(state: Metadata, change: Change) -> Metadata:
     match change:
         case FormCluster():
             return state if state.epoch else _formed(change)

@@ -88,6 +88,7 @@ class FailpointEnvironment:
         self.record_level: Callable[[int], None] = environment.record_level
         self.publish_ring: Callable[[], None] = environment.publish_ring
         self.fail: Callable[[str], None] = environment.fail
+        self.end_as_removed: Callable[[str], None] = environment.end_as_removed
         self.restart_as_new_incarnation: Callable[[str], None] = environment.restart_as_new_incarnation
         self.set_wake_up: Callable[[Millis | None], None] = environment.set_wake_up
         self._environment, self._visit = environment, points.visit

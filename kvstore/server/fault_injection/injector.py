@@ -64,7 +64,6 @@ class NodeFaultInjector(Collector):
     def set(self, faults: pb.Faults) -> None:
         """Replace the current faults by these. Raises InvalidRequest; then nothing was changed."""
         links = list(faults.links)
-        self._links.check(links)
         self._points.set_failpoints(faults.failpoints)
         self._runtime.environment = (
             FailpointEnvironment(self._environment, self._points) if self._points else self._environment

@@ -14,7 +14,6 @@ from heapq import heappop, heappush
 from random import Random
 from typing import Generic, NamedTuple, TypeVar
 
-from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.node.effects import Event, FrameArrived, LinkLost
 from kvstore.server.peer_connections import OutgoingPeerConnection, PeerConnections
@@ -190,14 +189,8 @@ class FaultyConnections:
         self._faulty: dict[NodeId, FaultyConnection] = {}
         self._ignored_peers: frozenset[NodeId] = frozenset()
 
-    def check(self, faults: list[pb.LinkFaults]) -> None:
-        """Raise InvalidRequest if a fault names an unknown peer."""
-        unknown = sorted({link.peer for link in faults} - set(self._links.transports))
-        if unknown:
-            raise InvalidRequest(f"not peers of this node: {', '.join(unknown)}")
-
     def set_faults(self, faults: list[pb.LinkFaults]) -> None:
-        """Replace the faults of all links."""
+        """Replace the faults of all links, also of those to nodes that become peers later."""
         wrong = {NodeId(link.peer): link for link in faults}
         for peer in {*wrong, *self._faulty}:
             if peer not in self._faulty:

@@ -29,7 +29,6 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.metadata.state import ALTERING_NEEDS_LEVEL, default_partitions
-from kvstore.node.replica_factory import founders_of
 from kvstore.node.requests import (
     LEADERS_EPOCH,
     AdminResult,
@@ -39,6 +38,7 @@ from kvstore.node.requests import (
     Failure,
     ForgetRequest,
     HandOverRequest,
+    JoinRequest,
     PlanRequest,
     Request,
     RingRequest,
@@ -104,7 +104,9 @@ class AdminApi:
         await self._commit(RingRequest(leader, LEADERS_EPOCH), deadline_ms)
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
-        settings = _decode_settings(request, founders_of(self._host.config))
+        settings = _decode_settings(
+            request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
+        )
         await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)
         await self.wait_for_ring(lambda ring: ring.keyspaces.get(settings.name) is not None, deadline_ms)
         await self._wait_for_all_nodes(deadline_ms)
@@ -183,6 +185,13 @@ class AdminApi:
         """Hold the format level back at all nodes, or release it. The reply names nodes that did not answer."""
         return await hold_level(self._host, self._ring(), request, deadline_ms)
 
+    async def join(self, request: pb.JoinRequest, deadline_ms: int) -> pb.JoinReply:
+        try:
+            decoded = msgspec.msgpack.decode(request.request, type=JoinRequest)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise InvalidRequest(f"not the request of a node that joins: {error}") from error
+        return pb.JoinReply(member_list=await self._submit(decoded, deadline_ms))
+
     async def repair(self, request: pb.RepairRequest, deadline_ms: int) -> pb.RepairReply:
         """Compare replicas. The reply includes those that could not be compared, with the reason."""
         return await repair(self._host, self._ring(), request, deadline_ms)
@@ -203,7 +212,7 @@ class AdminApi:
     async def status(self, request: pb.StatusRequest, deadline_ms: int) -> pb.StatusReply:
         """Return the status of nodes. Those that do not answer are included, with this as their problem."""
         me = self._host.config.node.id
-        others = [member.id for member in self._host.config.peers] if request.whole_cluster else []
+        others = list(self._host.node.liveness.peers) if request.whole_cluster else []
         timeout_ms = min(STATUS_MS_MAX, deadline_ms)
         reports = await asyncio.gather(*(self._status(name, timeout_ms) for name in (me, *others)))
         return pb.StatusReply(nodes_json=reports)
@@ -244,7 +253,7 @@ class AdminApi:
         A node that is down or does not follow in time gets the ring when it is back.
         """
         epoch, left_ms = self._ring().epoch, min(PROPAGATION_MS_MAX, deadline_ms // 2)
-        others = [member.id for member in self._host.config.peers]
+        others = list(self._host.node.liveness.peers)
         await asyncio.gather(*(self._host.request(RingRequest(name, epoch), left_ms) for name in others))
 
     async def _submit(self, request: Request, deadline_ms: int) -> bytes:

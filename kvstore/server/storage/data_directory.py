@@ -20,11 +20,14 @@ that older versions refuse the directory before they open its rows.
 
     {"format": 1, "checksum": "8 hex digits", "cluster": …, "node": …, "incarnation": …, "timeline": …,
      "members": {node: incarnation, …}, "created_ms": …}
+
+At format 2 it may also have `member_list` (`placement/member_list.py`).
 """
 
 import fcntl
 import os
 import secrets
+import shutil
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -39,7 +42,9 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, Corruption, ForeignData, StorageFull, Unavailable, VersionSkew
 from kvstore.core.ids import ClusterId, GroupId, Incarnation, Millis, NodeId, TimelineId
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.storage.rollback import accept
+from kvstore.placement.member_list import MemberList
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.journal import load_position
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, MAP_BYTES_START, SNAPSHOT_MS_MAX, LmdbEngine
@@ -60,6 +65,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     timeline: TimelineId = NO_TIMELINE
     members: dict[NodeId, Incarnation] = {}
     """The incarnations of the first members when the cluster was founded."""
+    member_list: MemberList | msgspec.UnsetType = msgspec.UNSET
     created_ms: Millis
     """Wall clock time, in milliseconds since 1970."""
 
@@ -171,10 +177,16 @@ class DataDirectory:
         info = (self.path / MANIFEST_FILE).stat()
         return f"{info.st_ino}:{info.st_ctime_ns}"
 
-    def record_founding(self, members: Mapping[str, int], timeline: TimelineId = NO_TIMELINE) -> None:
+    def record_founding(
+        self, members: Mapping[str, int], timeline: TimelineId = NO_TIMELINE, member_list: MemberList | None = None
+    ) -> None:
         """Store the cluster's founding members in the manifest. It is durable on return. Raises StorageFull."""
         first = {NodeId(node): Incarnation(incarnation) for node, incarnation in members.items()}
-        self._replace_manifest(self.manifest.as_founded(first, timeline))
+        manifest = self.manifest.as_founded(first, timeline)
+        if member_list is not None:
+            level = max(manifest.format, GROUPS_LEVEL)
+            manifest = msgspec.structs.replace(manifest, format=level, member_list=member_list)
+        self._replace_manifest(manifest)
 
     def record_level(self, level: int) -> None:
         """Store the format level of the cluster, unless the manifest has it. It is durable on return. Raises
@@ -241,6 +253,18 @@ def locked(path: Path) -> Iterator[None]:
         yield
     finally:
         os.close(lock)
+
+
+def is_unused(path: Path) -> bool:
+    """Return whether no node has used this directory."""
+    return not any((path / name).exists() for name in (MANIFEST_FILE, ENGINE_FOLDER))
+
+
+def make_unused(path: Path) -> None:
+    """Remove the files of a node that was never founded, so that the directory can get another owner."""
+    with locked(path), _translate_errors(path):
+        shutil.rmtree(path / ENGINE_FOLDER)
+        (path / MANIFEST_FILE).unlink()
 
 
 def accept_older_data(path: Path) -> list[GroupId]:

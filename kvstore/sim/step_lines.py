@@ -1,0 +1,24 @@
+"""Describes a step of a node for the trace."""
+
+from collections.abc import Iterator
+
+from kvstore.node.effects import Effects, Event, FrameArrived, TimePassed
+
+
+def describe_step(events: list[Event], effects: Effects) -> Iterator[str]:
+    """Yield the lines of a step for the trace."""
+    for event in events:
+        if isinstance(event, FrameArrived):
+            for group, message in event.messages:
+                yield f"<- {event.sender} [{group}] {message}"
+        elif not isinstance(event, TimePassed):
+            yield f"<- {event}"
+    for peer, messages in effects.send.items():
+        for group, message in messages:
+            yield f"-> {peer} [{group}] {message}"
+    if effects.batch is not None:
+        yield f"=> disk #{effects.ticket}, {len(effects.batch.operations)} writes"
+    if effects.rows is not None:
+        yield f"=> rows #{effects.rows_ticket}, {len(effects.rows.operations)} writes"
+    for handle, answer in effects.replies:
+        yield f"=> client #{handle} {answer}"
