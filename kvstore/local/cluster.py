@@ -135,7 +135,7 @@ class ProcessCluster:
         try:
             with self._locked_record() as record:
                 for node in record.nodes:
-                    if not _is_alive(node):
+                    if not _is_alive(node) and not node.is_removed:
                         self._start_process(record, node)
             self.wait_ready()
         except BaseException:
@@ -189,7 +189,7 @@ class ProcessCluster:
         return _find(self.record, n)
 
     def state(self, n: Node) -> str:
-        """Return a node's state: up, paused, killed, stopped, or ended (by itself)."""
+        """Return a node's state: up, paused, killed, stopped, ended (by itself), or removed (from the cluster)."""
         return state_of(self.node(n))
 
     def log_path(self, n: Node) -> Path:
@@ -204,7 +204,9 @@ class ProcessCluster:
         return data_folder(self.folder, self.node(n).id)
 
     def wait_ready(self, nodes: Iterable[Node] | None = None, seconds: float = READY_S_MAX) -> None:
-        """Wait until these nodes (default: all that run) can serve. Raises NotReady with the end of the log."""
+        """Wait until these nodes (default: all that run) can serve, or were removed. Raises NotReady with the end of
+        the log.
+        """
         record = self.record
         waiting = (
             [_find(record, n) for n in nodes] if nodes is not None else [n for n in record.nodes if not n.put_down]
@@ -212,6 +214,8 @@ class ProcessCluster:
         allowance = AwakeTimeout(seconds)
         while waiting := [node for node in waiting if not (_is_alive(node) and is_ready(node.http))]:
             for node in waiting:
+                if not _is_alive(node) and self.node(node.id).is_removed:
+                    return self.wait_ready([other.id for other in waiting if other is not node], seconds)
                 if not _is_alive(node):
                     raise NotReady(self._error_text(node, "ended before it was ready"), node=node.id)
             if allowance.is_exceeded:
@@ -251,6 +255,30 @@ class ProcessCluster:
             self._start_process(record, node)
         if wait:
             self.wait_ready([n])
+
+    def add_node(
+        self, name: str | None = None, zone: str | None = None, *, wait: bool = True, home: NodeLocation | None = None
+    ) -> str:
+        """Start a new node that joins the cluster, by default in the zone with the fewest nodes. Return its name.
+
+        With `wait`, a node that the cluster refuses is deleted again.
+        """
+        host, enter = home or NodeLocation()
+        with self._locked_record() as record:
+            node = cluster_files.add_node(self.folder, record, name, zone, host)
+            node.enter = list(enter)
+            fault_store.on_node_added(self.folder, node.id)
+            self._start_process(record, node)
+        try:
+            self.wait_ready([node.id] if wait else [])
+        except NotReady:
+            if not _is_alive(node) and not (self.data_path(node.id) / "manifest.json").exists():
+                with self._locked_record() as record:
+                    record.nodes.remove(_find(record, node.id))
+                    fault_store.on_node_deleted(self.folder, node.id)
+                    shutil.rmtree(self.folder / node.id)
+            raise
+        return node.id
 
     def kill(self, *nodes: Node) -> None:
         """Send SIGKILL to all these nodes at once. Their processes are gone on return."""
@@ -435,10 +463,10 @@ def environment() -> dict[str, str]:
 
 
 def state_of(node: NodeRecord) -> str:
-    """Return a node's state: up, paused, killed, stopped, or ended (by itself)."""
+    """Return a node's state: up, paused, killed, stopped, ended (by itself), or removed (from the cluster)."""
     state = node.process.state if node.process is not None else None
     if state is None:
-        return node.put_down or "ended"
+        return "removed" if node.is_removed else node.put_down or "ended"
     return "paused" if state in "Tt" else "up"
 
 
@@ -533,5 +561,5 @@ def check_ports(record: ClusterRecord, nodes: Iterable[str] | None = None) -> No
     """Raise InvalidRequest if another program uses a port of these nodes (default: all). Running nodes are skipped."""
     for node in record.nodes if nodes is None else [_find(record, n) for n in nodes]:
         for address in (node.client, node.http, node.peer):
-            if not _is_alive(node) and not is_free(split_address(address)[1]):
+            if not _is_alive(node) and not node.is_removed and not is_free(split_address(address)[1]):
                 raise InvalidRequest(f"{address} of node {node.id} is in use by another program")

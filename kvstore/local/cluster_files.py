@@ -27,10 +27,12 @@ import random
 import socket
 import stat
 import tomllib
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from errno import EDQUOT, ENOSPC
+from itertools import count
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, get_type_hints
 
@@ -38,7 +40,7 @@ import msgspec
 from msgspec import Meta
 
 from kvstore.client.discovery import RunningCluster, registration_folder
-from kvstore.core.errors import ConfigError, ForeignData, VersionSkew
+from kvstore.core.errors import ConfigError, ForeignData, InvalidRequest, VersionSkew
 from kvstore.local.process import Process
 from kvstore.node.config import MEMBERS_MAX, NodeConfig, parse_config
 from kvstore.node.config_schema import (
@@ -52,6 +54,7 @@ from kvstore.node.config_schema import (
     format_value,
     table_at,
 )
+from kvstore.placement.member_list import MemberList
 from kvstore.server.config_file import read_text
 
 FORMAT = 1
@@ -75,6 +78,10 @@ class NodeRecord(msgspec.Struct):
     """The command of this node, if it differs from that of the cluster."""
     enter: list[str] = []
     """Command prefix for a node that runs in a separate environment (see `kvstore.local.cluster.NodeLocation`)."""
+    join: list[str] = []
+    """The addresses at which it joined; empty for a founder."""
+    is_removed: bool = False
+    """Whether the cluster has removed it."""
 
     @property
     def listens(self) -> bool:
@@ -99,7 +106,7 @@ class ClusterRecord(msgspec.Struct):
 
     @property
     def url(self) -> str:
-        return "kv://" + ",".join(node.client for node in self.nodes)
+        return "kv://" + ",".join(node.client for node in self.nodes if not node.is_removed)
 
     @property
     def alive(self) -> list[Process]:
@@ -118,7 +125,24 @@ def load(folder: Path) -> ClusterRecord:
         raise ForeignData(f"{file}: not the state of a local cluster: {error}") from error
     if record.format != FORMAT:
         raise VersionSkew(f"{file}: format {record.format}, this version reads {FORMAT}")
+    removed = {name for node in record.nodes for name in _removed_nodes(data_folder(folder, node.id))}
+    for node in record.nodes:
+        node.is_removed |= node.id in removed
     return record
+
+
+class _Manifest(msgspec.Struct):
+    """A part of a node's manifest. The module of the whole takes long to load."""
+
+    member_list: MemberList | None = None
+
+
+def _removed_nodes(data: Path) -> frozenset[str]:
+    try:
+        listed = msgspec.json.decode((data / "manifest.json").read_bytes(), type=_Manifest).member_list
+    except (OSError, ValueError, msgspec.MsgspecError):
+        return frozenset()
+    return frozenset() if listed is None else listed.removed
 
 
 def save(folder: Path, record: ClusterRecord) -> None:
@@ -248,18 +272,50 @@ def data_folder(folder: Path, node: str) -> Path:
 def write_node_files(folder: Path, record: ClusterRecord, settings: Mapping[str, Mapping[str, Any]]) -> None:
     """Write a folder and a configuration file for every node. Raises ConfigError if the settings are inconsistent."""
     for node in record.nodes:
-        file = config_file(folder, node.id)
-        text = _node_toml(record, node, settings)
-        # so that errors are reported here with the file's name, and not only in the log of a node
-        parse_config(text, str(file))
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(text, encoding="utf-8")
+        _write_node_file(folder, record, node, settings)
+
+
+def _write_node_file(
+    folder: Path, record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]
+) -> None:
+    file = config_file(folder, node.id)
+    text = _node_toml(record, node, settings)
+    # so that errors are reported here with the file's name, and not only in the log of a node
+    parse_config(text, str(file))
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text, encoding="utf-8")
+
+
+def add_node(folder: Path, record: ClusterRecord, name: str | None, zone: str | None, host: str) -> NodeRecord:
+    """Add a node that will join to the record, and write its file, with the settings of the first node.
+
+    Raises InvalidRequest if the name is taken, or ConfigError.
+    """
+    names = [node.id for node in record.nodes]
+    if name in names:
+        raise InvalidRequest(f"there is or was a node {name}: choose another name")
+    name = name or next(each for i in count(len(names) + 1) if (each := f"n{i}") not in names)
+    members = [node for node in record.nodes if not node.is_removed]
+    zones = Counter(node.zone for node in members)
+    if zone is None and zones.keys() <= set(PLAIN_ZONES):
+        zones.update(dict.fromkeys(PLAIN_ZONES, 0))
+    taken = {
+        int(address.rpartition(":")[2]) for node in record.nodes for address in (node.client, node.http, node.peer)
+    }
+    client, http, peer, *_ = (f"{host}:{port}" for port in free_ports(3 + len(taken)) if port not in taken)
+    seeds = [node.client for node in sorted(members, key=lambda node: not node.listens)]
+    added = NodeRecord(name, zone or min(zones, key=zones.__getitem__), client, http, peer, join=seeds)
+    tables = tomllib.loads(read_text(config_file(folder, names[0])))
+    _write_node_file(folder, record, added, {section: tables[section] for section in SETTINGS if section in tables})
+    record.nodes.append(added)
+    return added
 
 
 def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]) -> str:
     """Return one node's configuration file."""
+    listed = [node] if node.join else [other for other in record.nodes if not other.join]
     members = [_inline({key: getattr(other, key) for key in ("id", "zone", "client", "peer", "http")})
-               for other in record.nodes]  # fmt: skip
+               for other in listed]  # fmt: skip
     settings = {
         **settings,
         "testing": {"faults": True, **settings.get("testing", {})},
@@ -267,6 +323,8 @@ def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, M
     tables = {"node": {"id": node.id, "zone": node.zone, "data": "./data"}, **settings}
     head = f"# Node {node.id} of the local cluster {record.name}, written by `kvstore local`.\n"
     cluster = ["[cluster]", f"id = {_value(record.name)}", "nodes = [", *(f"  {line}," for line in members), "]\n"]
+    if node.join:
+        cluster.insert(2, f"join = {_value(node.join)}")
     return "\n".join([head, *(_table(name, table) for name, table in tables.items()), *cluster])
 
 
@@ -278,7 +336,7 @@ def _inline(table: Mapping[str, Any]) -> str:
     return "{" + ", ".join(f"{key} = {_value(value)}" for key, value in table.items()) + "}"
 
 
-def _value(value: str | int | bool) -> str:
+def _value(value: str | int | bool | list[str]) -> str:
     """Format a value. Strings, integers and booleans have the same form in JSON and TOML."""
     return msgspec.json.encode(value).decode()
 
@@ -341,7 +399,7 @@ def _highest() -> int:
 
 
 SETTINGS = ("raft", "leaderless", "multileader", "merge", "storage", "limits", "log", "testing")
-ZONES = 3
+PLAIN_ZONES = ("z1", "z2", "z3")
 BasePort = Annotated[int, Meta(ge=0, le=65_535 - MEMBERS_MAX)]
 
 
@@ -411,7 +469,9 @@ class Topology:
         """Return a topology with nodes n1 … nN, spread over three zones in turn. Raises ConfigError."""
         if not isinstance(nodes, int) or not 1 <= nodes <= MEMBERS_MAX:
             raise ConfigError(f"nodes: expected 1 to {MEMBERS_MAX} nodes, got {format_value(nodes)}")
-        entries = tuple(NodeEntry(id=f"n{i}", zone=f"z{(i - 1) % ZONES + 1}") for i in range(1, nodes + 1))
+        entries = tuple(
+            NodeEntry(id=f"n{i}", zone=PLAIN_ZONES[(i - 1) % len(PLAIN_ZONES)]) for i in range(1, nodes + 1)
+        )
         return cls(name=name, nodes=entries, settings=settings or {})
 
 

@@ -154,7 +154,7 @@ def _info(folder: Path) -> ClusterInfo | None:
         record = cluster_files.load(folder)
     except (FileNotFoundError, KvError):
         return None
-    nodes = tuple((node.id, state_of(node)) for node in record.nodes)
+    nodes = tuple((node.id, state_of(node)) for node in record.nodes if not node.is_removed)
     return ClusterInfo(record.name, record.url, str(folder), nodes, record.keep, record.created)
 
 
@@ -188,9 +188,10 @@ def _restart(folder: Path, topology: Topology | None) -> ProcessCluster:
         raise InvalidRequest(f"the local cluster {record.name} in {folder} is running already")
     if topology is not None:
         ids = [node.id for node in topology.nodes]
-        if ids != cluster.nodes:
+        founders = [node.id for node in record.nodes if not node.join]
+        if ids != founders:
             raise InvalidRequest(
-                f"the data in {folder} belongs to a cluster with the nodes {', '.join(cluster.nodes)}, the file has "
+                f"the data in {folder} belongs to a cluster with the nodes {', '.join(founders)}, the file has "
                 f"{', '.join(ids)}: choose another name, or remove it and its data: `kvstore local rm {record.name}`"
             )
         write_node_files(folder, record, topology.settings)
@@ -210,7 +211,7 @@ class LocalNodeStatus:
     id: str
     zone: str
     state: str
-    """up, starting, mute (running, but not answering), paused, killed, stopped, ended (by itself)."""
+    """up, starting, mute (running, but not answering), paused, killed, stopped, ended (by itself), removed."""
     since: float
     """When it was last started, ended, paused or resumed; seconds since 1970."""
     client: str
@@ -252,8 +253,12 @@ class LocalClusterStatus:
 
     @property
     def is_healthy(self) -> bool:
-        """Whether every node is up and ready, and reports no problem."""
-        return all(node.is_up and not node.problems for node in self.nodes)
+        """Whether every member is up and ready, and reports no problem."""
+        return all(node.is_up and not node.problems for node in self.members)
+
+    @property
+    def members(self) -> list[LocalNodeStatus]:
+        return [node for node in self.nodes if node.state != "removed"]
 
     def as_json(self) -> dict[str, Any]:
         """Return the status for `kvstore local status -o json`."""

@@ -166,7 +166,7 @@ def inject(cluster: "ProcessCluster", fault: sim_faults.Fault) -> None:
             cluster.change_faults(InjectedFaults.heal)
             for name in cluster.nodes:
                 _resume(cluster, name)
-            _start(cluster, cluster.nodes)
+            _start(cluster, [node.id for node in cluster.record.nodes if not node.is_removed])
         case _:
             cluster.change_faults(lambda conditions: conditions.change(fault))
 

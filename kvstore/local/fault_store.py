@@ -58,6 +58,14 @@ def on_disk_removed(folder: Path, node: str) -> None:
     _update(folder, lambda conditions: conditions.on_disk_removed(NodeId(node)))
 
 
+def on_node_added(folder: Path, node: str) -> None:
+    _update(folder, lambda conditions: conditions.on_node_added(NodeId(node)))
+
+
+def on_node_deleted(folder: Path, node: str) -> None:
+    _update(folder, lambda conditions: conditions.on_node_deleted(NodeId(node)))
+
+
 def _update(folder: Path, update: "Callable[[InjectedFaults], None]") -> None:
     if (folder / FAULTS).exists():
         from kvstore.local import injected_faults as conditions

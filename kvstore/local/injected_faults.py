@@ -159,6 +159,12 @@ class InjectedFaults(msgspec.Struct):
         """Remove the failpoints and pending disk errors of a node whose process starts."""
         self.nodes[node].failpoints, self.nodes[node].failing_fsync = [], 0
 
+    def on_node_added(self, node: NodeId) -> None:
+        self.nodes[node] = NodeFaults()
+
+    def on_node_deleted(self, node: NodeId) -> None:
+        del self.nodes[node]
+
     def on_disk_removed(self, node: NodeId) -> None:
         """Mark a node's disk as not full, because it is new."""
         self.nodes[node].is_full = False

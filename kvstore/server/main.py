@@ -33,6 +33,7 @@ from kvstore.server.offline_sync import SyncService
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
+from kvstore.server.shared_machine import REMOVED
 from kvstore.server.storage.data_directory import DataDirectory, is_unused, make_unused
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
@@ -55,8 +56,6 @@ RESPONSE_GRACE_S = 1.0
 """Seconds for open session requests to be answered and their responses read, when the node stops."""
 DRAIN_S_MAX = 5.0
 """Seconds for running calls to finish when the node stops."""
-REMOVED = 9
-"""The exit status of a node that was removed from its cluster. A restart ends in the same way."""
 
 _SERVICES = (
     kv_pb2.DESCRIPTOR.services_by_name["Kv"].full_name,

@@ -87,7 +87,7 @@ class Cluster(ABC):
 
     @abstractmethod
     def state(self, n: Node) -> str:
-        """Return up, paused, killed, stopped, or ended (it exited by itself)."""
+        """Return up, paused, killed, stopped, ended (it exited by itself), or removed (from the cluster)."""
 
     @abstractmethod
     def wait_ready(self, nodes: Iterable[Node] | None = None) -> None:
@@ -143,6 +143,10 @@ class Cluster(ABC):
     @abstractmethod
     def start(self, n: Node, *, wait: bool = True) -> None:
         """Start a node that is not running, on its existing data, and wait until it accepts requests."""
+
+    @abstractmethod
+    def add_node(self, *, zone: str | None = None, wait: bool = True) -> str:
+        """Start a new node that joins the cluster, and wait until it accepts requests. Return its name."""
 
     @abstractmethod
     def pause(self, n: Node) -> None:

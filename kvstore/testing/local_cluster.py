@@ -170,6 +170,9 @@ class LocalCluster(Cluster):
     def start(self, n: Node, *, wait: bool = True) -> None:
         self.processes.start(n, wait=wait)
 
+    def add_node(self, *, zone: str | None = None, wait: bool = True) -> str:
+        return self.processes.add_node(zone=zone, wait=wait)
+
     def pause(self, n: Node) -> None:
         self.processes.pause(n)
 

@@ -350,7 +350,9 @@ def _with_functions(functions: Sequence[MergeFunction]) -> Callable[..., Running
 
 
 def _is_serving(machine: Machine) -> bool:
-    """Return whether the node accepts requests, and knows the leaders of its groups."""
+    """Return whether the node accepts requests, and knows the leaders of its groups; True if it was removed."""
+    if machine.is_removed:
+        return True
     node = machine.node
     ring = node.ring if node is not None else None
     if node is None or not node.is_ready or ring is None or not ring.keyspaces:

@@ -79,7 +79,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
     data = f"{cluster.folder}" + ("" if record.keep else "   (deleted by `local down`; --keep keeps it)")
     return ReportResult(
         blocks=[
-            StyledLine(f"{record.name}: {len(record.nodes)} nodes ready in {spent}", "good"),
+            StyledLine(f"{record.name}: {len(_states(cluster))} nodes ready in {spent}", "good"),
             StyledLine(f"  clients  {record.url}"),
             StyledLine(f"  status   http://{record.nodes[0].http}/api/v1/status"),
             StyledLine(f"  data     {data}"),
@@ -152,7 +152,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         (
             n.id,
             n.zone,
-            n.state if n.state in ALIVE else f"DOWN ({n.state})",
+            n.state if n.state in (*ALIVE, "removed") else f"DOWN ({n.state})",
             round(n.since * 1000),
             n.pid or None,
             n.client,
@@ -170,7 +170,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         Column("http"),
     )
     up = sum(node.is_up for node in found.nodes)
-    headline = StyledLine(f"{found.name}: {up} of {len(found.nodes)} nodes up", "good" if found.is_healthy else "bad")
+    headline = StyledLine(f"{found.name}: {up} of {len(found.members)} nodes up", "good" if found.is_healthy else "bad")
     blocks: list[StyledLine | TableResult] = [headline, StyledLine(), TableResult(columns=columns, rows=rows)]
     return ReportResult(blocks=blocks, document=found.as_json(), exit_code=0 if found.is_healthy else NOT_HEALTHY)
 
@@ -207,6 +207,17 @@ def _node_verb(does: str, act: Callable[["ProcessCluster", str], object]) -> Cal
     return run
 
 
+def add(context: Context, parsed: Parsed) -> CliResult:
+    cluster = cluster_of(context)
+    if not _has_majority(cluster):
+        raise CommandRefused(f"no node can join: {_status_line(cluster)}", "kvstore local start starts the nodes")
+    began = time.monotonic()
+    node = cluster.node(cluster.add_node(parsed.text("node"), parsed.text("zone")))
+    spent = millis((time.monotonic() - began) * 1000)
+    message = f"{node.id} joined in {spent}: zone {node.zone}, clients {node.client}; {_status_line(cluster)}"
+    return DoneResult(message=message, facts={"node": node.id, "zone": node.zone, "client": node.client})
+
+
 def start(context: Context, parsed: Parsed) -> CliResult:
     """Start all nodes together, because the first node of a stopped cluster cannot become ready alone.
 
@@ -241,6 +252,9 @@ def _start_nodes(
     cluster = cluster_of(context)
     down = [node for node, state in _states(cluster).items() if state not in ALIVE]
     nodes = [cluster.node(str(word)).id for word in parsed.words("nodes")] or down
+    for node in nodes:
+        if cluster.node(node).is_removed:
+            raise CommandRefused(f"{node} was removed from the cluster", "kvstore local add starts a new node")
     if not nodes:
         return DoneResult(message=_status_line(cluster), facts={"nodes": [], "did": does, "states": _states(cluster)})
     began = time.monotonic()
@@ -268,7 +282,7 @@ def _has_majority(cluster: "ProcessCluster") -> bool:
 
 
 def _states(cluster: "ProcessCluster") -> dict[str, str]:
-    return {node: cluster.state(node) for node in cluster.nodes}
+    return {node.id: cluster.state(node.id) for node in cluster.record.nodes if not node.is_removed}
 
 
 def _status_line(cluster: "ProcessCluster") -> str:
@@ -395,6 +409,15 @@ COMMANDS = (
     _verb("ls", "list the clusters of this user", ls),
     _verb("status", "show the nodes of a cluster: state, process, addresses", status, arguments=(_NAME,),
           about="Exit code 5: a node is not up."),
+    _verb(
+        "add",
+        "start a new node that joins the cluster",
+        add,
+        arguments=(Argument("node", metavar="NAME", required=False, help="its id (default: the next number)"),),
+        options=(Option("zone", metavar="ZONE", help="its zone (default: the one with the fewest nodes)"),),
+        examples=(Example("local add"), Example("local add n9 --zone z2")),
+        about="Returns when the node serves requests. Its share of the data moves to it afterwards.",
+    ),
     _verb("kill", "kill nodes (SIGKILL)", _node_verb("killed", lambda c, n: c.kill(n)), arguments=(_NODES,)),
     _verb("stop", "stop nodes; they transfer their leaderships first", _node_verb("stopped", lambda c, n: c.stop(n)),
           arguments=(_NODES,)),

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Iterator, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -33,14 +33,22 @@ def run(context: Context, parsed: Parsed) -> CliResult:
         # gRPC reads the variable when it is imported, which happens below for the first time
         os.environ.setdefault("GRPC_EXPERIMENTS", poller)
     from kvstore.server.config_file import read_config
-    from kvstore.server.main import run as run_node
 
     if not __debug__:
         raise CommandRefused("a node cannot run with python -O: its assertions protect the data", "run it without -O")
     file = parsed.text("config")
     if file is None:
         raise CommandRefused("node run needs --config FILE", "kvstore node show-config prints an example")
-    return CliResult(exit_code=run_node(read_config(file)))
+    config, join, count = read_config(file), parsed.text("join"), parsed.number("nodes")
+    if join is not None:
+        config = replace(config, cluster=replace(config.cluster, join=tuple(join.removeprefix("kv://").split(","))))
+    if count is not None:
+        from kvstore.server.shared_machine import configs_on_machine, run_all
+
+        return CliResult(exit_code=run_all(configs_on_machine(config, count)))
+    from kvstore.server.main import run as run_node
+
+    return CliResult(exit_code=run_node(config))
 
 
 def check_config(context: Context, parsed: Parsed) -> CliResult:
@@ -253,8 +261,16 @@ COMMANDS = (
         advice=ADVICE,
         options=(
             Option("config", kind=ArgumentType.FILE, metavar="FILE", help="configuration of the node (required)"),
+            Option("join", metavar="HOST:PORT", help="join the cluster of the node with this client address"),
+            Option("nodes", kind=ArgumentType.NUMBER, help="run this many nodes, to use more cores of this server"),
         ),
-        examples=(Example("node run --config n1.toml"),),
+        examples=(
+            Example("node run --config n1.toml"),
+            Example("node run --config n4.toml --join 10.0.0.1:7401", "a new node"),
+            Example("node run --config n1.toml --nodes 8", "n1 and n1-2 to n1-8, on the following ports"),
+        ),
+        about="--join replaces cluster.join of the file. It has no effect on a node that is a member already.\n"
+        "Exit code 9: the node was removed from its cluster.",
     ),
     CliCommand(
         ("node", "check-config"),

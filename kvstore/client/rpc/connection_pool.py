@@ -44,6 +44,8 @@ class ConnectionPool:
         self._cluster_map, self._clock, self._rng = runtime.cluster_map, runtime.clock, runtime.rng
         self._by_address: dict[str, NodeConnection] = {}
         self._by_node: dict[str, NodeConnection] = {}
+        self._former: set[str] = set()
+        """Addresses of nodes that were removed, or have moved."""
         seeds = list(endpoints)
         self._rng.shuffle(seeds)  # so that clients with the same URL do not all start with the same node
         self._seeds = [self._connection_at(address) for address in seeds]
@@ -68,12 +70,21 @@ class ConnectionPool:
         """Return the connection to a node of the ring; None if its address is unknown."""
         known, info = self._by_node.get(node), self._cluster_map.nodes.get(node)
         if known is not None and (
-            known.state is not ConnectionState.DOWN or info is None or info.client_address == known.address
+            known.state is not ConnectionState.DOWN or (info is not None and info.client_address == known.address)
         ):
             return known
-        if info is None or not info.client_address:
+        if info is None:
+            return None
+        if not info.client_address:
             return known
         return self._connection_at(info.client_address)  # first contact, or the node has a new address
+
+    def on_nodes_changed(self, former_addresses: set[str]) -> None:
+        """Stop dialling the addresses that no node of the ring has any more."""
+        self._former = (self._former | former_addresses) - {n.client_address for n in self._cluster_map.nodes.values()}
+
+    def _is_former(self, connection: NodeConnection) -> bool:
+        return connection.address in self._former and connection.state is not ConnectionState.OPEN
 
     def on_welcome(self, connection: NodeConnection, welcome: pb.SessionWelcome) -> None:
         """Handle a node's welcome. The connection is closed if the node belongs to another cluster or timeline."""
@@ -115,7 +126,7 @@ class ConnectionPool:
         """
         now, silent, failed = self._clock(), None, None
         for connection in candidates:
-            if connection is None or not connection.is_usable(now):
+            if connection is None or not connection.is_usable(now) or self._is_former(connection):
                 continue
             if connection.is_silent:
                 silent = silent or connection
@@ -180,6 +191,7 @@ class ConnectionPool:
         return any(
             other is not None and other is not connection and other.is_usable(now) and not (trusted and other.is_silent)
             for other in others
+            if other is None or not self._is_former(other)
         )
 
     async def close(self) -> None:
@@ -263,7 +275,10 @@ class RingUpdater:
 
     def update(self, ring: ring_pb2.Ring, *, is_latest: bool = False) -> None:
         """Update the cluster map from a ring; see `ClusterMap.update`."""
+        nodes = self._cluster_map.nodes
         change = self._cluster_map.update(ring, is_latest=is_latest)
+        if self._cluster_map.nodes is not nodes:
+            self._pool.on_nodes_changed({node.client_address for node in nodes.values()})
         self.on_change()
         for route in change.dropped:
             route.invalidate()

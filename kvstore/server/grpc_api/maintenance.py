@@ -192,9 +192,9 @@ async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest
 
 async def scrub(handle: NodeHandle, ring: Ring, request: pb.ScrubRequest, deadline_ms: int) -> pb.ScrubReply:
     """Let nodes verify their disks. Nodes that are down or not done in time are in the reply, with the reason."""
-    if request.node and NodeId(request.node) not in ring.nodes:
+    if request.node and request.node not in _members(ring):
         raise InvalidRequest(f"there is no node {request.node!r}")
-    names = [request.node] if request.node else sorted(ring.nodes)
+    names = [request.node] if request.node else _members(ring)
     left_ms = max(1, deadline_ms - REPLY_RESERVE_MS)
     answers = await asyncio.gather(*(handle.request(ScrubRequest(name), left_ms) for name in names))
     return pb.ScrubReply(nodes=map(_scrubbed, names, answers))
@@ -218,7 +218,7 @@ async def hold_level(
     handle: NodeHandle, ring: Ring, request: pb.HoldLevelRequest, deadline_ms: int
 ) -> pb.HoldLevelReply:
     """Let all nodes hold the format level back, or release it. The reply names those that did not answer in time."""
-    names = sorted(ring.nodes)
+    names = _members(ring)
     left_ms = min(HOLD_MS_MAX, max(1, deadline_ms - REPLY_RESERVE_MS))
     answers = await asyncio.gather(*(handle.request(HoldLevelRequest(name, request.held), left_ms) for name in names))
     silent = [name for name, answer in zip(names, answers, strict=True) if not isinstance(answer, AdminResult)]
@@ -243,7 +243,7 @@ async def list_conflicts(
     """List lost values, newest first. Raises UnknownKeyspace, or InvalidRequest for a malformed operation id."""
     keyspace = ring.keyspace(request.keyspace)
     operation = _parse_operation(request.operation) if request.operation else None
-    names = sorted(ring.nodes)
+    names = _members(ring)
     pages = await asyncio.gather(
         *(
             _fetch_page(
@@ -306,7 +306,7 @@ async def count_conflicts(
             if not before:
                 return True
 
-    names = sorted(ring.nodes)
+    names = _members(ring)
     read = await asyncio.gather(*map(is_read, names))
     silent = [name for name, done in zip(names, read, strict=True) if not done]
     return pb.CountConflictsReply(reasons=Counter(map(str, reasons.values())), silent=silent)
@@ -345,3 +345,7 @@ def _encode_value(keyspace: Keyspace, value: NodeLedgerEntry) -> pb.LostValue:
 
 def _encode_version(sibling: Sibling) -> pb.LostVersion:
     return pb.LostVersion(value=sibling.value, stamp=sibling.stamp, expires_ms=sibling.expires)
+
+
+def _members(ring: Ring) -> list[NodeId]:
+    return sorted(node.id for node in ring.nodes.values() if node.is_member)
