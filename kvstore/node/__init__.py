@@ -11,7 +11,7 @@ of its groups, with the state that it has applied. One rule connects messages an
     replicas.py          all replicas of the node                replica_factory.py  creates them from their rows
     replica_lifecycle.py opens and removes them, by the ring     causal_partition.py leaderless and multileader
     conflict_ledger.py   values that conflicts dropped           liveness.py         heartbeats, peers that are up
-    status.py            status report
+    status.py            status report                           member_tracker.py   peers follow the members
     config.py            configuration of a node                 config_schema.py    checks of its values
 
     leader/       partitions in leader mode, transactions

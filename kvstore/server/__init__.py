@@ -4,6 +4,8 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
 
     runtime.py           event loop: gathers events, steps the node, carries out the effects
     peer_connections.py  framed TCP between nodes
+    joining.py           asks a member to admit this node
+    shared_machine.py    several nodes on one server
     sessions/            sessions of the Python client, and their framed TCP endpoint
     grpc_api/            gRPC services for clients and administration
     http_server.py       health checks, metrics and status over HTTP

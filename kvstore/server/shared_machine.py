@@ -34,7 +34,7 @@ def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
     seeds = (own.client, *config.cluster.join, *(line.client for line in config.peers))
     configs = [replace(config, cluster=replace(config.cluster, nodes=lines))]
     for offset in range(1, count):
-        line = replace(own, id=f"{own.id}-{offset + 1}", **_shifted(own, offset))  # type: ignore[arg-type]
+        line = replace(own, id=f"{own.id}-{offset + 1}", **_shifted(own, offset))
         configs.append(
             replace(
                 config,

@@ -13,6 +13,8 @@ version.
     machine.py               a computer: its clocks, disk and links, and the node process that runs on it
     recorded_environment.py  the effects of a step as a list, so that a process can be killed or sleep in the middle
     cluster.py               all machines, and the injection of faults
+    joining.py               the requests of a machine that joins
+    step_lines.py            a step as lines of the trace
     offline_machine.py       a machine with an offline leader
     faults.py                the vocabulary of faults, shared with clusters of real processes
 

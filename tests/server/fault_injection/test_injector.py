@@ -89,9 +89,7 @@ async def test_a_flipped_bit_fails_the_checksum(cluster: InProcessCluster) -> No
     assert b'kvstore_testing_faults_total{kind="frames corrupted"}' in cluster.runtimes["n1"].metrics.text()
 
 
-async def test_unknown_peers_and_failpoints_are_refused_and_nothing_is_changed(cluster: InProcessCluster) -> None:
-    async with refused(InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
-        await hurt(cluster, "n1", disk_full=True, links=[pb.LinkFaults(peer="n9", is_cut=True)])
+async def test_unknown_failpoints_are_refused_and_nothing_is_changed(cluster: InProcessCluster) -> None:
     async with refused(InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
         await hurt(
             cluster,
