@@ -24,7 +24,8 @@ A *source* is a log that a watch reads. Where replicas share a log, any of them 
 partition is one source. In leaderless mode there is no shared log, and every replica is a source of its own. Each write
 reaches each replica eventually. So a source may be unreachable, or may have compacted its log past the watch's
 position, without loss: the others deliver the rest, and it begins anew. But writes that only this replica had at that
-moment arrive later, by way of the others. So it takes ten minutes until it may in turn replace one of them.
+moment arrive later, by way of the others. So it takes ten minutes until it may in turn replace one of them. A replica
+that moves to another node is such a source, too: the former one has lost the position, and the new one begins anew.
 """
 
 import zlib

@@ -92,9 +92,7 @@ class CausalPartition(EventDrivenReplica):
         self.merger = self._functions.get(settings.function)
         self.missing_merge_function = "" if self.merger is not None else settings.function
         replica = self.replica
-        if isinstance(replica, LeaderlessReplica):
-            replica.settings = replica.settings._replace(write_quorum=settings.w)
-        else:
+        if isinstance(replica, MultileaderReplica):
             replica.settings = replica.settings._replace(topology=settings.topology, hub=settings.hub)
         replica.settings = replica.settings._replace(value_bytes_max=settings.value_bytes_max, merger=self.merger)
 

@@ -83,11 +83,14 @@ def test_a_smaller_read_quorum_finds_the_writes_of_the_smaller_write_quorum():
         db = cluster.client()
         cluster.kill("n3")
         cluster.sleep(3)
-        db.put_many({f"k{n}": b"v" for n in range(20)})
         with pytest.raises(ChangeIncomplete, match="no answer from n3"):
             db.alter_keyspace("default", read_quorum=1, write_quorum=3)
         cluster.start("n3")
-        cluster.sleep(2)
+        cluster.sleep(15)
+        cluster.partition(["n3"])  # too short for a comparison of the replicas after it
+        cluster.client(near="n1").put_many({f"k{n}": b"v" for n in range(20)})
+        cluster.sleep(0.3)
+        cluster.heal()
         info = db.alter_keyspace("default", read_quorum=1, write_quorum=3)
         assert (info.read_quorum, info.write_quorum) == (1, 3)
         cluster.kill("n1", "n2")

@@ -288,7 +288,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             handled = self._cursor.positions
         elif self._last_handled is not None and self._last_handled.place is not None:
             handled = self._base_positions | self._last_handled.place().positions
-        return {source: handled[source] for source in self._polls.sources_of(group) if source in handled}
+        return {source: handled[source] for source in self._polls.sources if source[0] == group and source in handled}
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
         """Report the lost changes of a partition with a COMPACTED event, and continue at its current position."""

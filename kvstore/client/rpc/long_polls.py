@@ -9,7 +9,7 @@ responses exceed UNREAD_BYTES_MAX, its pending requests are cancelled: there may
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -56,6 +56,10 @@ class LongPolls:
         self._unread = 0
         """Size in bytes of the buffered responses."""
         self._changed = asyncio.Event()
+        self._departed: set[Source] = set()
+        """Leaderless: sources whose replicas have moved to other nodes. They count as having lost the position."""
+        self._epoch: int | None = None
+        """The epoch of the ring whose replicas the sources are."""
 
     @property
     def sources(self) -> list[Source]:
@@ -86,16 +90,38 @@ class LongPolls:
         """Add a partition."""
         for source in self.sources_of(group):
             self._sources.add(source)
+        self._epoch = None
         self._changed.set()
 
     def remove_partition(self, group: GroupId) -> None:
         """Remove a partition."""
-        for source in self.sources_of(group):
-            self._sources.remove(source)
-            future = self._pending.pop(source, None)
-            if future is not None:
-                self._unread -= _size_of(future)
-                future.cancel()
+        for source in [each for each in self.sources if each[0] == group]:
+            self._remove(source)
+
+    def _remove(self, source: Source) -> None:
+        self._sources.remove(source)
+        self._departed.discard(source)
+        self._cancel(source)
+
+    def _cancel(self, source: Source) -> None:
+        future = self._pending.pop(source, None)
+        if future is not None:
+            self._unread -= _size_of(future)
+            future.cancel()
+
+    def _follow_replicas(self, positioned: Iterable[Source]) -> None:
+        """Add the sources of new replicas. Former ones, also of a cursor, stay until another one replaces them."""
+        self._epoch = self._runtime.cluster_map.epoch
+        if self._route.info.mode != "leaderless" or not self._route.is_valid:
+            return
+        groups, known = dict.fromkeys(group for group, _ in self.sources), set(self.sources)
+        present = [source for group in groups for source in self.sources_of(group)]
+        for source in dict.fromkeys([*present, *(each for each in positioned if each[0] in groups)]):
+            if source not in known:
+                self._sources.add(source)
+        self._departed = set(self.sources).difference(present)
+        for source in self._departed:
+            self._cancel(source)
 
     def _send_request(self, source: Source, position: bytes, wait_s: float) -> "asyncio.Future[FeedPage]":
         feed = pb.Feed(after=position, prefix=self._prefix, is_key=self._is_key, wait_ms=int(wait_s * 1_000))
@@ -108,6 +134,9 @@ class LongPolls:
 
     async def current_positions(self, group: GroupId | None = None) -> dict[Source, bytes]:
         """Return the current position of every partition, or of one. Raises an error if a partition is unavailable."""
+        self._follow_replicas(())
+        for source in [each for each in self._departed if group in (None, each[0])]:
+            self._remove(source)
         sources = self.sources if group is None else self.sources_of(group)
         futures = [self._send_request(source, b"", 0) for source in sources]
         responses = dict(zip(sources, await asyncio.gather(*futures, return_exceptions=True), strict=True))
@@ -117,6 +146,9 @@ class LongPolls:
 
     def request_all(self, cursor: Cursor) -> None:
         """Send requests to all sources that have none in flight, unless too much is unread."""
+        if self._epoch != self._runtime.cluster_map.epoch:
+            self._follow_replicas(cursor.positions)
+        self._sources.lost |= self._departed
         for source in self.sources if self._unread < UNREAD_BYTES_MAX else ():
             if source in self._pending or source in self._sources.lost:
                 continue
@@ -153,7 +185,7 @@ class LongPolls:
             except FeedCompacted as error:
                 lost = self._sources.on_compacted(source, error, self._runtime.clock())
                 if lost is not None:
-                    return lost, None
+                    return self._restarted(lost)
             except KvError as error:
                 self._sources.on_failure(source, error, self._runtime.clock())
             else:
@@ -161,7 +193,12 @@ class LongPolls:
                 self._sources.on_response(source)
                 return source, response
         lost = self._sources.pop_restartable(FeedCompacted(), self._runtime.clock())
-        return None if lost is None else (lost, None)
+        return None if lost is None else self._restarted(lost)
+
+    def _restarted(self, source: Source) -> tuple[Source, None]:
+        if source in self._departed:
+            self._remove(source)
+        return source, None
 
     async def wait(self, wait_s: float | None) -> bool:
         """Wait until there is a response or a request to send, for `wait_s` at most. Returns whether there is."""

@@ -591,7 +591,8 @@ def plan_alteration(state: Metadata, change: AlterKeyspace) -> AlterKeyspace:
     """Check a change of settings. Raises NotYetAvailable, UnknownKeyspace, Unavailable or InvalidRequest."""
     if state.level < GROUPS_LEVEL:
         raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
-    check_alteration(_keyspace_to_alter(state, change), change.settings, [node.id for node in state.nodes])
+    members = [node.id for node in state.nodes if node.is_member]
+    check_alteration(_keyspace_to_alter(state, change), change.settings, members)
     return change
 
 

@@ -45,7 +45,7 @@ class KeyspaceAlteration:
 
     @property
     def _members(self) -> list[str]:
-        return sorted(self._ring.nodes)
+        return sorted(node.id for node in self._ring.nodes.values() if node.is_member)
 
     async def run(self, request: pb.AlterKeyspaceRequest) -> Keyspace:
         """Return the changed keyspace. Raises InvalidRequest, UnknownMergeFunction or ChangeIncomplete."""
