@@ -32,14 +32,9 @@ def _recover_at_once(replica: RaftReplica, now: Millis, out: Effects) -> None:
         replica.voter_status = out.voter_status = VoterStatus.VOTER
 
 
-def _skip_terms(replica: RaftReplica, now: Millis, out: Effects) -> None:
-    state = replica.recovery
-    assert state is not None, "only a recovering replica asks"
+def _skip_terms(replica: RaftReplica, state: recovery.Recovery) -> list[str]:
     state.has_terms = True
-    _tick(replica, now, out)
-
-
-_tick = recovery.tick
+    return []
 
 
 def _always_voter(self: ReplicaLifecycle, notified_up_to: Index | None) -> VoterStatus:
@@ -79,7 +74,7 @@ RULES = (
     Rule(
         "recovery-asks-terms",
         "A recovering replica first requests the terms of all others.",
-        replace_with(recovery, "tick", _skip_terms),
+        replace_with(recovery, "missing_terms", _skip_terms),
     ),
     Rule(
         "recovery-floor",

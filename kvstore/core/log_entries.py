@@ -15,6 +15,8 @@ A partition enters and leaves a group by an entry of the group, because the memb
 times. Partitions are opened in the order of their numbers: opening one that is not above the last opened one has no
 effect. Sealing, unsealing and adopting are steps of a hand-over (`placement/hand_over.py`). The log of a group with a
 single partition may have entries of this kind, too, but only to seal, unseal and alter it.
+
+At that level, the log of any Raft group may also have configurations (`replication/raft/configuration_log.py`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -164,6 +166,13 @@ class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):
 _ENCODER = msgspec.msgpack.Encoder()
 _ENTRIES = msgspec.msgpack.Decoder(GroupEntry)
 _MARK: Final = format_levels.mark(GROUPS_LEVEL, b"")
+CONFIGURATION_MARK: Final = _MARK + _MARK[:1]
+"""Begins the payload of a configuration. No MessagePack value begins with its last byte."""
+
+
+def has_commands(payload: bytes) -> bool:
+    """Return whether a log entry is for the state machine: not a leader's first entry, and not a configuration."""
+    return bool(payload) and not payload.startswith(CONFIGURATION_MARK)
 
 
 def encode_entry(entry: GroupEntry) -> bytes:
@@ -172,7 +181,7 @@ def encode_entry(entry: GroupEntry) -> bytes:
 
 def is_group_entry(payload: bytes) -> bool:
     """Return whether a log entry is a `GroupEntry`, and not the `EntryPayload` of a single partition."""
-    return payload.startswith(_MARK)
+    return payload.startswith(_MARK) and not payload.startswith(CONFIGURATION_MARK)
 
 
 def decode_entry(payload: bytes) -> GroupEntry:
@@ -198,6 +207,8 @@ def _logged_shares(payload: bytes, group: GroupId) -> tuple[int, list[Share]]:
     if is_group_entry(payload):
         entry = decode_entry(payload)
         return entry.first_stamp, entry.shares
+    if payload.startswith(CONFIGURATION_MARK):
+        return 0, []
     single = decode_payload(payload)
     return single.first_stamp, [Share(group, single.first_stamp, single.batches)] if single.batches else []
 

@@ -260,7 +260,7 @@ class TimeoutNow(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("term", "mark", "cursor", "data", "next_cursor", "done", "sent_at")
+    __slots__ = ("term", "mark", "cursor", "data", "next_cursor", "done", "sent_at", "configuration")
     TERM_FIELD_NUMBER: _ClassVar[int]
     MARK_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
@@ -268,6 +268,7 @@ class SnapshotChunk(_message.Message):
     NEXT_CURSOR_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_FIELD_NUMBER: _ClassVar[int]
+    CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
     term: int
     mark: LogEnd
     cursor: bytes
@@ -275,7 +276,8 @@ class SnapshotChunk(_message.Message):
     next_cursor: bytes
     done: bool
     sent_at: int
-    def __init__(self, term: _Optional[int] = ..., mark: _Optional[_Union[LogEnd, _Mapping]] = ..., cursor: _Optional[bytes] = ..., data: _Optional[bytes] = ..., next_cursor: _Optional[bytes] = ..., done: _Optional[bool] = ..., sent_at: _Optional[int] = ...) -> None: ...
+    configuration: bytes
+    def __init__(self, term: _Optional[int] = ..., mark: _Optional[_Union[LogEnd, _Mapping]] = ..., cursor: _Optional[bytes] = ..., data: _Optional[bytes] = ..., next_cursor: _Optional[bytes] = ..., done: _Optional[bool] = ..., sent_at: _Optional[int] = ..., configuration: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotReply(_message.Message):
     __slots__ = ("term", "mark", "cursor", "done", "sent_at", "at", "recovering")

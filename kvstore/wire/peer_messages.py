@@ -182,11 +182,14 @@ def _put_snapshot_chunk(addressed: pb.Addressed, message: raft.SnapshotChunk) ->
     to.term, to.sent_at, to.done = message.term, message.sent_at, message.done
     to.mark.term, to.mark.index = message.mark
     to.cursor, to.data, to.next_cursor = message.cursor, message.data, message.next_cursor
+    to.configuration = message.configuration
 
 
 def _snapshot_chunk_of(it: pb.SnapshotChunk) -> raft.SnapshotChunk:
     mark = _end_of(it.mark)
-    return raft.SnapshotChunk(Term(it.term), mark, it.cursor, it.data, it.next_cursor, it.done, Millis(it.sent_at))
+    return raft.SnapshotChunk(
+        Term(it.term), mark, it.cursor, it.data, it.next_cursor, it.done, Millis(it.sent_at), it.configuration
+    )
 
 
 def _put_snapshot_reply(addressed: pb.Addressed, message: raft.SnapshotReply) -> None:

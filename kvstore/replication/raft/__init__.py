@@ -14,11 +14,12 @@ numbers in comments refer to it.
                   ├── read_index.py       linearizable reads
                   ├── snapshot.py         state for followers far behind
                   ├── leader_transfer.py  planned changes of the leader
+                  ├── membership.py       changes of the members, learners
                   ├── quiesce.py          idle groups send no heartbeats
                   └── recovery.py         replicas whose disk was lost
 
     log.py       entries in memory                   follower.py  election timeout, freshness
-    leader.py    state and followers of a leader
+    leader.py    state and followers of a leader   configuration.py, configuration_log.py  members, quorums
 
 Read `messages.py` first, then `effects.py` with the ordering rules between events and effects, then `replica.py`, then
 one rule at a time. Each rule is a module of plain functions on the replica; `become_follower`, `become_candidate` and
@@ -30,7 +31,8 @@ Options of the thesis that are implemented:
 - pre-vote and check-quorum (§9.6, §6.2); a server that received a message from a leader within the minimum election
   timeout neither votes nor adopts a newer term (§4.2.3), also after a restart, because the lease depends on it;
 - pipelined, batched appends; the leader writes to its disk in parallel with its followers and counts itself like one of
-  them (§10.2.1); reads by lease or by a round of heartbeats (§6.4, §6.4.1); leader transfer (§3.10).
+  them (§10.2.1); reads by lease or by a round of heartbeats (§6.4, §6.4.1); leader transfer (§3.10);
+- learners, and changes of one voter or by joint consensus (chapter 4).
 
 Deviations from the thesis:
 - *Heartbeats are not empty appends.* They are a small message of their own, sent at the same time by all groups of a
@@ -48,6 +50,5 @@ Deviations from the thesis:
 - *Leaders are spread*: a group may have a preferred leader, which gets the leadership once it keeps up; and a leader
   with a slow disk transfers to a follower that is ahead of it (leader_transfer.py).
 
-Not implemented: membership changes and learners (a group's voters are fixed), and sessions or exactly-once semantics
-(the state machine above provides them).
+Not implemented: sessions and exactly-once semantics (the state machine above provides them).
 """

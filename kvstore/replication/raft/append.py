@@ -12,6 +12,7 @@ from kvstore.replication.raft import (
     follower,
     leader_transfer,
     lease,
+    membership,
     quiesce,
     read_index,
     recovery,
@@ -184,6 +185,8 @@ def on_append_request(
         log.extend(out.append)
     elif end > log.start.index:
         _merge(replica, entries, out)
+    if out.append:
+        membership.on_appended(replica, now, out)
     if end > state.verified:
         state.verified = end
     if request.commit > replica.commit:
@@ -252,6 +255,8 @@ def tick(replica: "RaftReplica", now: Millis, out: Effects) -> None:
         return
     replica.wake_at = replica.next_tick(now)
     leader_transfer.tick(replica, now, leadership, out)
+    if replica.leader_state is not None:
+        membership.tick(replica, now, leadership, out)
     if replica.leader_state is None:
         return
     snapshot.tick(replica, now, leadership, out)

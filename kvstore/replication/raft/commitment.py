@@ -3,8 +3,7 @@
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Millis
-from kvstore.replication.quorum import reached_by_majority
-from kvstore.replication.raft import read_index
+from kvstore.replication.raft import append, membership, read_index
 from kvstore.replication.raft.effects import Effects
 
 if TYPE_CHECKING:
@@ -16,9 +15,9 @@ def advance(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     leadership = replica.leader_state
     assert leadership is not None, "only a leader counts"
     # The leader's own log counts only up to what is persisted: it writes in parallel with the followers.
-    stored = [Index(0) if p.recovering else p.match for p in leadership.followers]
+    stored: list[int] = [0 if p.recovering else p.match for p in leadership.voters]
     stored.append(replica.log.persisted)
-    index = Index(reached_by_majority(stored))
+    index = Index(leadership.reached_by_quorum(stored))
     if index <= replica.commit or replica.installing is not None:
         return
     # §5.4.2: "only log entries from the leader's current term are committed by counting replicas". An older entry on
@@ -30,6 +29,10 @@ def advance(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     replica.commit = index
     leadership.uncommitted_bytes -= sum([len(entry.payload) for entry in committed])
     out.committed += committed
+    if first and len(leadership.followers) < len(replica.peers):  # see `RaftReplica.become_leader`
+        membership.track_members(replica, now, leadership, out)
+        for progress in leadership.followers:
+            append.send_more(replica, now, leadership, progress, out)
     if first and leadership.next_requesters:
         read_index.begin_round(replica, now, out)
 

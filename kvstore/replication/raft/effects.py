@@ -16,6 +16,7 @@ import msgspec
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
+from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 
 
@@ -47,6 +48,23 @@ class ProposalRequested(msgspec.Struct, frozen=True, gc=False):
     """
 
     payloads: tuple[bytes, ...]
+
+
+class ChangeRequested(msgspec.Struct, frozen=True, gc=False):
+    """Change the members. It is `accepted` or `refused` like a proposal; `membership.py` has the conditions."""
+
+    changes: tuple[tuple[NodeId, Membership], ...]
+    joint: bool = False
+    """Pass through a joint configuration, which a change of more than one voter needs."""
+    version: int = 0
+    """Logged with the configuration. A request with a lower one than the configuration in force is refused."""
+
+
+class PreferenceChanged(msgspec.Struct, frozen=True, gc=False):
+    """The group is to be led by `leader` (None: by any voter), and by `drained` nodes only if no other one can."""
+
+    leader: NodeId | None
+    drained: frozenset[NodeId] = frozenset()
 
 
 class Persisted(msgspec.Struct, frozen=True, gc=False):
@@ -115,6 +133,8 @@ Event = (
     TimePassed
     | Received
     | ProposalRequested
+    | ChangeRequested
+    | PreferenceChanged
     | Persisted
     | ReadRequested
     | TransferLeadership
@@ -156,7 +176,7 @@ class Effects(msgspec.Struct):
     install: LogPosition | None = None
     """Comes with the last chunk: point the group at the staged snapshot; the log restarts after this mark, entries
     up to it are deleted, entries after it stay (unless `truncate_from` says otherwise), all in the same
-    transaction.
+    transaction. So is the chunk's `configuration`, which is stored with the start of the log.
     """
 
     send: list[tuple[NodeId, Message]] = []
@@ -182,6 +202,8 @@ class Effects(msgspec.Struct):
     """No more chunks will be requested for these peers: close the snapshots that were opened for them."""
     role_changed: bool = False
     """The role or the known leader changed."""
+    configuration_changed: bool = False
+    """Another configuration is in force."""
     wake_at: Millis | None = None
     """Send TimePassed at this instant (None: not needed). Replaces the value of the previous step; a caller with an
     earlier alarm may keep it and let TimePassed come early.

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState
-from kvstore.replication.quorum import VoteResult, verdict
-from kvstore.replication.raft import follower, quiesce
+from kvstore.replication.quorum import VoteResult
+from kvstore.replication.raft import follower, membership, quiesce
+from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
 
@@ -28,14 +29,21 @@ class Candidacy:
         self.transfer = transfer
         self.votes: dict[NodeId, bool] = {me: True}
 
-    def verdict(self, voters: int) -> VoteResult:
-        yes = sum(self.votes.values())
-        return verdict(yes, len(self.votes) - yes, voters)
+    def verdict(self, configuration: Configuration) -> VoteResult:
+        """Count the votes of voters; in a joint configuration both majorities are needed."""
+        if configuration.is_quorum([node for node, granted in self.votes.items() if granted]):
+            return VoteResult.WON
+        possible = [node for node in configuration.all_voters if self.votes.get(node, True)]
+        return VoteResult.PENDING if configuration.is_quorum(possible) else VoteResult.LOST
 
 
 def on_election_timeout(replica: "RaftReplica", now: Millis, out: Effects) -> None:
-    """Start a pre-vote: no message from a leader was received in time."""
-    campaign(replica, now, out, pre=bool(replica.peers))
+    """Start a pre-vote: no message from a leader was received in time. A learner only waits for the next one."""
+    if membership.may_campaign(replica):
+        campaign(replica, now, out, pre=not replica.is_only_voter)
+    else:
+        replica.become_follower(now, out, replica.hard_state.term, None)
+        follower.reset_election_timer(replica, now)
 
 
 def campaign(replica: "RaftReplica", now: Millis, out: Effects, *, pre: bool, transfer: bool = False) -> None:
@@ -50,7 +58,7 @@ def campaign(replica: "RaftReplica", now: Millis, out: Effects, *, pre: bool, tr
         replica.hard_state = out.hard_state = HardState(term, replica.me)
     replica.become_candidate(now, out, attempt)
     request = VoteRequest(term, replica.log.last, pre, transfer)
-    (out.send if pre else out.send_after_fsync).extend((peer, request) for peer in replica.peers)
+    (out.send if pre else out.send_after_fsync).extend((peer, request) for peer in replica.voters if peer != replica.me)
     count(replica, now, out)
 
 
@@ -58,7 +66,7 @@ def count(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     """Act on the votes received so far."""
     attempt = replica.campaign
     assert attempt is not None, "only a candidate counts votes"
-    match attempt.verdict(len(replica.voters)):
+    match attempt.verdict(replica.configuration):
         case VoteResult.WON if attempt.pre:
             campaign(replica, now, out, pre=False)
         case VoteResult.WON:
@@ -84,7 +92,12 @@ def on_vote_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: Vo
 
 
 def on_vote_request(replica: "RaftReplica", now: Millis, sender: NodeId, request: VoteRequest, out: Effects) -> None:
-    """Grant at most one vote a term, to a candidate whose log has everything that can have been committed."""
+    """Grant at most one vote a term, to a candidate whose log has everything that can have been committed.
+
+    A learner votes, too: it may have been promoted by an entry that it lacks. The candidate decides whose votes count.
+    """
+    if not replica.configuration.is_voter(sender) and request.log_end < replica.log.last:
+        return  # a removed node must not raise the term, or wake the group (§4.2.3)
     has_leader = follower.has_live_leader(replica, now) and not request.transfer
     if replica.quiesced:
         quiesce.wake(replica, now, out)  # another replica has no leader: check whether this group's leader is alive
@@ -120,5 +133,5 @@ def on_timeout_now(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     """Campaign at once and without a pre-vote, since the leader transfers its leadership (§3.10)."""
     if replica.is_leader:
         return
-    if replica.voter_status is VoterStatus.VOTER and not replica.damaged:
+    if replica.voter_status is VoterStatus.VOTER and not replica.damaged and membership.may_campaign(replica):
         campaign(replica, now, out, pre=False, transfer=True)

@@ -38,16 +38,18 @@ def reset_election_timer(replica: "RaftReplica", now: Millis) -> None:
     """Draw a new election timeout (§5.2: randomised timeouts make split votes rare) and start it now.
 
     The preferred leader gets a short one. A replica with a damaged state gets a long one: it could lead only to bring
-    the others up to date and transfer, which is better than no leader if its log is ahead of theirs. A single replica
-    does not wait.
+    the others up to date and transfer, which is better than no leader if its log is ahead of theirs. A drained node
+    waits for the others, too. An only voter does not wait.
     """
     settings, following = replica.settings, replica.follower_state
     low, high = settings.election_timeout_ms_min, settings.election_timeout_ms_max
     if replica.preferred_leader == replica.me:
         high = Millis(low + (high - low) // 8)
+    if replica.me in replica.drained:
+        low, high = high, Millis(2 * high - low)
     if replica.damaged:
         low, high = Millis(3 * high), Millis(4 * high)
-    following.election_timeout_ms = Millis(replica.rng.randint(low, high)) if replica.peers else Millis(0)
+    following.election_timeout_ms = Millis(0 if replica.is_only_voter else replica.rng.randint(low, high))
     following.deadline = Millis(now + following.election_timeout_ms)
     if replica.recovery is None:
         replica.wake_at = following.deadline

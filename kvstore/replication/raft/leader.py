@@ -22,18 +22,28 @@ from typing import NamedTuple
 
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
+from kvstore.replication.quorum import reached_by_majority
+from kvstore.replication.raft.configuration import Configuration
 
-_FOREVER = Millis(1 << 62)
+FOREVER = Millis(1 << 62)
 
 
 class LeaderState:
     """A leader's followers, lease, read rounds and transfers."""
 
     __slots__ = (
+        "_configuration",
+        "_counted",
+        "_is_simple",
+        "caught_up_index",
+        "commit_sample",
+        "commit_sampled_at",
         "disk_mark",
         "disk_mark_at",
+        "drain_at",
         "first_index",
         "followers",
+        "has_tried_to_leave",
         "idle_since",
         "lease_forfeited",
         "lease_until",
@@ -47,17 +57,21 @@ class LeaderState:
         "round_requesters",
         "transfer",
         "uncommitted_bytes",
+        "voters",
     )
 
-    def __init__(self, peers: tuple[NodeId, ...], first_index: Index, now: Millis) -> None:
+    def __init__(
+        self, me: NodeId, configuration: Configuration, peers: tuple[NodeId, ...], first_index: Index, now: Millis
+    ) -> None:
         self.first_index = first_index  # index of the empty entry that begins this term
         self.progress = {peer: Progress(peer, first_index, now) for peer in peers}
-        self.followers = tuple(self.progress.values())
+        self.set_members(me, configuration, peers, first_index, now)
         self.uncommitted_bytes = 0
 
         # in a group of one no other replica can be elected
-        self.lease_until: Millis = _FOREVER if not peers else Millis(0)
-        self.lease_forfeited = False  # once TimeoutNow was sent, there is no lease for the rest of the term
+        self.lease_until: Millis = FOREVER if not self.voters else Millis(0)
+        # once TimeoutNow was sent, or this leader was no voter, there is no lease for the rest of the term
+        self.lease_forfeited = not configuration.is_voter(me)
 
         self.round = 0  # number of the latest read round
         self.round_index = Index(0)  # the commit index when it began
@@ -69,9 +83,35 @@ class LeaderState:
         self.preferred_upto = Index(0)  # index that it must reach by the next tick to have kept up
         self.disk_mark = first_index  # an entry that this disk has not confirmed yet …
         self.disk_mark_at = now  # … and since when it is being written
+        self.drain_at = now  # a drained leader tries no transfer before
+        self.has_tried_to_leave = False  # whether it began a transfer because it is not among the new voters
+
+        self.caught_up_index = first_index  # a member has caught up if it has this entry
+        self.commit_sample = first_index  # the next value of that: the commit index …
+        self.commit_sampled_at = now  # … at this time
 
         self.idle_since = now
         self.quiescing_since: Millis | None = None
+
+    def set_members(
+        self, me: NodeId, configuration: Configuration, peers: tuple[NodeId, ...], next_index: Index, now: Millis
+    ) -> None:
+        """Replicate to these peers, and count those that are voters. New ones are probed at `next_index`."""
+        for peer in peers:
+            if peer not in self.progress:
+                self.progress[peer] = Progress(peer, next_index, now)
+                self.progress[peer].distrusted_at = Millis(now - 1)  # the node may have had a replica before
+        self.progress = {peer: self.progress[peer] for peer in peers}
+        self.followers = tuple(self.progress.values())
+        self.voters = tuple(progress for progress in self.followers if configuration.is_voter(progress.peer))
+        self._configuration, self._counted = configuration, (*(progress.peer for progress in self.voters), me)
+        self._is_simple = me in configuration.voters and not configuration.is_joint
+
+    def reached_by_quorum(self, values: list[int]) -> int:
+        """Return the highest value that a quorum has reached, given one for each of `voters`, and then the leader's."""
+        if self._is_simple:
+            return reached_by_majority(values)
+        return self._configuration.reached_by_quorum(dict(zip(self._counted, values, strict=True)))
 
 
 class PendingTransfer:
@@ -239,10 +279,11 @@ class Progress:
 class Transfer:
     """A snapshot being sent to a follower, one chunk at a time."""
 
-    __slots__ = ("cursor", "mark", "moved_at", "replied_at", "sent_at")
+    __slots__ = ("configuration", "cursor", "mark", "moved_at", "replied_at", "sent_at")
 
     def __init__(self, now: Millis) -> None:
         self.mark: LogPosition | None = None  # unknown until the node has opened the snapshot
+        self.configuration = b""  # the one at the mark; the log may be compacted beyond it meanwhile
         self.cursor = b""  # everything before it is on the follower's disk
         self.sent_at = Millis(0)  # when the latest chunk was sent
         self.moved_at = now  # when a chunk was last requested from the node, or sent

@@ -1,4 +1,4 @@
-"""Leader transfer: on request, to the preferred leader, and away from a slow disk (thesis §3.10).
+"""Leader transfer: on request, to the preferred leader, and away from a slow disk or a drained node (thesis §3.10).
 
 The leader stops accepting proposals, brings the target up to date and lets it campaign at once. Voters grant that
 campaign although their leader is alive, so the lease must end first: it is not used during a transfer, and never again
@@ -8,7 +8,8 @@ in this term once TimeoutNow was sent, since that message and the vote requests 
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication.raft.effects import Effects, TransferLeadership
+from kvstore.replication.raft import quiesce
+from kvstore.replication.raft.effects import Effects, PreferenceChanged, TransferLeadership
 from kvstore.replication.raft.leader import LeaderState, PendingTransfer, Progress, ProgressState
 from kvstore.replication.raft.messages import TimeoutNow
 
@@ -26,14 +27,31 @@ def on_transfer_leadership(replica: "RaftReplica", now: Millis, event: TransferL
         begin(replica, now, leadership, target, out)
 
 
+def on_preference_changed(replica: "RaftReplica", now: Millis, event: PreferenceChanged, out: Effects) -> None:
+    """Take over which nodes are to lead. The leader acts on it from its next tick on."""
+    replica.preferred_leader = None if event.leader in event.drained else event.leader
+    replica.drained = event.drained
+    if replica.is_leader:
+        quiesce.wake(replica, now, out)
+
+
 def can_lead(replica: "RaftReplica", progress: Progress) -> bool:
     """Return whether that follower could lead, once it is up to date."""
+    return progress.peer in replica.configuration.voters and is_healthy(replica, progress)
+
+
+def is_healthy(replica: "RaftReplica", progress: Progress) -> bool:
+    """Return whether that follower is up, and has lost neither its disk nor its state."""
     return progress.peer not in replica.down and not progress.recovering and progress.needs_snapshot is None
 
 
 def best_follower(replica: "RaftReplica", leadership: LeaderState) -> NodeId | None:
-    """Return the follower with the longest log on disk; among equals the preferred leader, then the first voter."""
+    """Return the follower with the longest log on disk; among equals the preferred leader, then the first voter.
+
+    A drained node is chosen only if no other one can lead.
+    """
     candidates = [progress for progress in leadership.followers if can_lead(replica, progress)]
+    candidates = [progress for progress in candidates if progress.peer not in replica.drained] or candidates
     if not candidates:
         return None
     return max(candidates, key=lambda progress: (progress.match, progress.peer == replica.preferred_leader)).peer
@@ -64,6 +82,7 @@ def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effe
     elif ongoing is None:
         _transfer_to_preferred(replica, now, leadership, out)
         _transfer_from_slow_disk(replica, now, leadership, out)
+        _transfer_from_drained(replica, now, leadership, out)
     elif now >= ongoing.deadline or not can_lead(replica, leadership.progress[ongoing.target]):
         leadership.transfer = None  # "if leadership transfer does not complete after about an election timeout, …"
         if replica.damaged:
@@ -78,7 +97,7 @@ def is_pending(replica: "RaftReplica", leadership: LeaderState) -> bool:
     enough.
     """
     preferred = replica.preferred_leader
-    if leadership.transfer is not None:
+    if leadership.transfer is not None or _successor_of_drained(replica, leadership) is not None:
         return True
     return (
         preferred in leadership.progress
@@ -113,5 +132,20 @@ def _transfer_from_slow_disk(replica: "RaftReplica", now: Millis, leadership: Le
     elif now - leadership.disk_mark_at >= replica.settings.slow_disk_ms and leadership.transfer is None:
         leadership.disk_mark_at = now
         best = best_follower(replica, leadership)
-        if best is not None and leadership.progress[best].match > log.persisted:
+        if best is not None and best not in replica.drained and leadership.progress[best].match > log.persisted:
             begin(replica, now, leadership, best, out)
+
+
+def _transfer_from_drained(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
+    """Transfer to a follower that has caught up. Attempts are far apart, because each delays writes."""
+    best = _successor_of_drained(replica, leadership)
+    if best is None or leadership.transfer is not None or now < leadership.drain_at:
+        return
+    if leadership.progress[best].match >= leadership.caught_up_index:
+        leadership.drain_at = Millis(now + replica.settings.prefer_after_ms)
+        begin(replica, now, leadership, best, out)
+
+
+def _successor_of_drained(replica: "RaftReplica", leadership: LeaderState) -> NodeId | None:
+    best = best_follower(replica, leadership) if replica.me in replica.drained else None
+    return None if best in replica.drained else best

@@ -3,9 +3,8 @@
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Millis
-from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft.effects import Effects
-from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState
+from kvstore.replication.raft.leader import FOREVER, LeaderState, Progress, ProgressEvent, ProgressState
 from kvstore.replication.raft.messages import AppendReply, Heartbeat, HeartbeatReply, SnapshotReply
 
 if TYPE_CHECKING:
@@ -67,23 +66,24 @@ def renew_lease(replica: "RaftReplica", now: Millis, leadership: LeaderState) ->
     no other leader is elected before that is over; `lease_ms` is shorter by the permitted clock drift. The send time is
     used because it is an instant of this leader's clock and certainly earlier than the receipt.
     """
-    if not leadership.followers:
+    if not leadership.voters:
+        leadership.lease_until = FOREVER
         return
-    sent_at = [p.heartbeat_sent_at for p in leadership.followers]  # 0 after a lost disk, see `Progress.reset`
+    sent_at: list[int] = [p.heartbeat_sent_at for p in leadership.voters]  # 0 after a lost disk, see `Progress.reset`
     sent_at.append(now)
-    leadership.lease_until = Millis(reached_by_majority(sent_at) + replica.settings.lease_ms)
+    leadership.lease_until = Millis(leadership.reached_by_quorum(sent_at) + replica.settings.lease_ms)
 
 
 def drop_lease(leadership: LeaderState) -> None:
     """End the lease before heartbeats stop; it needs new replies to start again."""
     for progress in leadership.followers:
         progress.heartbeat_sent_at = Millis(0)
-    if leadership.followers:
+    if leadership.voters:
         leadership.lease_until = Millis(0)
 
 
 def lost_majority(replica: "RaftReplica", now: Millis, leadership: LeaderState) -> bool:
     """Check-quorum (§6.2): "a leader steps down if an election timeout elapses without a successful round"."""
-    reply_times = [Millis(0) if p.recovering else p.replied_at for p in leadership.followers]
+    reply_times: list[int] = [0 if p.recovering else p.replied_at for p in leadership.voters]
     reply_times.append(now)
-    return reached_by_majority(reply_times) + replica.settings.election_timeout_ms_max < now
+    return leadership.reached_by_quorum(reply_times) + replica.settings.election_timeout_ms_max < now

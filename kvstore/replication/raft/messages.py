@@ -116,7 +116,10 @@ class TimeoutNow(msgspec.Struct, frozen=True, gc=False):
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
-    """A part of the state as of `mark`. An empty `cursor` begins a snapshot; `done` marks the last part."""
+    """A part of the state as of `mark`. An empty `cursor` begins a snapshot; `done` marks the last part.
+
+    `configuration` is the payload of the last configuration up to `mark`; empty if the members have never changed.
+    """
 
     term: Term
     mark: LogPosition
@@ -125,6 +128,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
     next_cursor: bytes
     done: bool
     sent_at: Millis
+    configuration: bytes = b""
 
 
 class SnapshotReply(msgspec.Struct, frozen=True, gc=False):

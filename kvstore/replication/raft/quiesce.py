@@ -9,8 +9,7 @@ not depend on this module: quiescence can only cause delays.
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication.quorum import majority
-from kvstore.replication.raft import follower, leader_transfer, lease
+from kvstore.replication.raft import follower, leader_transfer, lease, membership
 from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, VoterStatus
 from kvstore.replication.raft.leader import LeaderState
 from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply
@@ -30,7 +29,8 @@ def is_idle(replica: "RaftReplica", now: Millis, leadership: LeaderState) -> boo
         now - leadership.idle_since >= replica.settings.quiesce_after_ms
         and replica.commit == replica.log.persisted == last
         and not leader_transfer.is_pending(replica, leadership)
-        and len(replica.voters) - len(replica.down) >= majority(len(replica.voters))
+        and not membership.is_changing(replica)
+        and replica.configuration.is_quorum([node for node in replica.voters if node not in replica.down])
         and not leadership.round_requesters
         and not leadership.next_requesters
         and all(
@@ -125,16 +125,14 @@ def on_peer_up(replica: "RaftReplica", now: Millis, event: PeerUp, out: Effects)
 
     A follower only reacts when the process of its leader was replaced: the new one does not lead.
     """
-    if event.node not in replica.peers:
-        return
     replica.down.discard(event.node)
-    if replica.is_leader or (event.restarted and event.node == replica.leader):
+    if (replica.is_leader and event.node in replica.peers) or (event.restarted and event.node == replica.leader):
         wake(replica, now, out)
 
 
 def on_peer_down(replica: "RaftReplica", now: Millis, event: PeerDown, out: Effects) -> None:
     """Handle a node that cannot be reached. If it led a quiesced group, the followers start their election timeouts."""
-    if event.node not in replica.peers:
+    if event.node == replica.me:
         return
     replica.down.add(event.node)
     if event.node == replica.leader:

@@ -9,7 +9,6 @@ commit index may be lower than its predecessor's.
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis
-from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft import lease, quiesce
 from kvstore.replication.raft.effects import Effects, ReadRequested
 from kvstore.replication.raft.leader import LeaderState, ReadRequester
@@ -61,9 +60,9 @@ def conclude_round(replica: "RaftReplica", now: Millis, leadership: LeaderState,
     if not leadership.round_requesters:
         return
     # 0 for followers that lost their disks, see `Progress.reset`
-    confirmed = [p.context for p in leadership.followers]
+    confirmed = [p.context for p in leadership.voters]
     confirmed.append(leadership.round)
-    if reached_by_majority(confirmed) < leadership.round:
+    if leadership.reached_by_quorum(confirmed) < leadership.round:
         return
     index = leadership.round_index
     for requester in leadership.round_requesters:

@@ -33,13 +33,22 @@ too, but only entries that are in the log of T below T's first entry, by the arg
 when the reply arrives.
 
 With two voters there is no majority without R, and a single voter has no other to ask: they stay RECOVERING.
+
+*Changes of members.* R may not know the voters any more. The leader answers (b) only while its configuration is
+committed, so R's log has it in the end, and (a) is repeated whenever R's configuration changes. A candidate that R's
+vote from before the loss could still elect has that configuration: with an older one its log lacks a committed entry,
+and a later one did not exist before the loss. So the voters of that configuration are the ones to ask.
+
+*Learners.* If R is no voter in that configuration, no such candidate counts its vote, and (a) asks no node. A new
+replica is a learner that starts as RECOVERING, because its node may have had a replica of the group before. So it
+becomes ready for its promotion even while a voter is dead.
 """
 
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState, LogPosition
-from kvstore.replication.raft import follower, lease, quiesce, read_index
+from kvstore.replication.raft import follower, lease, membership, quiesce, read_index
 from kvstore.replication.raft.effects import Effects, VoterStatus
 from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import RecoveryQuery, RecoveryReply, TermQuery, TermReply
@@ -73,32 +82,46 @@ def tick(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     assert recovery is not None, "only a recovering replica asks"
     recovery.retry_at = replica.wake_at = Millis(now + replica.settings.recovery_retry_ms)
     if not recovery.has_terms:
-        missing = [peer for peer in replica.peers if peer not in recovery.terms]
+        missing = missing_terms(replica, recovery)
         out.send.extend((peer, TermQuery(recovery.nonce)) for peer in missing)
-    elif replica.leader is not None and (recovery.target is None or recovery.target.term != replica.hard_state.term):
+        if missing:
+            return
+        _adopt_terms(replica, now, recovery, out)
+    if replica.leader is not None and (recovery.target is None or recovery.target.term != replica.hard_state.term):
         out.send_after_fsync.append((replica.leader, RecoveryQuery(replica.hard_state.term, recovery.nonce)))
+    finish_if_caught_up(replica, now, out)
+
+
+def missing_terms(replica: "RaftReplica", recovery: Recovery) -> list[NodeId]:
+    """(a) Return the voters that have yet to answer, of all configurations in which this replica may be a voter."""
+    configurations = [each for each in replica.configurations.from_index(replica.commit) if each.is_voter(replica.me)]
+    voters = dict.fromkeys(node for each in configurations for node in each.all_voters)
+    return [node for node in voters if node != replica.me and node not in recovery.terms]
 
 
 def on_term_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: TermReply, out: Effects) -> None:
-    """(a) When all other voters have answered: adopt the largest term, its vote used."""
+    """(a) Record a voter's term, and continue when all have answered."""
     recovery = replica.recovery
     if recovery is None or recovery.has_terms or reply.nonce != recovery.nonce:
         return
     recovery.terms[sender] = reply.term
-    if len(recovery.terms) < len(replica.peers):
-        return
-    term = Term(max(replica.hard_state.term, *recovery.terms.values()))
+    if not missing_terms(replica, recovery):
+        tick(replica, now, out)
+
+
+def _adopt_terms(replica: "RaftReplica", now: Millis, recovery: Recovery, out: Effects) -> None:
+    """(a) Adopt the largest term, its vote used."""
+    term = max([replica.hard_state.term, *recovery.terms.values()])
     if term > replica.hard_state.term:
         replica.become_follower(now, out, term, None)
     replica.hard_state = out.hard_state = HardState(term, VOTE_USED)
     recovery.has_terms = True
-    tick(replica, now, out)
 
 
 def on_recovery_reply(replica: "RaftReplica", now: Millis, reply: RecoveryReply, out: Effects) -> None:
     """(b) Take the index that this log must reach from the leader of the current term."""
     recovery = replica.recovery
-    if recovery is None or not recovery.has_terms or reply.nonce != recovery.nonce:
+    if recovery is None or reply.nonce != recovery.nonce:
         return
     recovery.target = LogPosition(reply.term, reply.commit)
     finish_if_caught_up(replica, now, out)
@@ -109,7 +132,7 @@ def finish_if_caught_up(replica: "RaftReplica", now: Millis, out: Effects) -> No
     recovery = replica.recovery
     if recovery is None or recovery.target is None or recovery.target.term != replica.hard_state.term:
         return
-    if min(replica.log.persisted, replica.follower_state.verified) < recovery.target.index:
+    if not recovery.has_terms or min(replica.log.persisted, replica.follower_state.verified) < recovery.target.index:
         return
     replica.recovery = None
     replica.voter_status = out.voter_status = VoterStatus.VOTER
@@ -130,7 +153,7 @@ def on_term_query(replica: "RaftReplica", now: Millis, sender: NodeId, query: Te
 def on_recovery_query(replica: "RaftReplica", now: Millis, sender: NodeId, query: RecoveryQuery, out: Effects) -> None:
     """Stop counting the sender, then confirm the leadership without it."""
     leadership = replica.leader_state
-    if leadership is None:
+    if leadership is None or not membership.is_committed(replica):
         return
     lease.on_lost_disk(replica, now, leadership, leadership.progress[sender])
     read_index.request_confirmation(replica, now, leadership, ReadRequester(query.nonce, sender), out)

@@ -16,12 +16,16 @@ from kvstore.replication.raft import (
     election,
     follower,
     leader_transfer,
+    membership,
     quiesce,
     read_index,
     recovery,
     snapshot,
 )
+from kvstore.replication.raft.configuration import Configuration
+from kvstore.replication.raft.configuration_log import ConfigurationLog
 from kvstore.replication.raft.effects import (
+    ChangeRequested,
     ChunkRead,
     Compact,
     Damaged,
@@ -30,6 +34,7 @@ from kvstore.replication.raft.effects import (
     PeerDown,
     PeerUp,
     Persisted,
+    PreferenceChanged,
     ProposalRequested,
     ReadRequested,
     Received,
@@ -129,6 +134,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 _LEADER_TRAFFIC = frozenset((AppendRequest, AppendReply, Heartbeat, HeartbeatReply))
 """Nearly all messages are of these types."""
+_FOR_LEADER = frozenset((AppendReply, HeartbeatReply, SnapshotReply, RecoveryQuery))
 
 
 class Role(Enum):
@@ -148,9 +154,12 @@ class RaftReplica:
     __slots__ = (
         "campaign",
         "commit",
+        "configuration",
+        "configurations",
         "damaged",
         "damaged_up_to",
         "down",
+        "drained",
         "follower_state",
         "group",
         "hard_state",
@@ -186,26 +195,29 @@ class RaftReplica:
         now: Millis,
         rng: Random,
         preferred_leader: NodeId | None = None,
+        configuration: bytes = b"",
     ) -> None:
         """`log_start` is the last entry that was compacted away (its state is in the state machine); `entries` follow
-        it.
+        it. `configuration` is the last one up to `log_start`; if there is none, the log begins with `voters`.
 
         The commit index starts at `log_start`; entries after it are delivered again once they prove to be committed.
         The first event should be TimePassed, whose effects contain the first alarm.
         """
-        assert me in voters, f"{me} is not a voter of group {group}"
         self.me = me
         self.group = group
-        self.voters = voters
-        self.peers = tuple(node for node in voters if node != me)
         self.settings = settings
         self.rng = rng
         self.preferred_leader = preferred_leader
+        self.drained: frozenset[NodeId] = frozenset()
 
         self.hard_state = hard_state
         self.voter_status = voter_status
         self.log = Log(log_start, entries)
         self.commit: Index = log_start.index
+        self.configurations = ConfigurationLog(Configuration(voters))
+        self.configurations.start_at(log_start.index, configuration)
+        self.configurations.extend(self.log.entries)
+        self.set_configuration(self.configurations.latest.configuration)
 
         self.role = Role.FOLLOWER
         self.leader: NodeId | None = None
@@ -217,10 +229,14 @@ class RaftReplica:
         self.damaged = False
         self.damaged_up_to = Index(0)  # the snapshot for the damaged state must reach this index, while the log does
         self.quiesced = False
-        self.down: set[NodeId] = set()  # peers whose node cannot be reached
+        self.down: set[NodeId] = set()  # nodes that cannot be reached, members or not
         self.wake_at: Millis | None = now
         self.follower_state = FollowerState(now, rng.getrandbits(60), self.commit)
         follower.reset_election_timer(self, now)
+
+    def set_configuration(self, configuration: Configuration) -> None:
+        self.configuration, self.voters = configuration, configuration.all_voters
+        self.peers = tuple(node for node in configuration.members if node != self.me)
 
     # --- status -------------------------------------------------------------------------------------------------------
 
@@ -231,6 +247,10 @@ class RaftReplica:
     @property
     def is_leader(self) -> bool:
         return self.leader_state is not None
+
+    @property
+    def is_only_voter(self) -> bool:
+        return self.voters == (self.me,)
 
     @property
     def last(self) -> LogPosition:
@@ -250,14 +270,14 @@ class RaftReplica:
         """Leader: index up to which every voter has the log on disk. Unknown to others: 0."""
         if self.leader_state is None:
             return Index(0)
-        return min([Index(0) if p.recovering else p.match for p in self.leader_state.followers] + [self.log.persisted])
+        return min([Index(0) if p.recovering else p.match for p in self.leader_state.voters] + [self.log.persisted])
 
     def replicas_with(self, index: Index) -> int:
-        """Leader: return how many replicas, this one included, are known to have this entry on disk."""
+        """Leader: return how many voters, this one included, are known to have this entry on disk."""
         if self.leader_state is None:
             return 0
-        others = sum(progress.match >= index and not progress.recovering for progress in self.leader_state.followers)
-        return others + (self.log.persisted >= index)
+        others = sum(progress.match >= index and not progress.recovering for progress in self.leader_state.voters)
+        return min(others + (self.log.persisted >= index), len(self.configuration.outgoing or self.voters))
 
     @property
     def is_only_snapshot_source(self) -> bool:
@@ -290,7 +310,7 @@ class RaftReplica:
         return None if state.fresh_at is None else (state.fresh_at, state.fresh_index)
 
     def followers(self) -> list[FollowerStatus]:
-        """Leader: return its view of the followers, in voter order."""
+        """Leader: return its view of the followers, the voters first."""
         if self.leader_state is None:
             return []
         return [progress.status(progress.peer in self.down) for progress in self.leader_state.followers]
@@ -317,7 +337,9 @@ class RaftReplica:
         out = Effects()
         match event:
             case Received():
-                if event.sender in self.peers:
+                # Leaders and candidates may be members by an entry that this log lacks (§4.1).
+                known = self.peers if self.leader_state is None else self.leader_state.progress
+                if event.sender in known or (type(event.message) not in _FOR_LEADER and event.sender != self.me):
                     self._on_message(now, event.sender, event.message, out)
             case TimePassed():
                 self._on_time_passed(now, out)
@@ -333,6 +355,10 @@ class RaftReplica:
                 snapshot.on_chunk_read(self, now, event, out)
             case TransferLeadership():
                 leader_transfer.on_transfer_leadership(self, now, event, out)
+            case ChangeRequested():
+                membership.on_change_requested(self, now, event, out)
+            case PreferenceChanged():
+                leader_transfer.on_preference_changed(self, now, event, out)
             case PeerUp():
                 quiesce.on_peer_up(self, now, event, out)
             case PeerDown():
@@ -428,6 +454,8 @@ class RaftReplica:
     def _on_compact(self, upto: Index) -> None:
         """Compact the log, but never beyond what is committed and on disk."""
         self.log.compact(min(upto, self.commit, self.log.persisted))
+        start = self.log.start.index
+        self.configurations.start_at(start, self.configurations.at(start).payload)
 
     def _on_damaged(self, now: Millis, event: Damaged, out: Effects) -> None:
         """Handle damaged state: another replica must lead and send a snapshot."""
@@ -479,7 +507,10 @@ class RaftReplica:
         self.campaign = None
         first = Index(self.log.last.index + 1)
         self.wake_at = self.next_tick(now)
-        self.leader_state = leadership = LeaderState(self.peers, first, now)
+        # An only voter leads before its vote is on disk, and after a crash it may lead the same term again. So it sends
+        # nothing to learners until its first entry is committed.
+        peers = () if self.is_only_voter else self.peers
+        self.leader_state = leadership = LeaderState(self.me, self.configuration, peers, first, now)
         leadership.uncommitted_bytes = sum(len(e.payload) for e in self.log.between(self.commit, self.log.last.index))
         self._enter(Role.LEADER, self.me, out)
         append.append_and_send(self, now, leadership, [Entry(self.hard_state.term, first, b"")], out)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LogPosition
-from kvstore.replication.raft import commitment, follower, lease, quiesce, recovery
+from kvstore.replication.raft import commitment, follower, lease, membership, quiesce, recovery
 from kvstore.replication.raft.effects import ChunkRead, Effects, SnapshotChunkRequest, VoterStatus
 from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState, Transfer
 from kvstore.replication.raft.messages import AppendReply, SnapshotChunk, SnapshotReply
@@ -53,20 +53,21 @@ def _request_chunk(replica: "RaftReplica", progress: Progress, transfer: Transfe
 def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Effects) -> None:
     """Send the chunk that this node has read."""
     leadership = replica.leader_state
-    transfer = leadership.progress[event.peer].transfer if leadership is not None else None
+    progress = None if leadership is None else leadership.progress.get(event.peer)
+    transfer = None if progress is None else progress.transfer
     if transfer is None:
         out.snapshots_done.append(event.peer)
         return
     if event.mark != transfer.mark:
-        if event.cursor:
+        if event.cursor or event.mark.index < replica.log.start.index:
             return  # of a snapshot that is no longer being sent
         transfer.mark, transfer.cursor = event.mark, b""
+        transfer.configuration = replica.configurations.at(event.mark.index).payload
     if event.cursor != transfer.cursor:
         return  # outdated: the follower has that part
     transfer.moved_at = transfer.sent_at = now
-    chunk = SnapshotChunk(
-        replica.hard_state.term, event.mark, event.cursor, event.data, event.next_cursor, event.done, sent_at=now
-    )
+    term, configuration = replica.hard_state.term, transfer.configuration
+    chunk = SnapshotChunk(term, event.mark, event.cursor, event.data, event.next_cursor, event.done, now, configuration)
     out.send.append((event.peer, chunk))
 
 
@@ -201,7 +202,7 @@ def on_snapshot_chunk(replica: "RaftReplica", now: Millis, sender: NodeId, chunk
         staging.cursor = chunk.next_cursor
         if chunk.done:
             done = True
-            _install(replica, now, chunk.mark, out)
+            _install(replica, now, chunk.mark, chunk.configuration, out)
     _reply(replica, now, sender, chunk, staging.cursor, done, out)
     if done:
         recovery.finish_if_caught_up(replica, now, out)
@@ -217,14 +218,19 @@ def _reaches_by_log(replica: "RaftReplica", mark: LogPosition, out: Effects) -> 
     return replica.commit >= mark.index
 
 
-def _install(replica: "RaftReplica", now: Millis, mark: LogPosition, out: Effects) -> None:
+def _install(replica: "RaftReplica", now: Millis, mark: LogPosition, configuration: bytes, out: Effects) -> None:
     """Replace the state by that of the mark. Later log entries stay if the logs are equal at the mark (thesis §5.3)."""
-    log = replica.log
+    log, configurations = replica.log, replica.configurations
+    before = configurations.latest
     if not log.has(mark):
+        configurations.truncate(Index(log.start.index + 1))
         if log.last.index > mark.index:
             out.truncate_from = Index(mark.index + 1)
         replica.follower_state.verified = mark.index
     log.install(mark)
+    configurations.start_at(mark.index, configuration)
+    if configurations.latest != before:
+        membership.adopt(replica, now, out)
     out.install = replica.installing = mark
     replica.commit = mark.index  # perhaps lower than before: entries after the mark will be delivered again
     replica.incoming_snapshot = None
