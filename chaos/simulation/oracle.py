@@ -43,6 +43,7 @@ from kvstore.core.log_entries import (
     Share,
     UnsealPartition,
     decode_entry,
+    has_commands,
 )
 from kvstore.core.transaction_messages import PrepareRequest, decode_logged
 from kvstore.node.leader.mvcc_store import History, PageRow, Row
@@ -174,7 +175,7 @@ class GroupOracle:
             raise Violation("log matching", f"group {self.group}: term {entry.term} after {self.entries[-1][0]}")
         self.entries.append((entry.term, entry.payload))
         self.committed_in.append(term)
-        if entry.payload and self.group != 0:
+        if has_commands(entry.payload) and self.group != 0:
             if format_levels.unmark(entry.payload)[0] >= GROUPS_LEVEL:
                 self._apply_group_entry(entry)
             else:

@@ -130,7 +130,7 @@ class ReplicaFactory:
 
         def open_state(data: int) -> PartitionState:
             history = History(settings.history_versions, settings.history_seconds)
-            is_alone, value_bytes_max = len(replicas) == 1, settings.value_bytes_max
+            is_alone, value_bytes_max = raft.is_only_voter, settings.value_bytes_max
             return PartitionState(self._engine, data, history, alone=is_alone, value_bytes_max=value_bytes_max)
 
         return PartitionGroup(group, raft, group_metadata, self._context, open_state)
@@ -274,13 +274,16 @@ class ReplicaFactory:
         RECOVERING.
 
         Then the rest of its log is deleted, too. Otherwise it could be taken for the continuation of new entries.
+
+        `voters` count only while its rows have no configuration. After a change they are not the first members, but
+        those of a committed configuration, and a majority of these refuses to vote for a log without any.
         """
         try:
             stored_hard_state: HardState = entry_log.load_hard_state(self._engine, group)
             entries: list[Entry] = entry_log.load(self._engine, group, group_metadata.log_start.index)
             voter_status = VoterStatus(int(group_metadata.voter_status))
         except Corruption:
-            if len(voters) == 1:
+            if voters == (self._me,) and not (group == METADATA_GROUP and self._liveness.peers):
                 raise
             stored_hard_state, entries, voter_status = INITIAL_HARD_STATE, [], VoterStatus.RECOVERING
             group_metadata = group_metadata.with_voter_status(voter_status)
@@ -298,7 +301,10 @@ class ReplicaFactory:
             now=now.monotonic,
             rng=Random(self._rng.getrandbits(64)),
             preferred_leader=preferred,
+            configuration=group_metadata.configuration,
         )
+        if group_metadata.joined:
+            raft.down.update(node for node in self._liveness.peers if self._liveness.is_down(node))
         return raft, group_metadata
 
 

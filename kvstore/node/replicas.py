@@ -37,7 +37,7 @@ from kvstore.node.replica_factory import (
     ReplicaFactory,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.node.storage.snapshot_transfer import MoveThrottle, SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
@@ -114,7 +114,8 @@ class Replicas:
         liveness: Liveness,
         functions: MergeFunctionRegistry,
     ) -> None:
-        self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
+        throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
+        self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine), throttle)
         self.factory = ReplicaFactory(config, me, engine, clock, rng, self.snapshots, forward, liveness, functions)
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
         self.hint_stores = HintStores(
@@ -145,6 +146,7 @@ class Replicas:
         self._hosts[host.group] = self.touched[host.group] = host
         if not isinstance(host, CausalHost):
             self._raft_groups[host.group] = host
+            host.start_with_replicas(replica_set)
         if where is not None and isinstance(host, PartitionGroup):
             self._leader_partitions[host.group] = self.factory.create_leader_partition(host.group, host, where)
 
@@ -362,7 +364,7 @@ class Replicas:
         found: dict[GroupId, AnyHost] = {
             group: host
             for group, host in self._hosts.items()
-            if peer in (host.related_nodes if isinstance(host, CausalHost) else host.voters)
+            if not isinstance(host, CausalHost) or peer in host.related_nodes  # any node may become a Raft member
         }
         found.update((host.group, host) for host in self.hint_stores if peer in host.hint_store.heirs)
         self.touched.update(found)
@@ -371,7 +373,7 @@ class Replicas:
     def transfer_leaderships(self, out: StepOutput) -> None:
         """Transfer every leadership to another node."""
         for host in list(self.raft_groups()):
-            if host.raft.is_leader and len(host.voters) > 1:
+            if host.raft.is_leader and not host.raft.is_only_voter:
                 self.touched[host.group] = host
                 host.step_replica(out, TransferLeadership())
 

@@ -79,7 +79,7 @@ STEPS: Final = {
 }
 """The steps of each kind, followed by that of a cancelled change."""
 
-AVAILABLE_KINDS: Final[set[Kind]] = {Kind.LEADERLESS}
+AVAILABLE_KINDS: Final[set[Kind]] = {Kind.RAFT, Kind.LEADERLESS}
 
 
 class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):

@@ -1,6 +1,7 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
-    row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk, joined])
+    row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
+                                    configuration])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. An incomplete snapshot is resumed from its
@@ -144,6 +145,8 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """
     joined: int = 0
     """The change that brought the replica (`placement/replica_change.py`); 0: the group had it from its creation."""
+    configuration: bytes = b""
+    """The members of a Raft group at `log_start` (`replication/raft/configuration_log.py`); empty: its first ones."""
 
     def with_voter_status(self, voter_status: int) -> "GroupMetadata":
         return msgspec.structs.replace(self, voter_status=int(voter_status))
@@ -158,6 +161,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_log_start(self, log_start: LogPosition) -> "GroupMetadata":
         return msgspec.structs.replace(self, log_start=log_start)
 
+    def with_configuration(self, configuration: bytes) -> "GroupMetadata":
+        return msgspec.structs.replace(self, configuration=configuration)
+
     def with_staging(self, data: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "GroupMetadata":
         """Record that a snapshot is being received, up to `cursor`; with 0 and no other arguments it is dropped."""
         return msgspec.structs.replace(self, staging=data, staging_mark=mark, staging_cursor=cursor)
@@ -165,7 +171,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_installed_snapshot(self, mark: LogPosition) -> "GroupMetadata":
         """Replace the state by the snapshot, which is complete; the log starts after it."""
         assert self.staging, "installing a snapshot that was never received"
-        return GroupMetadata(self.staging, mark, self.voter_status, joined=self.joined)
+        return GroupMetadata(
+            self.staging, mark, self.voter_status, joined=self.joined, configuration=self.configuration
+        )
 
 
 _ENCODER = msgspec.msgpack.Encoder()

@@ -172,7 +172,7 @@ class Feeds:
             feed.check(now)
             watched = self._watched[request.group] = WatchedPartition(feed, now, place.partition.replicas)
             self._watched_by_log.setdefault(_log_of(partition), set()).add(request.group)
-        watched.requested_at = now
+        watched.requested_at, watched.replicas = now, place.partition.replicas
         self._send_changes(out, watched)
         watched.feed.check(now)
         key_filter = (request.prefix, request.is_key)

@@ -111,6 +111,12 @@ class CarriedPartitions:
         state.advance_flushed(*self.flushed[:3])
         return state
 
+    def set_alone(self, alone: bool) -> None:
+        """Handle that the group has lost its other replicas, or got some."""
+        self._is_single_replica = alone
+        for state in self.states.values():
+            state.set_alone(alone)
+
     def register(self, partition: GroupId, state: PartitionState) -> None:
         """Remember a state that has values that expire, open transactions or a seal."""
         if state.seal is not None:

@@ -192,6 +192,9 @@ class ClientTable:
         self._next_sweep_at = 0
         """The stamp from which another round over the rows is worthwhile."""
 
+    def set_alone(self, alone: bool) -> None:
+        self._is_single_replica = alone
+
     def window(self, client: int) -> Window:
         """Return the client's window. The caller adds answers to it, and the next flush includes it."""
         window = self._dirty.get(client)

@@ -11,10 +11,9 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import FeedCompacted
-from kvstore.core.ids import GroupId, Index, KeyspaceId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId
 from kvstore.core.log_entries import Entry, shares_of
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import LoggedWrites
 from kvstore.storage.group_metadata import NO_DATA
@@ -67,7 +66,15 @@ class LogCompaction:
 
     def _needed_after(self) -> Index | None:
         """Return the index after which followers that are catching up need the log; None: the limits alone count."""
-        return None
+        learners = self._raft.configuration.learners if self._group.group != METADATA_GROUP else ()
+        return self._needed_by_followers() if learners else None
+
+    def _needed_by_followers(self) -> Index | None:
+        """A snapshot is of no use if the log is cut beyond it meanwhile."""
+        marks = [mark.index for mark in self._group.snapshot_marks]
+        start = self._raft.log_start.index
+        matches = [each.match for each in self._raft.followers() if not each.down and each.match >= start]
+        return min(marks + matches, default=None)
 
     def compact(self, out: StepOutput, *, whole: bool = False) -> None:
         """Cut the log, but leave as much as the limits allow; `whole`: leave only what is not flushed."""
@@ -95,9 +102,9 @@ class SharedLogCompaction(LogCompaction):
 
     _group: "SharedGroup"
 
-    def __init__(self, group: "SharedGroup", limits: LogLimits, snapshots: SnapshotStore, applied: Index) -> None:
+    def __init__(self, group: "SharedGroup", limits: LogLimits, applied: Index) -> None:
         super().__init__(group, limits)
-        self._rows, self._snapshots, self._usage = group.rows, snapshots, LogUsage(limits, applied)
+        self._rows, self._usage = group.rows, LogUsage(limits, applied)
         self.cut_wanted = Index(0)
         """Where the log is cut as soon as the archive has the entries."""
 
@@ -111,11 +118,8 @@ class SharedLogCompaction(LogCompaction):
         return self.limits.bytes_max * max(1, min(len(self._rows), LOG_SHARES_MAX))
 
     def _needed_after(self) -> Index | None:
-        """A snapshot of all partitions takes long, and is of no use if the log is cut beyond it meanwhile."""
-        marks = [mark.index for mark in self._snapshots.marks(self._group.group)]
-        start = self._raft.log_start.index
-        matches = [each.match for each in self._raft.followers() if not each.down and each.match >= start]
-        return min(marks + matches, default=None)
+        """A snapshot of all partitions takes long, also for a voter."""
+        return self._needed_by_followers()
 
     def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
         """Cut the log, as far as one step can archive the writes of quiet keyspaces. A full disk gets no archives."""

@@ -66,7 +66,7 @@ class PartitionGroup(RaftGroup):
         super().__init__(group, raft, group_metadata, context.snapshots, context.limits)
         self.lease_reads, self.archive = context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
-        self.is_single_replica = len(raft.voters) == 1
+        self.is_single_replica = raft.is_only_voter
         """Whether no other replica could repair this one."""
         self.writing: dict[GroupId, LeaderPartition] = {}
         self.reading: dict[GroupId, LeaderPartition] = {}
@@ -287,6 +287,13 @@ class PartitionGroup(RaftGroup):
             return
         self._drop_state()
         self.step_replica(out, Damaged())
+
+    def _on_configuration_changed(self, out: StepOutput) -> None:
+        if self.is_single_replica != self.raft.is_only_voter:
+            self.is_single_replica = self.raft.is_only_voter
+            if self._state is not None:
+                self._state.set_alone(self.is_single_replica)
+        self.proposals.answer_fully_replicated(out)  # they may have waited for a voter that was removed
 
     def _on_role_changed(self, out: StepOutput) -> None:
         self.changes.on_role_changed()

@@ -7,9 +7,10 @@ applied by the two subclasses: `partition_group.py` and `kvstore/node/metadata/g
 from typing import Protocol
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.log_retention import LogCompaction, LogLimits
+from kvstore.node.leader.member_changes import MemberChanges, preference_of
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
@@ -69,6 +70,10 @@ class RaftGroup:
         self.group, self.raft, self.group_metadata = group, raft, group_metadata
         self._snapshots = snapshots
         self.compaction, self.receiver = LogCompaction(self, limits), SnapshotReceiver(group, snapshots)
+        self.members = MemberChanges(self)
+        self._next_chunk_at: dict[NodeId, float] = {}
+        self._delayed_chunks: dict[NodeId, SnapshotChunkRequest] = {}
+        """For each learner: when the throttle of moves allows its next chunk, and the request that waits for that."""
         self.voters: tuple[NodeId, ...] = ()
         self.wake_at: Millis | None = Millis(0)
         self._replica_wake_at: Millis | None = Millis(0)
@@ -117,6 +122,9 @@ class RaftGroup:
     def _on_reads(self, out: StepOutput, effects: Effects) -> None:
         raise NotImplementedError
 
+    def _on_configuration_changed(self, out: StepOutput) -> None:
+        """Handle that the group has other members."""
+
     # ── the replica's effects ────────────────────────────────────────────────────────────────────────────────────
 
     def step_replica(self, out: StepOutput, event: Event) -> Effects:
@@ -131,6 +139,8 @@ class RaftGroup:
         self._replica_wake_at = self.wake_at = effects.wake_at
         if self._alarm is not None:
             self._set_alarm(self._alarm)
+        if effects.configuration_changed:
+            self._on_configuration_changed(out)
         if effects.committed and self.state is not None:
             self._on_committed(out, effects.committed)
         if effects.reads_ready or effects.reads_failed:
@@ -143,6 +153,7 @@ class RaftGroup:
             self._read_chunk(out, wanted)
         for peer in effects.snapshots_done:
             self._snapshots.close(self.group, peer)
+            self._delayed_chunks.pop(peer, None)
         return effects
 
     def _set_alarm(self, alarm: Millis | None) -> None:
@@ -185,14 +196,26 @@ class RaftGroup:
     def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`."""
         self.step_replica(out, TimePassed())
+        while self._delayed_chunks and (peer := self._due_chunk(out.now.monotonic)) is not None:
+            self._read_chunk(out, self._delayed_chunks.pop(peer))
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
         """Handle that the metadata has other replicas for the group, or another step of their change."""
         self.replica_set, self.voters = replica_set, replica_set.nodes
+        self.raft.down |= replica_set.dead - {self.raft.me}
+        preference = preference_of(self.group, replica_set)
+        if (preference.leader, preference.drained) != (self.raft.preferred_leader, self.raft.drained):
+            self.step_replica(out, preference)
+
+    def start_with_replicas(self, replica_set: ReplicaSet) -> None:
+        """Take over the replica set before the first step."""
+        preference = preference_of(self.group, replica_set)
+        self.raft.preferred_leader, self.raft.drained = preference.leader, preference.drained
+        self.raft.down |= replica_set.dead - {self.raft.me}
 
     def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
         """Return how far this replica is with the present step of a change; None if it has nothing to report."""
-        return None
+        return self.members.drive(out, change)
 
     def announce_commit(self, out: StepOutput) -> None:
         """Send heartbeats now and not at the next tick, so that followers apply at once what was just committed."""
@@ -247,8 +270,12 @@ class RaftGroup:
         self.step_replica(out, Compact(cut))
         if self.raft.log_start != self.group_metadata.log_start:
             entry_log.compact(out.batch, self.group, self.raft.log_start.index)
-            self.group_metadata = self.group_metadata.with_log_start(self.raft.log_start)
+            self.group_metadata = self._with_configuration().with_log_start(self.raft.log_start)
             put_metadata(out.batch, self.group, self.group_metadata)
+
+    def _with_configuration(self) -> GroupMetadata:
+        """Return the metadata with the members at the start of the replica's log."""
+        return self.group_metadata.with_configuration(self.raft.configurations.at(self.raft.log_start.index).payload)
 
     def reclaim(self, out: StepOutput, *, full: bool) -> None:
         """Free space: delete an abandoned snapshot, and on a full disk cut the log as far as possible. Subclasses also
@@ -262,9 +289,19 @@ class RaftGroup:
 
     # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @property
+    def snapshot_marks(self) -> list[LogPosition]:
+        """The log positions of the snapshots that are being sent."""
+        return self._snapshots.marks(self.group)
+
     def _read_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> None:
         if self.state is None:
             return  # damaged or being replaced: not fit for others
+        is_move = self.group != METADATA_GROUP and wanted.peer in self.raft.configuration.learners
+        if is_move and out.now.monotonic < self._next_chunk_at.get(wanted.peer, 0):
+            self._delayed_chunks[wanted.peer] = wanted
+            return
+        self._delayed_chunks.pop(wanted.peer, None)
         try:
             part = self._snapshots.read(
                 self.group, wanted, self.group_metadata.data, with_partitions=self.carries_partitions
@@ -272,16 +309,21 @@ class RaftGroup:
         except Corruption as error:
             self.on_damaged_read(out, error)
             return
-        if part is not None:
-            self.step_replica(
-                out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done)
-            )
+        if part is None:
+            return
+        if is_move:
+            self._next_chunk_at[wanted.peer] = self._snapshots.move_throttle.charge(out.now.monotonic, len(part.data))
+            self.members.on_chunk_sent(wanted.peer, part.mark.index, len(part.data))
+        self.step_replica(out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done))
+
+    def _due_chunk(self, now: Millis) -> NodeId | None:
+        return next((peer for peer in self._delayed_chunks if self._next_chunk_at[peer] <= now), None)
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         self.group_metadata = self.receiver.store(out.batch, self.group_metadata, chunk)
 
     def _install(self, out: StepOutput, mark: LogPosition) -> None:
-        self.group_metadata = self.receiver.install(out.batch, self.group_metadata, mark)
+        self.group_metadata = self.receiver.install(out.batch, self._with_configuration(), mark)
         out.log_ends[self.group] = mark
         out.snapshot_groups.append(self.group)
         self._pending_snapshots += 1

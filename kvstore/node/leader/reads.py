@@ -127,7 +127,8 @@ class LeaderPartitionReads:
         if level == _FOLLOWER and not isinstance(request, OutcomeRequest):
             staleness = self._staleness_ms(out)
             fresh_enough = not request.max_staleness_ms or staleness <= request.max_staleness_ms
-            if state is not None and state.is_consistent and fresh_enough and self._has_applied(request):
+            is_new = raft.recovery is not None and self.carrier.group_metadata.joined  # it may still be empty
+            if state is not None and state.is_consistent and fresh_enough and not is_new and self._has_applied(request):
                 self._serve(out, handle, state, request, staleness_ms=staleness, by_lease=False)
                 return
         if raft.is_leader and state is not None:

@@ -55,13 +55,13 @@ class SharedGroup(PartitionGroup):
         """The number of partitions that the metadata assigns to the group."""
 
         def open_state(data: int) -> SharedState:
-            alone = len(raft.voters) == 1
+            alone = raft.is_only_voter
             return SharedState(group, engine, data, rows, context.snapshots, alone=alone, sealed_rows=sealed_rows.find)
 
         super().__init__(group, raft, group_metadata, context, open_state)
         assert self._state is not None, "the state was just opened"
         self.changes = SharedPartitionChanges(self, context.clock)
-        self.compaction = SharedLogCompaction(self, context.limits, context.snapshots, self._state.applied.index)
+        self.compaction = SharedLogCompaction(self, context.limits, self._state.applied.index)
         self.receiver = SharedSnapshotReceiver(group, context.snapshots, rows, self.archive)
 
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────

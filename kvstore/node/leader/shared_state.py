@@ -30,6 +30,7 @@ from kvstore.core.log_entries import (
     Share,
     UnsealPartition,
     decode_entry,
+    has_commands,
 )
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.leader.carried_partitions import CarriedPartitions
@@ -133,6 +134,9 @@ class SharedState:
             state = self.partitions.dirty[partition] = self._states[partition]
             state.apply_buffered(self._buffer.puts.pop(partition))
 
+    def set_alone(self, alone: bool) -> None:
+        self.partitions.set_alone(alone)
+
     def unflushed_rows(self, partition: GroupId) -> int:
         """Return the number of a partition's writes that are in no flush yet."""
         state, flush = self._states.get(partition), self._flush
@@ -164,7 +168,7 @@ class SharedState:
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         answers: list[Answers | None] = []
         position = LogPosition(entry.term, entry.index)
-        if entry.payload:
+        if has_commands(entry.payload):
             content = decode_entry(entry.payload)
             application = SharedEntry(self, entry.index)
             for change in content.changes:

@@ -35,6 +35,7 @@ from kvstore.core.log_entries import (
     SealPartition,
     UnsealPartition,
     decode_entry,
+    has_commands,
     is_group_entry,
 )
 from kvstore.core.transaction_messages import (
@@ -117,6 +118,11 @@ class PartitionState(PartitionRows):
         self.deferred_free = DeferredFree()
         """Memory tables that are on disk, and can be freed."""
 
+    def set_alone(self, alone: bool) -> None:
+        """Handle that the group has lost its other replicas, or got some."""
+        self._is_single_replica = alone
+        self.client_table.set_alone(alone)
+
     # ── log entries ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def apply(self, entry: Entry, batches: Sequence[LogBatch] | None = None) -> list[Answers | None]:
@@ -138,7 +144,7 @@ class PartitionState(PartitionRows):
                 assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
                 self.apply_seal(entry.index, content.first_stamp, change)
             self.advance(position, content.next_stamp, max(self.closed_timestamp, content.closed_timestamp))
-        elif entry.payload:
+        elif has_commands(entry.payload):
             payload = decode_payload(entry.payload)
             decoded = list(map(decode_logged, payload.batches)) if batches is None else batches
             answers = self.apply_batches(entry.index, payload.first_stamp, decoded)

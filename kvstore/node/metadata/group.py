@@ -32,7 +32,7 @@ from kvstore.core import format_levels
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
-from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition
+from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition, has_commands
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.raft_group import RaftGroup
@@ -142,7 +142,7 @@ class MetadataState:
         """Apply the next committed entry. Return the error if its change is invalid, on every node alike."""
         assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
         self.applied = LogPosition(entry.term, entry.index)
-        if entry.payload:
+        if has_commands(entry.payload):
             change = decode_change(entry.payload)
             try:
                 self.now = apply_change(self.now, change)
@@ -242,7 +242,7 @@ class MetadataGroup(RaftGroup):
         try:
             self._open_state()
         except Corruption as error:
-            if not raft.peers:
+            if raft.is_only_voter:
                 raise Corruption(f"{error}; {_HAS_NO_COPY}", **error.facts) from error
             self.damage = f"{error}; {_WAITS_FOR_COPY}"
             raft.step(now, Damaged(needs_whole_log=True))  # has no effects, since no leader is known yet
@@ -404,7 +404,9 @@ class MetadataGroup(RaftGroup):
     """Changes are proposed at once, and the writes of partitions do not wait for them."""
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
-        """At the end of a step: an up-to-date leader forms the cluster and creates the default keyspace."""
+        """At the end of a step: an up-to-date leader forms the cluster and creates the default keyspace. It
+        also makes the nodes that are no voters learners.
+        """
         raft, state = self.raft, self._state
         if not raft.is_leader or state is None or state.applied != raft.last or state.applied.term != raft.term:
             return False
@@ -414,6 +416,8 @@ class MetadataGroup(RaftGroup):
         elif self._latest.next_keyspace == 1 and self._has_settled_level:
             settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
             self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
+        elif self._latest.voters:
+            self.members.keep_learners(out, (node.id for node in self._latest.nodes if node.is_member))
         return False
 
     def on_damage(self, out: StepOutput, error: Corruption) -> None:

@@ -20,7 +20,7 @@ import msgspec
 
 from kvstore.core.checksummed import unseal
 from kvstore.core.errors import Corruption, MalformedFrame, Unavailable
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.flush import load_applied, load_meta
@@ -93,12 +93,32 @@ class _OutgoingSnapshot(NamedTuple):
     """Identifies the engine's snapshot; empty for a group with a single partition."""
 
 
+class MoveThrottle:
+    """Limits the bytes a second of all snapshots that a node sends to new replicas. Transfers take turns."""
+
+    def __init__(self, bytes_per_s: int, burst_ms: int) -> None:
+        """0 bytes a second: no limit. Delayed chunks are sent at ticks, so `burst_ms` has to cover their interval."""
+        self._bytes_per_s, self._burst_ms = bytes_per_s, burst_ms
+        self._paid_until = 0.0
+        self.sent_bytes = 0
+
+    def charge(self, now: Millis, size_bytes: int) -> float:
+        """Count a chunk. Return when its transfer may send the next one."""
+        self.sent_bytes += size_bytes
+        if self._bytes_per_s:
+            self._paid_until = max(self._paid_until, now - self._burst_ms) + 1000 * size_bytes / self._bytes_per_s
+        return self._paid_until
+
+
 class SnapshotStore:
     """All snapshots that a node sends, and all states that it has to delete."""
 
-    def __init__(self, engine: Engine, chunk_bytes: int, next_data_id: int) -> None:
+    def __init__(
+        self, engine: Engine, chunk_bytes: int, next_data_id: int, move_throttle: MoveThrottle | None = None
+    ) -> None:
         self._engine, self._chunk_bytes = engine, chunk_bytes
         self._next_data_id = next_data_id
+        self.move_throttle = move_throttle or MoveThrottle(0, 0)
         self._snapshots_taken = 0
         self._open: dict[tuple[GroupId, NodeId], _OutgoingSnapshot] = {}
         self._to_delete = deque(

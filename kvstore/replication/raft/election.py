@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState
-from kvstore.replication.quorum import VoteResult
+from kvstore.replication.quorum import VoteResult, verdict
 from kvstore.replication.raft import follower, membership, quiesce
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.effects import Effects, VoterStatus
@@ -33,8 +33,11 @@ class Candidacy:
         """Count the votes of voters; in a joint configuration both majorities are needed."""
         if configuration.is_quorum([node for node, granted in self.votes.items() if granted]):
             return VoteResult.WON
-        possible = [node for node in configuration.all_voters if self.votes.get(node, True)]
-        return VoteResult.PENDING if configuration.is_quorum(possible) else VoteResult.LOST
+        for voters in (configuration.voters, configuration.outgoing):
+            votes = [self.votes.get(node) for node in voters]
+            if verdict(votes.count(True), votes.count(False), len(voters)) is VoteResult.LOST:
+                return VoteResult.LOST
+        return VoteResult.PENDING
 
 
 def on_election_timeout(replica: "RaftReplica", now: Millis, out: Effects) -> None:

@@ -29,8 +29,7 @@ def on_transfer_leadership(replica: "RaftReplica", now: Millis, event: TransferL
 
 def on_preference_changed(replica: "RaftReplica", now: Millis, event: PreferenceChanged, out: Effects) -> None:
     """Take over which nodes are to lead. The leader acts on it from its next tick on."""
-    replica.preferred_leader = None if event.leader in event.drained else event.leader
-    replica.drained = event.drained
+    replica.preferred_leader, replica.drained = event.leader, event.drained
     if replica.is_leader:
         quiesce.wake(replica, now, out)
 

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
 from kvstore.replication.raft import effects, messages
-from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, Persisted, Received, TimePassed, VoterStatus
+from kvstore.replication.raft.effects import Effects, Persisted, Received, TimePassed, VoterStatus
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from tests.raft_cluster import RaftCluster
@@ -40,9 +40,9 @@ def test_a_replica_starts_from_its_disk() -> None:
     assert str(replica) == "n1@0 follower log=7@1 commit=4 start=4@1"
 
 
-def test_a_replica_must_be_one_of_its_voters() -> None:
-    with pytest.raises(AssertionError, match="n1 is not a voter"):
-        newborn((N2, N3))
+def test_a_replica_that_is_no_voter_never_campaigns() -> None:
+    replica = newborn((N2, N3))
+    assert replica.step(Millis(9_000), TimePassed()) == Effects(wake_at=replica.wake_at)
 
 
 def test_the_first_event_sets_the_timer() -> None:
@@ -59,13 +59,12 @@ def test_a_single_voter_leads_at_once() -> None:
     assert [entry.index for entry in second.committed] == [1] and replica.has_lease(Millis(9_999_999))
 
 
-def test_unknown_nodes_are_ignored() -> None:
-    replica = newborn()
-    effects = replica.step(Millis(9_000), Received(NodeId("n9"), VoteRequest(Term(9), LogPosition(Term(9), Index(9)))))
+def test_an_unknown_candidate_is_ignored_if_its_log_is_behind() -> None:
+    replica = newborn(entries=1)
+    effects = replica.step(Millis(9_000), Received(NodeId("n9"), VoteRequest(Term(9), LOG_START)))
     assert effects == Effects(wake_at=replica.wake_at) and replica.term == 0
-    for event in (PeerUp(NodeId("n9")), PeerDown(NodeId("n9"))):
-        replica.step(Millis(9_000), event)
-    assert not replica.down
+    replica.step(Millis(9_000), Received(NodeId("n9"), VoteRequest(Term(9), LogPosition(Term(9), Index(9)))))
+    assert replica.hard_state == (9, "n9"), "it may be a voter by an entry that this log lacks"
 
 
 def test_properties_that_only_a_leader_has() -> None:
@@ -121,6 +120,8 @@ def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
         "upto": Index(0),
         "node": N2,
         "peer": N2,
+        "leader": N2,
+        "changes": (),
         "sender": N2,
         "message": TermQuery(1),
     }

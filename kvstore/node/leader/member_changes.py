@@ -1,0 +1,142 @@
+"""The part of a Raft group's leader in a change of its replicas (`placement/replica_change.py`).
+
+    copying      logs the new replicas as learners, and confirms when they have caught up
+    switching    logs the joint configuration, and confirms when the final one is committed
+    cancelling   logs the members without these learners
+
+The leader compares the step with the configuration in its log, so a new leader continues. Its metadata may be older
+than its log: each configuration has a version, from the number of the change and its step, and versions never fall.
+That is why a cancellation is logged even if there is no learner to remove: another leader may still see the first step.
+"""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from kvstore.core.ids import METADATA_GROUP, Index, NodeId
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
+from kvstore.replication.raft import membership
+from kvstore.replication.raft.configuration import Membership
+from kvstore.replication.raft.effects import ChangeRequested, PreferenceChanged
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.raft_group import RaftGroup
+
+MemberChange = tuple[NodeId, Membership]
+
+
+def version_of(change: ReplicaChange) -> int:
+    """Return the version of the configurations that the present step logs."""
+    return 2 * change.number + change.is_last_step
+
+
+def preference_of(group: int, replica_set: ReplicaSet) -> PreferenceChanged:
+    """Return which nodes are to lead a group. Any voter may lead group 0."""
+    change = replica_set.change
+    is_switching = change is not None and change.is_last_step and not change.is_cancelled
+    first = change.after[0] if change is not None and is_switching else replica_set.replicas[0]
+    has_preference = group != METADATA_GROUP and first not in replica_set.drained
+    return PreferenceChanged(first if has_preference else None, replica_set.drained)
+
+
+class MemberChanges:
+    """Does nothing unless this replica leads."""
+
+    def __init__(self, group: "RaftGroup") -> None:
+        self._group, self._raft = group, group.raft
+        self._counted_change = 0
+        self._copied_bytes = 0
+        """What this replica has sent to the learners of that change, and …"""
+        self._copied_upto: dict[NodeId, Index] = {}
+        """… up to which entry that includes the log of each."""
+
+    def drive(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
+        """Log what the present step lacks, and return how far it is."""
+        if not self._raft.is_leader:
+            return None
+        version = version_of(change)
+        if self._raft.configurations.latest.version < version:
+            changes, joint = self._changes_of(change)
+            self._group.step_replica(out, ChangeRequested(tuple(changes), joint, version))
+        waits_for = self._waits_for(change)
+        return Progress(not waits_for, waits_for, self._count_copied(change))
+
+    def keep_learners(self, out: StepOutput, nodes: Iterable[NodeId]) -> None:
+        """Group 0: make exactly those of these nodes learners that are no voters."""
+        present = self._raft.configuration
+        wanted = [node for node in nodes if not present.is_voter(node)]
+        changes = [(node, Membership.LEARNER) for node in wanted if node not in present.learners]
+        changes += [(node, Membership.REMOVED) for node in present.learners if node not in wanted]
+        if changes:
+            version = self._raft.configurations.latest.version
+            self._group.step_replica(out, ChangeRequested(tuple(changes), version=version))
+
+    def _changes_of(self, change: ReplicaChange) -> tuple[list[MemberChange], bool]:
+        """Return the changes of the present step, and whether they need a joint configuration."""
+        if change.is_cancelled:
+            return [(node, self._without_replica) for node in change.arriving], False
+        if not change.is_last_step:
+            return [(node, Membership.LEARNER) for node in change.arriving], False
+        changes = self._switch_of(change)
+        return changes, bool(changes)
+
+    def _switch_of(self, change: ReplicaChange) -> list[MemberChange]:
+        promoted = [(node, Membership.VOTER) for node in change.arriving]
+        return promoted + [(node, self._without_replica) for node in change.leaving]
+
+    @property
+    def _without_replica(self) -> Membership:
+        """Every node follows the log of group 0."""
+        return Membership.LEARNER if self._group.group == METADATA_GROUP else Membership.REMOVED
+
+    def _waits_for(self, change: ReplicaChange) -> str:
+        """Return why the present step is not complete; empty if it is."""
+        raft, version = self._raft, version_of(change)
+        latest = raft.configurations.latest
+        if latest.version > version:
+            return "the group is in a later step already"
+        if latest.version < version:
+            is_switching = change.is_last_step and not change.is_cancelled
+            return (is_switching and self._lacks_quorum(change)) or "the leader cannot log the members yet"
+        if not membership.is_committed(raft) or raft.configuration.is_joint:
+            return f"a quorum has to commit the members ({raft.configuration})"
+        return "" if change.is_last_step else self._behind(change.arriving) or self._lacks_quorum(change)
+
+    def _lacks_quorum(self, change: ReplicaChange) -> str:
+        """Return why the group could not commit in the joint configuration; empty if it could."""
+        present = self._raft.configuration
+        if present.is_joint or membership.keeps_quorum(self._raft, present.enter_joint(self._switch_of(change))):
+            return ""
+        return f"the group would have no quorum: {self._behind(change.before + change.arriving)}"
+
+    def _behind(self, nodes: Iterable[NodeId]) -> str:
+        """Describe those of these nodes that have not caught up."""
+        raft, reasons = self._raft, []
+        for each in raft.followers():
+            if each.peer not in nodes or membership.has_caught_up(raft, each.peer):
+                continue
+            if each.down:
+                reasons.append(f"{each.peer} is down")
+            elif each.pace == "snapshot":
+                reasons.append(f"{each.peer} receives a snapshot")
+            else:
+                reasons.append(f"{each.peer} is catching up, at entry {each.match} of {raft.last.index}")
+        return ", ".join(reasons)
+
+    # ── bytes ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def on_chunk_sent(self, peer: NodeId, mark: Index, size_bytes: int) -> None:
+        """Count a part of a snapshot for a learner."""
+        self._copied_bytes += size_bytes
+        self._copied_upto[peer] = mark
+
+    def _count_copied(self, change: ReplicaChange) -> int:
+        if self._counted_change != change.number:
+            self._counted_change, self._copied_bytes, self._copied_upto = change.number, 0, {}
+        log = self._raft.log
+        for each in self._raft.followers():
+            after = max(log.start.index, self._copied_upto.get(each.peer, log.start.index))
+            if each.peer in change.arriving and each.match > after and not change.is_last_step:
+                self._copied_bytes += sum(len(entry.payload) for entry in log.between(after, each.match))
+                self._copied_upto[each.peer] = each.match
+        return self._copied_bytes

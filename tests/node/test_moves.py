@@ -1,0 +1,229 @@
+"""Changes of the replicas of Raft groups, in whole nodes."""
+
+import pytest
+from msgspec.structs import replace
+
+from kvstore.core.commands import decode_results
+from kvstore.core.ids import METADATA_GROUP
+from kvstore.node.config import RaftConfig, StorageConfig
+from kvstore.node.metadata.state import SetNode
+from kvstore.node.requests import Acks, AdminResult, ChangeReplicasRequest, CreateKeyspaceRequest, DropKeyspaceRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspaces import Settings
+from kvstore.placement.nodes import MembershipState
+from kvstore.storage.group_metadata import load_all_metadata, load_partitions
+from kvstore.storage.keys import VALUE
+from tests.node.test_hand_over import KEY, metadata, read, steps, write
+from tests.node.three_nodes import SteppedCluster
+
+
+def founded(count=4, replicas=3, *, single_groups=False, values=20, **raft):
+    """A cluster with one partition, whose log is compacted."""
+    cluster = SteppedCluster(
+        count,
+        single_groups=single_groups,
+        raft=RaftConfig(log_entries_max=16, **raft),
+        storage=StorageConfig(flush_interval_ms=300),
+    )
+    cluster.run(1_500)
+    assert write(cluster, DropKeyspaceRequest("default")) == AdminResult()
+    assert write(cluster, CreateKeyspaceRequest(Settings("default", replicas=replicas, partitions=1))) == AdminResult()
+    cluster.run(200)
+    cluster.first = cluster.put(KEY, b"first")
+    cluster.written = write(cluster, cluster.first)
+    for number in range(values):
+        write(cluster, cluster.put(b"%d" % number, bytes(1_000)))
+    cluster.run(400)
+    return cluster
+
+
+def replicas(cluster):
+    return metadata(cluster).ring().place_of(cluster.group_of(KEY)).partition.replicas
+
+
+def others(cluster):
+    return tuple(name for name in cluster.names if name not in replicas(cluster))
+
+
+def raft_of(cluster, name=None):
+    return cluster.nodes[name or cluster.leader_of(KEY)].groups.raft_group(cluster.group_of(KEY)).raft
+
+
+def begin(cluster, after, group=None):
+    request = ChangeReplicasRequest(cluster.group_of(KEY) if group is None else group, tuple(after))
+    assert isinstance(write(cluster, request), AdminResult)
+
+
+def run_until(cluster, condition):
+    next(None for _ in steps(cluster) if condition())
+
+
+def finish(cluster):
+    for _ in range(200):
+        cluster.run(100)
+        if not any(node.groups.metadata.changes for node in cluster.nodes.values()):
+            assert not cluster.failures
+            return
+    raise AssertionError(waits_for(cluster))
+
+
+def move(cluster, after):
+    begin(cluster, after)
+    finish(cluster)
+    assert replicas(cluster) == tuple(after)
+    assert set(raft_of(cluster).configuration.members) == set(raft_of(cluster).configuration.voters) == set(after)
+
+
+def metadata_leader(cluster):
+    return next(node for node in cluster.nodes.values() if node.groups.metadata_group.raft.is_leader)
+
+
+def waits_for(cluster):
+    (change,) = metadata(cluster).changes
+    return metadata_leader(cluster).change_coordinator.waits_for(metadata(cluster), change)
+
+
+def set_node(cluster, name, **fields):
+    cluster.run(100)
+    node = metadata_leader(cluster)
+    out = StepOutput(cluster.instant())
+    node.groups.touch(METADATA_GROUP).propose(out, 0, SetNode(replace(node.ring.nodes[name], **fields)))
+    cluster._execute_effects(node.me, node._build_effects(out))
+    cluster.run(100)
+
+
+def restart_all(cluster):
+    for name in list(cluster.nodes):
+        cluster.crash(name)
+        cluster.start(name)
+
+
+@pytest.mark.parametrize("single_groups", [False, True])
+def test_a_group_moves_to_other_nodes_with_values_and_outcomes(single_groups):
+    cluster = founded(6, single_groups=single_groups)
+    cluster.raise_level()
+    cluster.run(500)
+    before, after, group = replicas(cluster), others(cluster), raft_of(cluster).group
+    assert (group == cluster.group_of(KEY)) == single_groups
+    move(cluster, after)
+    assert [read(cluster, name) for name in after] == [b"first"] * 3
+    write(cluster, cluster.put(KEY, b"second"))
+    assert list(decode_results(write(cluster, cluster.first).results)) == list(decode_results(cluster.written.results))
+    restart_all(cluster)
+    cluster.run(2_000)
+    assert [read(cluster, name) for name in after] == [b"second"] * 3
+    for engine in (cluster.engines[name] for name in before):
+        assert group not in dict(load_all_metadata(engine)) and not list(load_partitions(engine, group))
+        assert not [value for _, value in engine.scan(VALUE, VALUE + b"\xff") if len(value) > 1_000]
+
+
+def test_a_group_grows_from_one_replica_and_shrinks_to_another_one():
+    cluster = founded(3, 1)
+    first, last = replicas(cluster), others(cluster)[-1]
+    move(cluster, first + others(cluster))
+    assert not any(node.groups.raft_group(cluster.group_of(KEY)).is_single_replica for node in cluster.nodes.values())
+    written = write(cluster, replace(cluster.put(KEY, b"on three"), acks=Acks.ALL))
+    assert all(raft_of(cluster, name).persisted >= written.receipt.index for name in cluster.names)
+    move(cluster, [last])
+    assert cluster.nodes[last].groups.raft_group(cluster.group_of(KEY)).is_single_replica
+    restart_all(cluster)
+    assert write(cluster, cluster.put(b"alone", b"")).receipt.node == last
+    assert read(cluster, last) == b"on three"
+
+
+def test_a_dead_replica_is_replaced():
+    cluster = founded()
+    dead, *kept = replicas(cluster)
+    cluster.crash(dead)
+    cluster.run(2_000)
+    set_node(cluster, dead, standing=MembershipState.DEAD)
+    (new,) = others(cluster)
+    move(cluster, [*kept, new])
+    cluster.crash(kept[0])
+    cluster.run(100)
+    assert raft_of(cluster, new).recovery is None and read(cluster, new) == b"first"
+
+
+def test_a_change_waits_for_its_learner_and_can_be_cancelled():
+    cluster = founded()
+    before, (new,) = replicas(cluster), others(cluster)
+    begin(cluster, [*before[1:], new])
+    cluster.crash(new)
+    cluster.run(2_500)
+    assert waits_for(cluster) == [f"{cluster.leader_of(KEY)}: {new} is down"]
+    assert raft_of(cluster).configuration.learners == (new,)
+    write(cluster, replace(cluster.put(KEY, b"a learner delays no write"), acks=Acks.ALL))
+    begin(cluster, [])
+    finish(cluster)
+    assert replicas(cluster) == raft_of(cluster).configuration.members == before
+
+
+def test_a_change_that_would_lose_the_quorum_waits_where_it_can_be_cancelled():
+    cluster = founded(5)
+    leader, down, _ = replicas(cluster)
+    cluster.crash(down)
+    cluster.run(2_000)
+    begin(cluster, [leader, down])
+    cluster.run(1_000)
+    assert waits_for(cluster) == [f"{cluster.leader_of(KEY)}: the group would have no quorum: {down} is down"]
+    write(cluster, cluster.put(KEY, b"still available"))
+    cluster.start(down)
+    finish(cluster)
+    assert replicas(cluster) == (leader, down)
+
+
+@pytest.mark.parametrize("state", ["learners", "outgoing"])
+def test_a_change_continues_after_all_nodes_restart(state):
+    cluster = founded()
+    after = (*replicas(cluster)[1:], *others(cluster))
+    begin(cluster, after)
+    witness = raft_of(cluster, after[0])
+    run_until(cluster, lambda: getattr(witness.configuration, state))
+    restart_all(cluster)
+    finish(cluster)
+    assert replicas(cluster) == after and read(cluster, after[-1]) == b"first"
+
+
+def test_a_replica_that_lost_its_disk_recovers_among_voters_that_it_never_knew():
+    cluster = founded(5)
+    kept = replicas(cluster)[0]
+    move(cluster, [*others(cluster), kept])
+    cluster.wipe(kept)
+    cluster.start(kept)
+    cluster.run(3_000)
+    assert raft_of(cluster, kept).recovery is None and read(cluster, kept) == b"first"
+
+
+def test_snapshots_for_new_replicas_are_throttled_and_counted():
+    cluster = founded(5, snapshot_chunk_bytes=1_024, move_bytes_per_s=20_000)
+    begin(cluster, [*replicas(cluster), *others(cluster)])
+    start, copied = cluster.now, 0
+    while (change := metadata(cluster).changes[0]).step == 0:
+        reports = metadata_leader(cluster).change_coordinator.reports_of(change)
+        copied = max([copied, *(each.copied_bytes for each in reports.values())])
+        assert copied <= 20 * (cluster.now - start) + 6_000
+        cluster.run(50)
+    assert 38_000 < copied < 50_000 and cluster.now - start < 4_000
+
+
+def test_the_leader_follows_the_order_of_the_replicas_and_avoids_drained_nodes():
+    cluster = founded(3, values=0)
+    after = replicas(cluster)[::-1]
+    move(cluster, after)
+    cluster.run(10_500)
+    assert cluster.leader_of(KEY) == after[0]
+    set_node(cluster, after[0], drained=True)
+    cluster.run(500)
+    assert cluster.nodes[after[0]].leads_nothing
+
+
+def test_the_voters_of_group_0_change_and_the_other_nodes_are_learners():
+    cluster = founded(5, values=0)
+    begin(cluster, ["n4", "n5", "n1"], METADATA_GROUP)
+    finish(cluster)
+    for name in ("n1", "n2"):
+        cluster.crash(name)
+    cluster.run(2_000)
+    set_node(cluster, "n2", standing=MembershipState.DEAD)
+    assert str(cluster.nodes["n3"].groups.metadata_group.raft.configuration) == "voters=n1,n4,n5 learners=n3"
+    assert not cluster.nodes["n3"].ring.nodes["n2"].is_member
