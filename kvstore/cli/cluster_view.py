@@ -12,6 +12,7 @@ ALL_TO_ALL = "all-to-all"
 """The default topology of multileader partitions, which is not displayed."""
 CLUSTER = "(cluster)"
 """Displayed instead of a keyspace for the group that stores the cluster's metadata."""
+TWO_NODES = "a cluster of two nodes tolerates no failure, because its majority is both: add a third one"
 
 _NUMBERS = re.compile(r"(\d+)", re.ASCII)
 
@@ -49,6 +50,9 @@ class NodeView:
     hedged: int = 0
     """Requests that the node has sent to an additional replica, because another one was slow, since its start."""
     problems: tuple[str, ...] = ()
+    membership: str = "up"
+    """Its state in the metadata: joining, up, leaving or dead."""
+    is_drained: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +119,18 @@ class ClusterView:
     problems: tuple[tuple[str, str], ...] = field(default=())
     """(reporting node, problem), without duplicates."""
     keyspaces: int = 0
+    moves: tuple[Mapping[str, Any], ...] = ()
+    """The changes of replicas in progress, as in a node's report."""
+
+    @property
+    def members(self) -> int:
+        """Number of nodes that were not declared dead."""
+        return sum(node.membership != "dead" for node in self.nodes)
+
+    @property
+    def warnings(self) -> list[str]:
+        """What is weak in a cluster that may be healthy."""
+        return [TWO_NODES] if self.members == 2 else []
 
     @property
     def up(self) -> int:
@@ -153,12 +169,15 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     newest = max(answered, key=lambda report: int(report["epoch"]), default={})
     partitions = tuple(_partitions(answered))
     committed = {partition.group: partition.commit for partition in partitions}
+    members = newest.get("members", {})
+    dead = [NodeView(name, "DOWN") for name in members.keys() - {report.get("node") for report in reports}]
+    nodes = [*(_node(report, committed, answered) for report in reports), *dead]
+    moves = [report.get("moves", ()) for report in answered if report["epoch"] == newest["epoch"]]
     return ClusterView(
         cluster=str(newest.get("cluster", "?")),
         healthy=healthy,
-        nodes=tuple(
-            sorted((_node(report, committed, answered) for report in reports), key=lambda n: natural_order(n.id))
-        ),
+        nodes=tuple(sorted((_as_member(node, members) for node in nodes), key=lambda n: natural_order(n.id))),
+        moves=tuple(max(moves, key=lambda each: sum(len(move["waits_for"]) for move in each), default=())),
         partitions=partitions,
         epoch=int(newest.get("epoch", 0)),
         timeline=int(newest.get("timeline", 0)),
@@ -167,6 +186,11 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         keyspaces=newest.get("keyspaces")
         or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),
     )
+
+
+def _as_member(node: NodeView, members: Mapping[str, Any]) -> NodeView:
+    found = members.get(node.id)
+    return node if found is None else replace(node, membership=found["state"], is_drained=found["is_drained"])
 
 
 def natural_order(name: str) -> tuple[tuple[bool, int, str], ...]:

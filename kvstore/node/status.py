@@ -12,6 +12,7 @@ from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.member_status import MemberStatus, MoveStatus, members_status, moves_status
 from kvstore.node.metadata.level_raise import LevelStatus
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -206,6 +207,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     unlisted: dict[int, int] = {}
     """Partitions that `groups` leaves out, by their Raft group. They have the state of its listed ones."""
     keyspaces: int = 0
+    members: dict[str, MemberStatus] = {}
+    moves: list[MoveStatus] = []
 
 
 def node_status(node: "Node", now: Instant) -> NodeStatus:
@@ -267,6 +270,8 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         format_level=node.level_raise.status,
         unlisted=unlisted,
         keyspaces=len(node.groups.metadata.keyspaces),
+        members=members_status(node),
+        moves=moves_status(node),
     )
 
 
@@ -485,7 +490,8 @@ def problems_of(node: "Node") -> list[str]:
     without = sum(host.raft.leader is None for host in node.groups.raft_groups())
     if without:
         problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
-    recovering = sum(bool(host.group_metadata.voter_status) for host in node.groups.all())
+    arriving = {change.group for change in node.groups.metadata.changes if node.me in change.arriving}
+    recovering = sum(bool(host.group_metadata.voter_status) for host in node.groups.all() if host.group not in arriving)
     if recovering:
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk")
     if recovers_from_older_disk(node):

@@ -2,7 +2,7 @@ r"""Inspection of the cluster: status, where, outcome, latency, bigkeys; in the 
 
 import heapq
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -10,6 +10,7 @@ from kvstore.cli.cluster_view import ALL_TO_ALL, LEADER, ClusterView, NodeView, 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, wall_ms
 from kvstore.cli.lexer import printable
+from kvstore.cli.plan_view import state_text
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import read_info, sibling_document, sibling_table
@@ -61,6 +62,10 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         blocks += [StyledLine(), partition_table(view)]
     if view.offline_leaders:
         blocks += [StyledLine(), offline_leaders_table(view)]
+    if view.moves:
+        blocks += [StyledLine(), *map(_move_line, view.moves)]
+    if view.warnings:
+        blocks += [StyledLine(), *(StyledLine(f"  {warning}", "warn") for warning in view.warnings)]
     if view.problems:
         blocks += [StyledLine(), *(StyledLine(f"  {node}: {problem}", "warn") for node, problem in view.problems)]
     return ReportResult(
@@ -68,14 +73,29 @@ def status(context: Context, parsed: Parsed) -> CliResult:
     )
 
 
+def _move_line(move: Mapping[str, Any]) -> StyledLine:
+    waits = f" ({', '.join(move['waits_for'])})" if move["waits_for"] else ""
+    return StyledLine(
+        f"  {move['what']} moves from {' '.join(move['before'])} to {' '.join(move['after'])}: {move['step']}{waits}"
+    )
+
+
+def _state(node: NodeView) -> str:
+    if node.state not in ("up", "DOWN") and node.membership == "up":
+        return node.state
+    return state_text(node.membership, is_up=node.state != "DOWN", is_drained=node.is_drained)
+
+
 def _headline(view: ClusterView) -> StyledLine:
     healthy = "healthy" if view.healthy else "NOT HEALTHY"
-    parts = [f"{view.up} of {len(view.nodes)} nodes up", f"{format_count(view.keyspaces, 'keyspace')}, "
+    parts = [f"{view.up} of {view.members} nodes up", f"{format_count(view.keyspaces, 'keyspace')}, "
             f"{format_count(view.partition_count, 'partition')}"]  # fmt: skip
     if view.under_replicated:
         parts.append(f"{view.under_replicated} short of replicas")
     if view.without_leader:
         parts.append(f"{view.without_leader} WITHOUT LEADER")
+    if view.moves:
+        parts.append(format_count(len(view.moves), "move"))
     if view.hints:
         parts.append(format_count(view.hints, "hint"))
     return StyledLine(f"{view.cluster}: {healthy}   {' · '.join(parts)}", "good" if view.healthy else "bad")
@@ -83,7 +103,7 @@ def _headline(view: ClusterView) -> StyledLine:
 
 def node_table(view: ClusterView) -> TableResult:
     rows = [
-        (n.id, n.state, n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.hints, n.suspicion) for n in view.nodes
+        (n.id, _state(n), n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.hints, n.suspicion) for n in view.nodes
     ]
     hints = Column("hints", Shape.NUMBER, format_for_display=view.hints > 0)
     suspicion = Column(
@@ -129,6 +149,8 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
         "partitions_without_leader": view.without_leader,
         "hints": view.hints,
         "problems": [{"node": node, "problem": problem} for node, problem in view.problems],
+        "warnings": view.warnings,
+        "moves": list(view.moves),
         "nodes": [_node_document(node) for node in view.nodes],
         "offline_leaders": offline_leaders_document(view),
     }

@@ -1,0 +1,61 @@
+"""The part of a node's status report about the members of the cluster and the replicas that move."""
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.placement.ring import Ring
+
+if TYPE_CHECKING:
+    from kvstore.node.node import Node
+
+
+class MemberStatus(msgspec.Struct, frozen=True):
+    """A node as the metadata has it."""
+
+    state: str
+    is_drained: bool
+
+
+class MoveStatus(msgspec.Struct, frozen=True):
+    """A change of replicas in progress."""
+
+    group: int
+    what: str
+    before: tuple[str, ...]
+    after: tuple[str, ...]
+    step: str
+    waits_for: list[str]
+    """What the step waits for. Only the leader of group 0 knows that."""
+
+
+def members_status(node: "Node") -> dict[str, MemberStatus]:
+    """Return all nodes that have not left."""
+    nodes = (each for each in node.groups.metadata.nodes if each.standing != "gone")
+    return {each.id: MemberStatus(each.standing, each.drained) for each in nodes}
+
+
+def moves_status(node: "Node") -> list[MoveStatus]:
+    ring, metadata = node.ring, node.groups.metadata
+    if ring is None:
+        return []
+    is_leader = node.groups.metadata_group.raft.is_leader
+    return [
+        MoveStatus(
+            change.group,
+            _describe(ring, change.group),
+            change.before,
+            change.after,
+            change.present_step.name,
+            node.change_coordinator.waits_for(metadata, change) if is_leader else [],
+        )
+        for change in metadata.changes
+    ]
+
+
+def _describe(ring: Ring, group: GroupId) -> str:
+    if group == METADATA_GROUP:
+        return "metadata"
+    place = ring.place_of(group)
+    return f"group {group}" if place is None else f"partition {place.number} of {place.keyspace.name}"
