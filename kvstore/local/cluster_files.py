@@ -292,6 +292,9 @@ def add_node(folder: Path, record: ClusterRecord, name: str | None, zone: str | 
     Raises InvalidRequest if the name is taken, or ConfigError.
     """
     names = [node.id for node in record.nodes]
+    for what, given in (("name", name), ("zone", zone)):
+        if given is not None:
+            check_value(what, given, Name)
     if name in names:
         raise InvalidRequest(f"there is or was a node {name}: choose another name")
     name = name or next(each for i in count(len(names) + 1) if (each := f"n{i}") not in names)

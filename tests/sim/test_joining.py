@@ -158,7 +158,8 @@ def test_a_founder_that_is_listed_only_in_its_own_file_is_refused():
     reconfigure(stranger, join=(), nodes=sim.machines["n1"].config.cluster.nodes + stranger.config.cluster.nodes)
     sim.inject(Heal())
     wait(sim, lambda: stranger.failure)
-    assert "nodes are not added by editing cluster.nodes" in stranger.failure and "n5" not in sim.ring.nodes
+    assert "nodes are not added by editing cluster.nodes" in stranger.failure
+    assert stranger.manifest == {} and sim.machines["n1"].member_list.get("n5") is None
 
 
 def test_refusals_change_nothing():

@@ -380,7 +380,7 @@ _NAME = Argument(
 
 
 def _verb(name: str, summary: str, run: Callable[[Context, Parsed], CliResult], **more: Any) -> CliCommand:
-    return CliCommand(("local", name), summary, run, section="nodes", advice=ADVICE, **more)
+    return CliCommand(("local", name), summary, run, section="nodes", **{"advice": ADVICE, **more})
 
 
 COMMANDS = (
@@ -413,6 +413,7 @@ COMMANDS = (
         "add",
         "start a new node that joins the cluster",
         add,
+        advice=ADVICE | {"ConfigError": ""},
         arguments=(Argument("node", metavar="NAME", required=False, help="its id (default: the next number)"),),
         options=(Option("zone", metavar="ZONE", help="its zone (default: the one with the fewest nodes)"),),
         examples=(Example("local add"), Example("local add n9 --zone z2")),
