@@ -8,7 +8,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.sim.faults import MoveReplicas
 
 SHAPES: Final[dict[str, tuple[str, ...]]] = {
-    "leader": (),
+    "leader": ("replace", "replace several", "reorder", "add", "remove"),
     "leaderless": (),
     "multileader": (),
 }

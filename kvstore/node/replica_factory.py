@@ -22,6 +22,7 @@ from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.move_snapshots import MoveThrottle
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
@@ -76,7 +77,10 @@ class ReplicaFactory:
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
         self._archive_headers: Headers = {}
-        self._context = GroupContext(snapshots, self._limits, clock, config.raft.lease_reads, self.archive_of)
+        self.move_throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
+        self._context = GroupContext(
+            snapshots, self._limits, clock, config.raft.lease_reads, self.archive_of, self.move_throttle
+        )
 
     @property
     def has_member_list(self) -> bool:

@@ -37,7 +37,7 @@ from kvstore.node.replica_factory import (
     ReplicaFactory,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import MoveThrottle, SnapshotStore
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
@@ -114,8 +114,7 @@ class Replicas:
         liveness: Liveness,
         functions: MergeFunctionRegistry,
     ) -> None:
-        throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
-        self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine), throttle)
+        self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
         self.factory = ReplicaFactory(config, me, engine, clock, rng, self.snapshots, forward, liveness, functions)
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
         self.hint_stores = HintStores(

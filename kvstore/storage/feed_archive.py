@@ -4,8 +4,9 @@
     row w(partition, position) := record(msgpack [first stamp of the entry, [Share ...]])
 
 A group cuts its log when all its partitions together have written enough. Without the archive, a busy keyspace would
-end the watches of a quiet one, and a hand-over would end those of its partition. The archive is not replicated.
-Each partition has the limits of one group's log.
+end the watches of a quiet one, and a hand-over would end those of its partition. The archive is not replicated,
+but a new replica gets its newest part (`node/storage/move_snapshots.py`). Each partition has the limits of one
+group's log.
 
 The header states that the archive has every write after the position `after`, up to where the log of `group` begins. So
 a group that cuts its log must `add` the entries or `discard` the archive, in the same batch. A header that is missing,
@@ -117,6 +118,31 @@ class FeedArchive:
                 yield LoggedWrites(_position_of(key), *_ROWS.decode(unseal(row, "an archived write")))
             except Corruption as error:
                 raise FeedCompacted(f"changes after the cursor are lost on this node: {error}") from error
+
+    def is_stored(self, partition: GroupId) -> bool:
+        """Return whether the disk has all that was added to the archive of a partition."""
+        header = self._header(partition)
+        return header is None or header == self._stored_header(partition)
+
+    def read_back(self, partition: GroupId, upto: int) -> Iterator[tuple[int, LoggedWrites | None]]:
+        """Yield the writes up to a position, the newest first, and then None. The archive must be stored.
+
+        Each comes with the position after which those before it are complete.
+        """
+        header = self._header(partition)
+        if header is None or header.after >= upto:
+            yield upto, None
+            return
+        rows = archive_key(partition, header.after + 1), archive_key(partition, upto + 1)
+        for key, row in self._engine.scan(*rows, reverse=True):
+            position = _position_of(key)
+            try:
+                writes = LoggedWrites(position, *_ROWS.decode(unseal(row, "an archived write")))
+            except Corruption:
+                yield position, None
+                return
+            yield position, writes
+        yield header.after, None
 
     def _trimmed(self, batch: DiskBatch, partition: GroupId, header: _Header) -> _Header:
         """Delete the oldest rows as far as the limits are exceeded."""

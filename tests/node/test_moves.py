@@ -6,14 +6,23 @@ from msgspec.structs import replace
 from kvstore.core.commands import decode_results
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.config import RaftConfig, StorageConfig
+from kvstore.node.leader import move_sender
 from kvstore.node.metadata.state import SetNode
-from kvstore.node.requests import Acks, AdminResult, ChangeReplicasRequest, CreateKeyspaceRequest, DropKeyspaceRequest
+from kvstore.node.requests import (
+    Acks,
+    AdminResult,
+    ChangeReplicasRequest,
+    CreateKeyspaceRequest,
+    DropKeyspaceRequest,
+    FeedRequest,
+)
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage import move_snapshots
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState
 from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import VALUE
-from tests.node.test_hand_over import KEY, metadata, read, steps, write
+from tests.node.test_hand_over import KEY, changes, metadata, read, steps, write
 from tests.node.three_nodes import SteppedCluster
 
 
@@ -203,7 +212,8 @@ def test_snapshots_for_new_replicas_are_throttled_and_counted():
         copied = max([copied, *(each.copied_bytes for each in reports.values())])
         assert copied <= 20 * (cluster.now - start) + 6_000
         cluster.run(50)
-    assert 38_000 < copied < 50_000 and cluster.now - start < 4_000
+    assert 80_000 < copied < 100_000, "two replicas got 20 values each, as rows and as history"
+    assert cluster.now - start < 6_000
 
 
 def test_the_leader_follows_the_order_of_the_replicas_and_avoids_drained_nodes():
@@ -227,3 +237,41 @@ def test_the_voters_of_group_0_change_and_the_other_nodes_are_learners():
     set_node(cluster, "n2", standing=MembershipState.DEAD)
     assert str(cluster.nodes["n3"].groups.metadata_group.raft.configuration) == "voters=n1,n4,n5 learners=n3"
     assert not cluster.nodes["n3"].ring.nodes["n2"].is_member
+
+
+@pytest.mark.parametrize("single_groups", [False, True])
+def test_a_cursor_continues_on_new_replicas(single_groups):
+    cluster = founded(6, single_groups=single_groups)
+    cluster.raise_level()
+    _, cursor = changes(cluster, b"")
+    values = []
+    for _ in range(2):  # the second move reads the archive that the first one has written
+        values.append(b"%d" % len(values))
+        write(cluster, cluster.put(KEY, values[-1]))
+        cluster.run(1_000)
+        move(cluster, others(cluster))
+        assert changes(cluster, cursor)[0] == values
+
+
+def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
+    monkeypatch.setattr(move_snapshots, "PARTITION_BYTES_MAX", 3_500)
+    monkeypatch.setattr(move_snapshots, "WORK_PER_PART", 2)
+    cluster = founded(6)
+    cursors = []
+    for number in range(5):
+        cursors.append(changes(cluster, b"")[1])
+        write(cluster, cluster.put(KEY, bytes([number]) * 1_000))
+    cluster.run(1_000)
+    move(cluster, others(cluster))
+    assert [value[0] for value in changes(cluster, cursors[2])[0]] == [2, 3, 4]
+    refused = cluster.answer(cluster.leader_of(KEY), FeedRequest(cluster.group_of(KEY), cursors[1]))
+    assert refused.code == "FeedCompacted"
+
+
+def test_a_long_log_is_not_replayed(monkeypatch):
+    monkeypatch.setattr(move_sender, "REPLAYED_BYTES_MAX", 2_000)
+    cluster = founded(values=3)
+    (new,) = others(cluster)
+    assert raft_of(cluster).log_start.index == 0
+    move(cluster, [*replicas(cluster), new])
+    assert raft_of(cluster, new).log_start.index > 3 and read(cluster, new) == b"first"

@@ -8,7 +8,7 @@
     client_table.py     results of writes, for retries           row_format.py               bytes of the rows
     memtable.py         applied writes in memory, expiry times   transactions.py             transactions in the log
     flush.py            writes them to the engine                transaction_coordinator.py  two-phase commit
-    member_changes.py   moves the group to other nodes
+    member_changes.py   moves the group to other nodes           move_sender.py              snapshots for new replicas
 
 A group that carries many partitions, and their hand-over to another group:
 

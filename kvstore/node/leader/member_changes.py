@@ -12,7 +12,7 @@ That is why a cancellation is logged even if there is no learner to remove: anot
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from kvstore.core.ids import METADATA_GROUP, Index, NodeId
+from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft import membership
@@ -44,11 +44,6 @@ class MemberChanges:
 
     def __init__(self, group: "RaftGroup") -> None:
         self._group, self._raft = group, group.raft
-        self._counted_change = 0
-        self._copied_bytes = 0
-        """What this replica has sent to the learners of that change, and …"""
-        self._copied_upto: dict[NodeId, Index] = {}
-        """… up to which entry that includes the log of each."""
 
     def drive(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
         """Log what the present step lacks, and return how far it is."""
@@ -59,7 +54,7 @@ class MemberChanges:
             changes, joint = self._changes_of(change)
             self._group.step_replica(out, ChangeRequested(tuple(changes), joint, version))
         waits_for = self._waits_for(change)
-        return Progress(not waits_for, waits_for, self._count_copied(change))
+        return Progress(not waits_for, waits_for)
 
     def keep_learners(self, out: StepOutput, nodes: Iterable[NodeId]) -> None:
         """Group 0: make exactly those of these nodes learners that are no voters."""
@@ -122,21 +117,3 @@ class MemberChanges:
             else:
                 reasons.append(f"{each.peer} is catching up, at entry {each.match} of {raft.last.index}")
         return ", ".join(reasons)
-
-    # ── bytes ────────────────────────────────────────────────────────────────────────────────────────────────────
-
-    def on_chunk_sent(self, peer: NodeId, mark: Index, size_bytes: int) -> None:
-        """Count a part of a snapshot for a learner."""
-        self._copied_bytes += size_bytes
-        self._copied_upto[peer] = mark
-
-    def _count_copied(self, change: ReplicaChange) -> int:
-        if self._counted_change != change.number:
-            self._counted_change, self._copied_bytes, self._copied_upto = change.number, 0, {}
-        log = self._raft.log
-        for each in self._raft.followers():
-            after = max(log.start.index, self._copied_upto.get(each.peer, log.start.index))
-            if each.peer in change.arriving and each.match > after and not change.is_last_step:
-                self._copied_bytes += sum(len(entry.payload) for entry in log.between(after, each.match))
-                self._copied_upto[each.peer] = each.match
-        return self._copied_bytes

@@ -8,6 +8,7 @@ The group has the state and decides the order of the work in a step. Its compone
     reads        the lease, and rounds of ReadIndex         `reads.py`
     changes      entries that the metadata requires         `partition_changes.py`
     compaction   where the log is cut                       `log_retention.py`
+    moves        snapshots for new replicas                 `move_sender.py`
     receiver     snapshots from the leader                  `storage/snapshot_transfer.py`
 """
 
@@ -24,6 +25,7 @@ from kvstore.core.log_entries import (
 )
 from kvstore.node.leader.joint_commit import JointCommitQueue
 from kvstore.node.leader.log_retention import LogLimits
+from kvstore.node.leader.move_sender import MoveSender
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.partition_changes import PartitionChanges
 from kvstore.node.leader.proposals import ClosedTimestamps, Proposals
@@ -32,8 +34,10 @@ from kvstore.node.leader.reads import ReadConfirmation
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
-from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received
+from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, LogSpan, MoveThrottle
+from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
+from kvstore.placement.replica_change import Progress, ReplicaChange
+from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received, SnapshotChunkRequest
 from kvstore.replication.raft.messages import Message
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch
@@ -49,6 +53,7 @@ class GroupContext(NamedTuple):
     clock: HybridClock
     lease_reads: bool
     archive_of: Callable[[GroupId], FeedArchive]
+    move_throttle: MoveThrottle
 
 
 class PartitionGroup(RaftGroup):
@@ -66,6 +71,8 @@ class PartitionGroup(RaftGroup):
         super().__init__(group, raft, group_metadata, context.snapshots, context.limits)
         self.lease_reads, self.archive = context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
+        self.receiver = SnapshotReceiver(group, context.snapshots, self.archive)
+        self.moves = MoveSender(self, context.move_throttle, context.snapshots.chunk_bytes)
         self.is_single_replica = raft.is_only_voter
         """Whether no other replica could repair this one."""
         self.writing: dict[GroupId, LeaderPartition] = {}
@@ -112,6 +119,13 @@ class PartitionGroup(RaftGroup):
     def log_start_of(self, partition: GroupId) -> Index:
         """Return the index after which this log has all writes of a partition."""
         return self.raft.log_start.index
+
+    def log_spans(self) -> dict[GroupId, LogSpan]:
+        """Return for each partition where the log has its writes."""
+        return {each: LogSpan(self.log_start_of(each), self.offset_of(each)) for each in self._stored_partitions()}
+
+    def _stored_partitions(self) -> list[GroupId]:
+        return [self.group]
 
     @property
     def is_healthy(self) -> bool:
@@ -274,6 +288,37 @@ class PartitionGroup(RaftGroup):
         except Corruption as error:
             self.on_damage(out, error)
             return 1
+
+    # ── moves ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
+        if self.raft.is_leader and not self.moves.prepare(out, change):
+            return Progress(False, "the leader has to flush its state first")
+        progress = super().change_progress(out, change)
+        return progress and Progress(progress.is_done, progress.waits_for, self.moves.copied_bytes(change))
+
+    def on_time(self, out: StepOutput) -> None:
+        super().on_time(out)
+        for wanted in list(self.moves.delayed.values()):
+            self._read_chunk(out, wanted)
+
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+        is_move = wanted.peer in self.raft.configuration.learners
+        if is_move and self.moves.delays(out.now.monotonic, wanted):
+            return None
+        if wanted.cursor.startswith(HISTORY_CURSOR):
+            part: Part | None = self.moves.history_part(wanted)
+        else:
+            part = super()._read_part(out, wanted)
+            if part is not None and is_move:
+                part = self.moves.with_history(wanted.peer, part)
+        if part is not None and is_move:
+            self.moves.on_sent(out.now.monotonic, wanted.peer, part)
+        return part
+
+    def _close_snapshot(self, peer: NodeId) -> None:
+        super()._close_snapshot(peer)
+        self.moves.close(peer)
 
     # ── damage, loss of leadership ────────────────────────────────────────────────────────────────────────────────────
 

@@ -7,12 +7,12 @@ applied by the two subclasses: `partition_group.py` and `kvstore/node/metadata/g
 from typing import Protocol
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Millis, NodeId
+from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.log_retention import LogCompaction, LogLimits
 from kvstore.node.leader.member_changes import MemberChanges, preference_of
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import SnapshotReceiver, SnapshotStore
+from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft.effects import (
     ChunkRead,
@@ -71,9 +71,6 @@ class RaftGroup:
         self._snapshots = snapshots
         self.compaction, self.receiver = LogCompaction(self, limits), SnapshotReceiver(group, snapshots)
         self.members = MemberChanges(self)
-        self._next_chunk_at: dict[NodeId, float] = {}
-        self._delayed_chunks: dict[NodeId, SnapshotChunkRequest] = {}
-        """For each learner: when the throttle of moves allows its next chunk, and the request that waits for that."""
         self.voters: tuple[NodeId, ...] = ()
         self.wake_at: Millis | None = Millis(0)
         self._replica_wake_at: Millis | None = Millis(0)
@@ -152,8 +149,7 @@ class RaftGroup:
         for wanted in effects.chunks_wanted:
             self._read_chunk(out, wanted)
         for peer in effects.snapshots_done:
-            self._snapshots.close(self.group, peer)
-            self._delayed_chunks.pop(peer, None)
+            self._close_snapshot(peer)
         return effects
 
     def _set_alarm(self, alarm: Millis | None) -> None:
@@ -196,8 +192,6 @@ class RaftGroup:
     def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`."""
         self.step_replica(out, TimePassed())
-        while self._delayed_chunks and (peer := self._due_chunk(out.now.monotonic)) is not None:
-            self._read_chunk(out, self._delayed_chunks.pop(peer))
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
         """Handle that the metadata has other replicas for the group, or another step of their change."""
@@ -295,29 +289,23 @@ class RaftGroup:
         return self._snapshots.marks(self.group)
 
     def _read_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> None:
-        if self.state is None:
-            return  # damaged or being replaced: not fit for others
-        is_move = self.group != METADATA_GROUP and wanted.peer in self.raft.configuration.learners
-        if is_move and out.now.monotonic < self._next_chunk_at.get(wanted.peer, 0):
-            self._delayed_chunks[wanted.peer] = wanted
-            return
-        self._delayed_chunks.pop(wanted.peer, None)
+        part = None if self.state is None else self._read_part(out, wanted)  # a damaged state is not fit for others
+        if part is not None:
+            self.step_replica(
+                out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done)
+            )
+
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
         try:
-            part = self._snapshots.read(
+            return self._snapshots.read(
                 self.group, wanted, self.group_metadata.data, with_partitions=self.carries_partitions
             )
         except Corruption as error:
             self.on_damaged_read(out, error)
-            return
-        if part is None:
-            return
-        if is_move:
-            self._next_chunk_at[wanted.peer] = self._snapshots.move_throttle.charge(out.now.monotonic, len(part.data))
-            self.members.on_chunk_sent(wanted.peer, part.mark.index, len(part.data))
-        self.step_replica(out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done))
+            return None
 
-    def _due_chunk(self, now: Millis) -> NodeId | None:
-        return next((peer for peer in self._delayed_chunks if self._next_chunk_at[peer] <= now), None)
+    def _close_snapshot(self, peer: NodeId) -> None:
+        self._snapshots.close(self.group, peer)
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         self.group_metadata = self.receiver.store(out.batch, self.group_metadata, chunk)

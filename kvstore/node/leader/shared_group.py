@@ -98,6 +98,9 @@ class SharedGroup(PartitionGroup):
     def log_start_of(self, partition: GroupId) -> Index:
         return Index(max(self.raft.log_start.index, self.rows[partition].adopted_at - 1))
 
+    def _stored_partitions(self) -> list[GroupId]:
+        return [each for each, row in self.rows.items() if row.data]
+
     def data_of(self, partition: GroupId) -> int | None:
         row = self.rows.get(partition)
         return None if row is None or self._state is None else row.data or None

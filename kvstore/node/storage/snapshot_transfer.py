@@ -20,11 +20,12 @@ import msgspec
 
 from kvstore.core.checksummed import unseal
 from kvstore.core.errors import Corruption, MalformedFrame, Unavailable
-from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.flush import load_applied, load_meta
 from kvstore.node.leader.row_format import unpack_superseded
+from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, ReceivedHistory
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage import entry_log
@@ -93,32 +94,12 @@ class _OutgoingSnapshot(NamedTuple):
     """Identifies the engine's snapshot; empty for a group with a single partition."""
 
 
-class MoveThrottle:
-    """Limits the bytes a second of all snapshots that a node sends to new replicas. Transfers take turns."""
-
-    def __init__(self, bytes_per_s: int, burst_ms: int) -> None:
-        """0 bytes a second: no limit. Delayed chunks are sent at ticks, so `burst_ms` has to cover their interval."""
-        self._bytes_per_s, self._burst_ms = bytes_per_s, burst_ms
-        self._paid_until = 0.0
-        self.sent_bytes = 0
-
-    def charge(self, now: Millis, size_bytes: int) -> float:
-        """Count a chunk. Return when its transfer may send the next one."""
-        self.sent_bytes += size_bytes
-        if self._bytes_per_s:
-            self._paid_until = max(self._paid_until, now - self._burst_ms) + 1000 * size_bytes / self._bytes_per_s
-        return self._paid_until
-
-
 class SnapshotStore:
     """All snapshots that a node sends, and all states that it has to delete."""
 
-    def __init__(
-        self, engine: Engine, chunk_bytes: int, next_data_id: int, move_throttle: MoveThrottle | None = None
-    ) -> None:
-        self._engine, self._chunk_bytes = engine, chunk_bytes
+    def __init__(self, engine: Engine, chunk_bytes: int, next_data_id: int) -> None:
+        self._engine, self.chunk_bytes = engine, chunk_bytes
         self._next_data_id = next_data_id
-        self.move_throttle = move_throttle or MoveThrottle(0, 0)
         self._snapshots_taken = 0
         self._open: dict[tuple[GroupId, NodeId], _OutgoingSnapshot] = {}
         self._to_delete = deque(
@@ -202,7 +183,7 @@ class SnapshotStore:
         after = cursor[len(outgoing.number) :]
         is_new = not cursor.startswith(outgoing.number)
         for row, value in self._rows_after(outgoing, after, repeat_partition=is_new):
-            if size >= self._chunk_bytes or partitions >= PARTITIONS_PER_PART:
+            if size >= self.chunk_bytes or partitions >= PARTITIONS_PER_PART:
                 return Part(
                     outgoing.mark, cursor, msgspec.msgpack.encode(rows), outgoing.number + rows[-1][0], done=False
                 )
@@ -306,15 +287,20 @@ class SnapshotStore:
 class SnapshotReceiver:
     """Stores the snapshot that a group receives. Its methods return the group's new metadata."""
 
-    def __init__(self, group: GroupId, snapshots: SnapshotStore) -> None:
-        self._group, self._snapshots = group, snapshots
+    def __init__(self, group: GroupId, snapshots: SnapshotStore, archive: FeedArchive | None = None) -> None:
+        """`archive` is that of the group's only partition."""
+        self._group, self._snapshots, self._own_archive = group, snapshots, archive
+        self._history = ReceivedHistory()
 
     def store(self, batch: DiskBatch, metadata: GroupMetadata, chunk: SnapshotChunk) -> GroupMetadata:
         """Store a chunk. The first one of a snapshot replaces what was received before."""
         if not chunk.cursor or not metadata.staging:
             metadata = self.discard(batch, metadata).with_staging(self._snapshots.new_data_id(), chunk.mark)
             put_metadata(batch, self._group, metadata)
-        self._store_rows(batch, metadata.staging, decode_part(chunk.data))
+        if chunk.cursor.startswith(HISTORY_CURSOR):
+            self._history.add(chunk.data)
+        else:
+            self._store_rows(batch, metadata.staging, decode_part(chunk.data))
         return metadata
 
     def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
@@ -322,6 +308,7 @@ class SnapshotReceiver:
 
     def discard(self, batch: DiskBatch, metadata: GroupMetadata) -> GroupMetadata:
         """Delete the rows of a snapshot that was received in part. The caller has to store the metadata."""
+        self._history = ReceivedHistory()
         if not metadata.staging:
             return metadata
         self._snapshots.schedule_deletion(batch, metadata.staging)
@@ -331,6 +318,10 @@ class SnapshotReceiver:
         """Replace the state and the log with the complete snapshot."""
         self._snapshots.schedule_deletion(batch, metadata.data)
         entry_log.compact(batch, self._group, mark.index)
+        if self._own_archive is not None and self._history.has(self._group):
+            self._own_archive.discard(batch, self._group)
+            self._history.begin_archive(batch, self._own_archive, self._group, mark.index)
+        self._history = ReceivedHistory()
         metadata = metadata.with_installed_snapshot(mark)
         put_metadata(batch, self._group, metadata)
         return metadata
@@ -375,7 +366,7 @@ class SharedSnapshotReceiver(SnapshotReceiver):
             if row.data != NO_DATA:
                 self._snapshots.keep(batch, row.data)
                 start = max(mark.index, row.adopted_at - 1) + row.offset
-                self._archive.add(batch, partition, start, start)
+                self._history.begin_archive(batch, self._archive, partition, start)
         self._rows.clear()
         self._rows.update(self._received)
         self._received = {}

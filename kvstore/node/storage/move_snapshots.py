@@ -1,0 +1,182 @@
+"""Snapshots for the new replicas of a move: throttled, and followed by the recent writes of each partition.
+
+A snapshot has only the state. Cursors of watches are older than that, so the new replica also gets what the log and the
+feed archive (`storage/feed_archive.py`) have before the snapshot's mark, and puts it into its own archive. These parts
+have cursors that begin with `HISTORY_CURSOR`:
+
+    part := msgpack [[partition, after, [LoggedWrites ...]] ...]
+
+Each item extends the history of a partition backwards, to all writes after the position `after`. The newest come first,
+so that the limits cut off the oldest. A part without bytes withdraws the history, if the sender cannot continue it.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+import msgspec
+
+from kvstore.core.errors import MalformedFrame
+from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.log_entries import Entry, shares_of
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
+
+HISTORY_CURSOR: Final = b"\xffw"
+PARTITION_BYTES_MAX: Final = 1 << 20
+GROUP_BYTES_MAX: Final = 16 << 20
+"""Limits for the history that moves. The receiver keeps it in memory until it installs the snapshot."""
+WORK_PER_PART: Final = 256
+"""Limit for the log entries or partitions that one step examines, which takes a few milliseconds."""
+ROW_BYTES: Final = 64
+"""Counted for each entry in addition to its batches."""
+
+Extension = tuple[GroupId, int, list[LoggedWrites]]
+_PARTS = msgspec.msgpack.Decoder(list[Extension])
+
+
+class LogSpan(NamedTuple):
+    """Which entries of a group's log can have writes of a partition."""
+
+    after: Index
+    offset: int
+    """An index plus this is the partition's position."""
+
+
+class HistoryReader:
+    """Reads the history of a group's partitions, part by part."""
+
+    def __init__(
+        self,
+        group: GroupId,
+        entries: list[Entry],
+        spans: Mapping[GroupId, LogSpan],
+        archive: FeedArchive,
+        part_bytes: int,
+    ) -> None:
+        """`entries` are all of the log up to the mark of the snapshot."""
+        self._part_bytes = part_bytes
+        self._group, self._spans, self._archive = group, spans, archive
+        self._open = dict.fromkeys(spans)
+        """The partitions whose history has not reached a limit."""
+        self._sizes: Counter[GroupId] = Counter()
+        self._size_bytes = 0
+        self._work = self._read(entries)
+        self._number, self._part = -1, (b"", False)
+
+    @property
+    def has_begun(self) -> bool:
+        return self._number >= 0
+
+    def part(self, number: int) -> tuple[bytes, bool] | None:
+        """Return the next part or the last one again, and whether it ends the history; None for any other number."""
+        if number == self._number + 1:
+            self._number, self._part = number, self._next_part()
+        return self._part if number == self._number else None
+
+    def _next_part(self) -> tuple[bytes, bool]:
+        items: list[Extension] = []
+        examined_bytes = 0
+        for count, (size_bytes, found) in enumerate(self._work, 1):
+            items += found
+            examined_bytes += size_bytes
+            if count == WORK_PER_PART or examined_bytes >= self._part_bytes:
+                return msgspec.msgpack.encode(items), False
+        return msgspec.msgpack.encode(items), True
+
+    def _read(self, entries: list[Entry]) -> Iterator[tuple[int, list[Extension]]]:
+        """Yield the bytes examined and the items found, for each entry and then for each partition."""
+        for entry in reversed(entries):
+            if self._open and entry.payload:
+                yield len(entry.payload), self._in_entry(entry)
+        for partition in list(self._open):
+            while not self._archive.is_stored(partition):
+                yield self._part_bytes, []  # ends the part; the disk has it by one of the next
+            before = self._size_bytes
+            found = self._in_archive(partition)
+            yield self._size_bytes - before, [found]
+
+    def _in_entry(self, entry: Entry) -> list[Extension]:
+        def is_wanted(partition: GroupId) -> bool:
+            return partition in self._open and entry.index > self._spans[partition].after
+
+        first_stamp, shares = shares_of(entry.payload, self._group, is_wanted)
+        by_partition: dict[GroupId, LoggedWrites] = {}
+        for share in shares:
+            position = entry.index + self._spans[share.partition].offset
+            by_partition.setdefault(share.partition, LoggedWrites(position, first_stamp, [])).shares.append(share)
+        found: list[Extension] = []
+        for partition, writes in by_partition.items():
+            if self._fits(partition, writes):
+                found.append((partition, writes.position - 1, [writes]))
+            else:
+                found.append((partition, writes.position, []))
+                del self._open[partition]
+        return found
+
+    def _in_archive(self, partition: GroupId) -> Extension:
+        upto = sum(self._spans[partition])
+        if partition == self._group and self._archive.upto(partition) < upto:
+            # a group with a single partition cuts its log without regard to the archive
+            return partition, upto, []
+        found: list[LoggedWrites] = []
+        for after, writes in self._archive.read_back(partition, upto):
+            if writes is None or not self._fits(partition, writes):
+                return partition, after, found[::-1]
+            found.append(writes)
+        raise AssertionError("the last item has no writes")
+
+    def _fits(self, partition: GroupId, writes: LoggedWrites) -> bool:
+        """Count the writes if the limits allow them."""
+        size = ROW_BYTES + sum(len(batch) for share in writes.shares for batch in share.batches)
+        if self._sizes[partition] + size > PARTITION_BYTES_MAX or self._size_bytes + size > GROUP_BYTES_MAX:
+            return False
+        self._sizes[partition] += size
+        self._size_bytes += size
+        return True
+
+
+class ReceivedHistory:
+    """The history that has come with a snapshot."""
+
+    def __init__(self) -> None:
+        self._after: dict[GroupId, int] = {}
+        self._newest_first: dict[GroupId, list[LoggedWrites]] = {}
+
+    def add(self, part: bytes) -> None:
+        """Raises MalformedFrame."""
+        if not part:
+            self._after, self._newest_first = {}, {}
+            return
+        try:
+            items = _PARTS.decode(part)
+        except (msgspec.DecodeError, msgspec.ValidationError) as error:
+            raise MalformedFrame(f"not a part of the history in a snapshot: {error}") from error
+        for partition, after, writes in items:
+            self._after[partition] = after
+            self._newest_first.setdefault(partition, []).extend(reversed(writes))
+
+    def has(self, partition: GroupId) -> bool:
+        return partition in self._after
+
+    def begin_archive(self, batch: DiskBatch, archive: FeedArchive, partition: GroupId, upto: int) -> None:
+        """Give a partition that has no archive one that ends at the position where its log begins."""
+        writes = self._newest_first.get(partition, [])[::-1]
+        archive.add(batch, partition, self._after.get(partition, upto), upto, writes)
+
+
+class MoveThrottle:
+    """Limits the bytes a second of all snapshots that a node sends to new replicas. Transfers take turns."""
+
+    def __init__(self, bytes_per_s: int, burst_ms: int) -> None:
+        """0 bytes a second: no limit. Delayed chunks are sent at ticks, so `burst_ms` has to cover their interval."""
+        self._bytes_per_s, self._burst_ms = bytes_per_s, burst_ms
+        self._paid_until = 0.0
+        self.sent_bytes = 0
+
+    def charge(self, now: Millis, size_bytes: int) -> float:
+        """Count a chunk. Return when its transfer may send the next one."""
+        self.sent_bytes += size_bytes
+        if self._bytes_per_s:
+            self._paid_until = max(self._paid_until, now - self._burst_ms) + 1000 * size_bytes / self._bytes_per_s
+        return self._paid_until
