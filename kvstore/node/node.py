@@ -46,7 +46,9 @@ from kvstore.node.member_tracker import MemberTracker, create_liveness
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.level_raise import LevelRaise
+from kvstore.node.metadata.plan_coordinator import PlanCoordinator
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.node_reports import NodeReporter
 from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, needs_disk_space
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
@@ -57,6 +59,7 @@ from kvstore.node.requests import (
     ChangeReport,
     Failure,
     HandOverReport,
+    NodeReport,
     UsageReport,
     WriteRequest,
 )
@@ -110,6 +113,8 @@ class Node:
         self.hand_over_coordinator = HandOverCoordinator(self.liveness)
         self._hand_over_member = HandOverMember(self, self._report)
         self.change_coordinator = ChangeCoordinator(self.liveness)
+        self.plan_coordinator = PlanCoordinator(self.liveness, self.change_coordinator, config)
+        self._reporter = NodeReporter(self)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.clock_rejections = ClockRefusals()
@@ -180,6 +185,10 @@ class Node:
                 groups.touch(METADATA_GROUP)
             if self.hand_over_coordinator.on_heartbeat(out, groups.metadata_group):
                 groups.touch(METADATA_GROUP)
+            if (node_report := self._reporter.on_heartbeat(out.now.monotonic)) is not None:
+                self._report(out, node_report)
+            if self.plan_coordinator.on_heartbeat(out, groups.metadata_group):
+                groups.touch(METADATA_GROUP)
             self.transaction_coordinators.on_heartbeat(out, groups.on_heartbeat(out, self.open_requests.is_open))
         if groups.hand_over is not None:
             self._hand_over_member.step(out, groups.hand_over, repeat=heartbeats)
@@ -230,6 +239,7 @@ class Node:
                     self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
             case CpuMeasured():
                 usage = self.usage.take(event.duration_ms, event.used_cores, event.idle_cores)
+                self._reporter.on_usage(usage)
                 if self.config.raft.auto_spread and self.groups.metadata.level >= GROUPS_LEVEL:
                     self._report(out, UsageReport(self.me, usage))
 
@@ -298,13 +308,15 @@ class Node:
         route_request(self, out, handle, request, forwarded=False)
         return handle
 
-    def _report(self, out: StepOutput, report: HandOverReport | UsageReport | ChangeReport) -> None:
+    def _report(self, out: StepOutput, report: HandOverReport | UsageReport | ChangeReport | NodeReport) -> None:
         """Send a report to the leader of group 0. No request waits for the answer: the report is repeated."""
         group = self.groups.metadata_group
         if group.raft.is_leader:
             self.groups.touch(METADATA_GROUP)
             if isinstance(report, ChangeReport):
                 self.change_coordinator.on_report(out, group, report)
+            elif isinstance(report, NodeReport):
+                self.plan_coordinator.on_report(out, group, report)
             else:
                 self.hand_over_coordinator.on_report(out, group, report)
         elif group.raft.leader is not None:

@@ -227,6 +227,8 @@ class ReplicaLifecycle:
         if older is None or (older.changes, older.lineages, older.nodes) != (ring.changes, ring.lineages, ring.nodes):
             self._follow_replica_sets(out, ring)
             keyspaces = ring.keyspaces.with_own_replicas
+        if older is not None and older.groups is not ring.groups:
+            self._close_removed_groups(out, older, ring)
         closed = self._ahead.keys() | self._deleted | {group for _, group, _ in self._dropped}
         for group, replicas in self._groups_here(ring, keyspaces).items():
             if group in closed:
@@ -276,6 +278,13 @@ class ReplicaLifecycle:
                 replicas = ring.replica_set(group)
                 if replicas is None or not self._is_current(row, replicas):
                     self._drop_rows(group, row)
+
+    def _close_removed_groups(self, out: StepOutput, older: Ring, ring: Ring) -> None:
+        """Close the replicas of shared groups that were emptied and removed."""
+        for group in sorted({each.id for each in older.groups} - {each.id for each in ring.groups}):
+            if (host := self._replicas.host(group)) is not None:
+                self._close(out, host, NoLeader(MOVED))
+                self._drop_rows(group, host.group_metadata)
 
     def _drop_rows(self, group: GroupId, row: GroupMetadata) -> None:
         """Delete the rows of a closed replica when the present metadata is on disk."""

@@ -17,7 +17,6 @@ from kvstore.core.errors import (
     NoLeader,
     NotLeader,
     NotReady,
-    NotYetAvailable,
     OutcomeUnknown,
     QuorumUnreachable,
     WrongMode,
@@ -53,6 +52,7 @@ from kvstore.node.requests import (
     HistoryRequest,
     HoldLevelRequest,
     JoinRequest,
+    NodeReport,
     OutcomeRequest,
     PageRequest,
     PlanRequest,
@@ -260,8 +260,6 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             out.reply(handle, AdminResult(msgspec.msgpack.encode(node.ledger.read_page(out, request))))
         case StatusRequest():
             out.reply(handle, AdminResult(msgspec.json.encode(node_status(node, out.now))))
-        case PlanRequest():
-            raise NotYetAvailable("this version cannot plan changes of the cluster")
         case _:
             _change(node, out, handle, request, forwarded)
 
@@ -477,6 +475,8 @@ def _change(
     | AddressReport
     | HandOverReport
     | UsageReport
+    | PlanRequest
+    | NodeReport
     | ChangeReplicasRequest
     | ChangeReport,
     forwarded: bool,
@@ -508,6 +508,11 @@ def _change(
             out.reply(handle, AdminResult())
         elif isinstance(request, HandOverReport | UsageReport):
             node.hand_over_coordinator.on_report(out, host, request)
+            out.reply(handle, AdminResult())
+        elif isinstance(request, PlanRequest):
+            node.plan_coordinator.on_request(out, handle, host, request)
+        elif isinstance(request, NodeReport):
+            node.plan_coordinator.on_report(out, host, request)
             out.reply(handle, AdminResult())
         elif isinstance(request, ChangeReplicasRequest):
             node.change_coordinator.on_request(out, handle, host, request)

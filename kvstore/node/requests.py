@@ -293,6 +293,22 @@ class AddressReport(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class NodeReport(msgspec.Struct, frozen=True, gc=False):
+    """What the planner needs to know of `node` (`node_reports.py`). It ignores the answer."""
+
+    node: str
+    sizes: dict[KeyspaceId, int] = {}
+    """Mean bytes of a partition, for its largest keyspaces."""
+    load: dict[KeyspaceId, float] = {}
+    """Operations per second, for its busiest keyspaces."""
+    leads: int = 0
+    is_leaving: bool = False
+    """Whether its own metadata says so."""
+    hint_stores: int = 0
+    ledger_entries: int = 0
+    group: GroupId = METADATA_GROUP
+
+
 class RepairRequest(msgspec.Struct, frozen=True, gc=False):
     """Leaderless: compare the replica of a group on `node` with those of `peers` now.
 
@@ -392,6 +408,7 @@ AdminRequest = (
     | PlanRequest
     | JoinRequest
     | AddressReport
+    | NodeReport
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest

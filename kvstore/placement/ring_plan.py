@@ -35,6 +35,7 @@ from kvstore.placement.balancing import (
     spread_leaders,
     spread_over,
 )
+from kvstore.placement.failure_domains import machine_of
 from kvstore.placement.hashing import check_partitions, key_hash
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Keyspace, Partition
@@ -143,6 +144,14 @@ def replan(keyspaces: Sequence[Keyspace], nodes: Iterable[NodeInfo]) -> dict[Key
     return plans
 
 
+def _domains(nodes: Sequence[NodeInfo], replicas: int) -> list[tuple[str, str]]:
+    """Return what the replicas of a row are spread over: zones, or machines if zones would put two on one machine."""
+    machines = [machine_of(node) for node in nodes]
+    if len({node.zone for node in nodes}) < replicas and len(set(machines)) < len(nodes):
+        return machines
+    return [(node.zone, "") for node in nodes]
+
+
 class _Planner:
     """One run for one keyspace. Nodes are numbers: their indexes in the list sorted by id."""
 
@@ -152,8 +161,9 @@ class _Planner:
         self.nodes, self.replicas, self.other_load = nodes, replicas, other_load
         self.numbers = range(len(nodes))
         number = {node.id: i for i, node in enumerate(nodes)}
-        zones = {zone: i for i, zone in enumerate(sorted({node.zone for node in nodes}))}
-        zone_of = [zones[node.zone] for node in nodes]
+        domains = _domains(nodes, replicas)
+        zones = {zone: i for i, zone in enumerate(sorted(set(domains)))}
+        zone_of = [zones[domain] for domain in domains]
         self.spread = spread_over([zone_of.count(zone) for zone in range(len(zones))], replicas)
         self.table = AssignmentTable(zone_of, self.spread, partitions)
         self.before = [[number[node] for node in row if node in number] for row in before] or [
@@ -301,7 +311,8 @@ def plan_groups(nodes: Collection[NodeInfo], replicas: int) -> tuple[tuple[NodeI
     Each group is the row of a larger plan, which respects zones, that adds to the nodes with the fewest replicas so
     far. Raises InvalidRequest if there are fewer nodes than replicas.
     """
-    rows = plan_rows(nodes, partitions=8 << (len(nodes) - 1).bit_length(), replicas=replicas).rows
+    count = sum(node.may_hold_replicas for node in nodes)
+    rows = plan_rows(nodes, partitions=8 << (count - 1).bit_length(), replicas=replicas).rows
     load: Counter[NodeId] = Counter()
     chosen = []
     for leader in sorted({row[0] for row in rows}):
@@ -310,6 +321,19 @@ def plan_groups(nodes: Collection[NodeInfo], replicas: int) -> tuple[tuple[NodeI
         )
         load.update(chosen[-1][1:])
     return tuple(chosen)
+
+
+def groups_for(
+    groups: Iterable[CarrierGroup], nodes: Collection[NodeInfo], replicas: int
+) -> tuple[list[CarrierGroup], tuple[tuple[NodeId, ...], ...]]:
+    """Return the groups that can carry a new keyspace, and the nodes of new ones for the nodes that lead none of them.
+
+    Raises InvalidRequest if there are fewer nodes than replicas.
+    """
+    up = {node.id for node in nodes if node.may_hold_replicas}
+    usable = [group for group in groups if len(group.replicas) == replicas and up.issuperset(group.replicas)]
+    idle = up - {group.replicas[0] for group in usable}
+    return usable, tuple(row for row in plan_groups(nodes, replicas) if row[0] in idle) if idle or not up else ()
 
 
 def single_partitions(keyspaces: KeyspaceTable) -> Iterator[tuple[Keyspace, Partition]]:

@@ -32,6 +32,7 @@ from kvstore.node.status import (
     recovers_from_older_disk,
     transactions_status,
 )
+from kvstore.placement.nodes import MembershipState
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import HedgingCounts
 
@@ -203,6 +204,21 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
     yield spreads
 
 
+def plan_metrics(node: "Node") -> Iterator[Metric]:
+    """Return the metrics of members and moves. Only the leader of group 0 counts pending and ended moves."""
+    metadata, coordinator = node.groups.metadata, node.plan_coordinator
+    members = GaugeMetricFamily("kvstore_members", "Nodes of the cluster, by their state.", labels=["state"])
+    for state in MembershipState:
+        members.add_metric([state], sum(each.standing is state for each in metadata.nodes))
+    yield members
+    pending, ended = coordinator.pending(metadata), coordinator.total
+    yield GaugeMetricFamily("kvstore_moves_running", "Changes of replicas in progress.", value=len(metadata.changes))
+    yield GaugeMetricFamily("kvstore_moves_pending", "Planned moves that have not ended.", value=pending.moves)
+    yield GaugeMetricFamily("kvstore_move_pending_bytes", "Estimate of what these moves copy.", value=pending.bytes)
+    yield CounterMetricFamily("kvstore_moves", "Moves of replicas that have ended.", value=ended.moves)
+    yield CounterMetricFamily("kvstore_moved_bytes", "Bytes that these moves copied.", value=ended.bytes)
+
+
 if TYPE_CHECKING:
     from kvstore.node.node import Node
 
@@ -360,6 +376,7 @@ class NodeCollector(Collector):
         yield from transaction_metrics(transactions_status(node))
         yield from self._groups()
         yield from raft_group_metrics(node.groups)
+        yield from plan_metrics(node)
         yield from leaderless_metrics(node.groups.leaderless_partitions())
         yield from hedging_metrics(node.groups.hedging.counts)
         yield from multileader_metrics(node.groups.multileader_partitions())

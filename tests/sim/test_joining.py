@@ -114,7 +114,7 @@ def test_a_node_that_joined_detects_a_lost_disk_and_an_older_one():
     wait(sim, lambda: serves(machine))
     assert machine.node.identity.wiped
     sim.inject(CopyDisk("n4"))
-    ask(sim, CreateKeyspaceRequest(Settings("later", replicas=1, partitions=1)))
+    ask(sim, CreateKeyspaceRequest(Settings("later", partitions=1)))
     sim.run_for(300 * MILLI)
     before = machine.incarnation
     sim.inject(RestoreDisk("n4"))

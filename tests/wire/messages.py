@@ -101,6 +101,7 @@ ADMIN_REQUESTS = st.one_of(
     st.just(requests.PlanRequest(StageChange(Replace("n3", "n6")))),
     st.just(requests.ChangeReplicasRequest(7, ("n1", "n4"))),
     st.just(requests.ChangeReport("n1", 3, 1, Progress(False, "it copies", 1 << 40, b"\xff"))),
+    st.just(requests.NodeReport("n1", {1: 7}, {1: 0.5}, leads=2)),
     drawn(requests.WhyNotGcRequest),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),

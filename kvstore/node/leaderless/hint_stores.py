@@ -16,6 +16,7 @@ from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.replica_changes import configuration_of
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
+from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hint_store import LOG_TERM, HintBudget, HintStore, HintStoreEvent
 from kvstore.replication.leaderless.messages import NotStored, Propose, Store, Voted
@@ -193,6 +194,10 @@ class HintStores:
             self.budget.refused += len(message.records)
             why = f"{self._me} has no leaderless partition with group {group}: it keeps no hints for {message.owner}"
             out.send(group, sender, NotStored(message.id, why))
+            return
+        if self._me in ring.nodes and ring.nodes[self._me].standing is MembershipState.LEAVING:
+            self.budget.refused += len(message.records)
+            out.send(group, sender, NotStored(message.id, f"{self._me} is leaving the cluster, and takes no hints"))
             return
         group_metadata = GroupMetadata(data=0, log_start=LOG_START, voter_status=HINTS_ONLY)
         put_metadata(out.batch, group, group_metadata)

@@ -310,12 +310,12 @@ class MetadataGroup(RaftGroup):
     def change(self, out: StepOutput, handle: int, request: ChangeRequest) -> None:
         """Propose a requested change. The request is answered when it is applied."""
         try:
-            self._check_idle()
+            self.check_idle()
             self.propose(out, handle, self._plan(request))
         except KvError as error:
             out.reply(handle, Failure.of(error))
 
-    def _check_idle(self) -> None:
+    def check_idle(self) -> None:
         """Raise the reason why no change can be proposed now."""
         if not self.raft.is_leader:
             raise self._not_leader()
@@ -373,7 +373,7 @@ class MetadataGroup(RaftGroup):
         """Propose a change that was planned from the present metadata, and answer `handle` (0: none) when it is
         applied. Raises NotLeader, NoLeader or Unavailable.
         """
-        self._check_idle()
+        self.check_idle()
         self._propose(out, handle, change)
 
     def _propose(self, out: StepOutput, handle: int, change: Change) -> None:

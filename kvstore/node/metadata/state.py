@@ -6,6 +6,7 @@ node, and increments the ring's epoch. Group ids are never used twice.
 
 from collections import Counter
 from collections.abc import Collection, Iterable
+from functools import reduce
 
 import msgspec
 
@@ -25,6 +26,7 @@ from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leaderless.replica_changes import check_quorums_overlap
+from kvstore.node.metadata.plan_state import DropGroup, PlanState, SetPlan, with_plan, without_group
 from kvstore.placement.alteration import altered, check_alteration
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
@@ -33,7 +35,7 @@ from kvstore.placement.member_list import MemberList, updated_list
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, HomeCluster, NodeInfo, OfflineLeader, with_session
 from kvstore.placement.replica_change import KIND_OF_MODE, Kind, Lineage, ReplicaChange, change_of, lineage_after
 from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import CarrierGroup, NodeLoad, choose_groups, plan_groups, plan_rows
+from kvstore.placement.ring_plan import CarrierGroup, NodeLoad, choose_groups, groups_for, plan_rows
 from kvstore.placement.spreading import SpreadTrial
 
 DEFAULT_KEYSPACE = "default"
@@ -68,6 +70,7 @@ class Metadata(msgspec.Struct, frozen=True):
     next_change: int = 1
     lineages: dict[GroupId, Lineage] = {}
     """Of the groups that had a change."""
+    plan: PlanState = PlanState()
 
     def view(self) -> MetadataView:
         return MetadataView(self.hand_over, self.next_hand_over, self.next_group, self.keyspaces)
@@ -232,6 +235,8 @@ GroupChange = (
     | BeginChange
     | AdvanceChange
     | CancelChange
+    | SetPlan
+    | DropGroup
 )
 """Changes that need format level 2."""
 Change = (
@@ -266,6 +271,7 @@ def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
 
     Raises InvalidRequest with the expected form.
     """
+    nodes = [node for node in nodes if node.may_hold_replicas]
     settings = msgspec.structs.replace(
         requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes)
     )
@@ -283,6 +289,7 @@ def default_partitions(mode: str, replicas: int, nodes: Collection[NodeInfo]) ->
 
     Without a leader, each partition has replicas of its own, which cost time. So one is best if every node stores it.
     """
+    nodes = [node for node in nodes if node.may_hold_replicas]
     is_everywhere = (replicas or _default_replicas(mode, nodes)) >= len(nodes)
     return 1 if mode != "leader" and is_everywhere else PARTITIONS_DEFAULT
 
@@ -365,6 +372,11 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return _with_cancellation(state, number)
         case AlterKeyspace():
             return _replace_keyspace(state, altered(_keyspace_to_alter(state, change), change.settings))
+        case SetPlan(nodes=nodes, cancelled=cancelled):
+            parts: list[Change] = [*map(SetNode, nodes), *map(CancelChange, cancelled)]
+            return reduce(_after_change, parts, with_plan(state, change))
+        case DropGroup(group=group):
+            return without_group(state, group)
         case DropKeyspace():
             return _without_keyspace(state, change)
         case AdmitLeader():
@@ -410,10 +422,12 @@ def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId
 
 def plan_in_groups(state: Metadata, settings: Settings, *, if_absent: bool) -> CreateInGroups:
     """Plan a keyspace in leader mode at format level 2. Raises InvalidRequest if there are too few nodes."""
-    groups = [group for group in state.groups if len(group.replicas) == settings.replicas]
-    plan = () if groups else plan_groups(state.nodes, settings.replicas)
-    groups = groups or _new_groups(state.next_group + settings.partitions, plan)
-    chosen = choose_groups(groups, settings.partitions, len(state.nodes))
+    changing = {change.group for change in state.changes}
+    groups, plan = groups_for(
+        [each for each in state.groups if each.id not in changing], state.nodes, settings.replicas
+    )
+    groups += _new_groups(state.next_group + settings.partitions, plan)
+    chosen = choose_groups(groups, settings.partitions, sum(node.may_hold_replicas for node in state.nodes))
     return CreateInGroups(settings, tuple((group.id, count) for group, count in chosen), plan, if_absent)
 
 

@@ -108,7 +108,7 @@ class Scrubber:
         while rows_left > 0 and run.bytes - bytes_before < SLICE_BYTES and not run.is_complete:
             if run.at is None:
                 self._next_group(groups, run)
-            elif _data_of(groups, run.at.group) != run.at.data:
+            elif data_of(groups, run.at.group) != run.at.data:
                 run.at = None  # dropped, or its state was replaced, or is being replaced
             else:
                 rows_left -= self._read(out, groups, run, run.at, rows_left)
@@ -143,7 +143,7 @@ class Scrubber:
     def _next_group(groups: Replicas, run: _ScrubPass) -> None:
         group = next(run.todo, None)
         run.is_complete = group is None
-        if group is not None and (data := _data_of(groups, group)) is not None:
+        if group is not None and (data := data_of(groups, group)) is not None:
             run.at = _Position(group, data, 0, table_range(STATE_TABLES[0], data)[0])
 
     @staticmethod
@@ -165,7 +165,7 @@ class Scrubber:
             out.reply(handle, AdminResult(msgspec.json.encode(result)))
 
 
-def _data_of(groups: Replicas, partition: GroupId) -> int | None:
+def data_of(groups: Replicas, partition: GroupId) -> int | None:
     """Return the data id of a partition's rows; None if it is not here, or while its state is being replaced."""
     host = groups.log_host(partition)
     if isinstance(host, PartitionGroup):

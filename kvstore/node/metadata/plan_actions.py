@@ -1,0 +1,254 @@
+"""Turns the actions of an operator (`placement/cluster_plan.py`) into commands of group 0, or refuses them (pure)."""
+
+from collections.abc import Collection, Iterator
+from typing import NamedTuple, assert_never
+
+from msgspec.structs import replace
+
+from kvstore.core.errors import InvalidRequest, KvError
+from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.core.text_format import format_names, quoted
+from kvstore.node.leaderless.replica_changes import check_quorums_overlap
+from kvstore.node.metadata.plan_state import Activity, PlanState, Resize, SetPlan
+from kvstore.node.metadata.state import Metadata, apply_change
+from kvstore.placement.cluster_plan import (
+    CancelPlan,
+    ClearPlan,
+    CommitPlan,
+    DrainNode,
+    Leave,
+    PauseMoves,
+    PlanAction,
+    Rebalance,
+    Replace,
+    SetBalancing,
+    SetReplicas,
+    SetWeight,
+    ShowPlan,
+    StageChange,
+    StagedChange,
+)
+from kvstore.placement.keyspaces import check_settings
+from kvstore.placement.nodes import MembershipState, NodeInfo, check_node
+from kvstore.placement.plan_review import holders, losses, too_few_nodes
+from kvstore.placement.target_layout import Goal
+
+
+class Commit(NamedTuple):
+    """The commit of the staged changes that are valid, the metadata after it, and what stands against it."""
+
+    command: SetPlan
+    result: Metadata
+    refusals: list[str]
+    needs_force: list[str]
+
+
+def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]) -> SetPlan:
+    """Return the command for an action. `down` are the members that do not respond. Raises InvalidRequest."""
+    plan = metadata.plan
+    assert not isinstance(action, ShowPlan), "it changes nothing"
+    match action:
+        case StageChange(change=change):
+            _check_change(metadata, change, down)
+            others = (each for each in plan.staged if _subject(each) != _subject(change))
+            return SetPlan(plan if change in plan.staged else _with_staged(plan, (*others, change)))
+        case CommitPlan():
+            return _checked_commit(metadata, action, down) if plan.staged else SetPlan(plan)
+        case ClearPlan():
+            return SetPlan(_with_staged(plan, ()))
+        case PauseMoves(paused=paused):
+            return SetPlan(replace(plan, is_paused=paused))
+        case CancelPlan():
+            return _cancellation(metadata)
+        case DrainNode():
+            return SetPlan(plan, (_drained(metadata, action),))
+        case SetBalancing(enabled=enabled):
+            is_stopped = not enabled and not plan.committed and plan.activity is Activity.BALANCE
+            return SetPlan(
+                replace(plan, is_balancing=enabled, activity=Activity.REPAIR if is_stopped else plan.activity)
+            )
+        case _:
+            assert_never(action)
+
+
+def goal_of(plan: PlanState) -> Goal:
+    """Return the goal of the committed changes, without measurements."""
+    return Goal(
+        balance=plan.activity is Activity.BALANCE,
+        replicas={keyspace: resize.after for keyspace, resize in plan.resizes.items()},
+        successors={each.node: each.successor for each in plan.committed if isinstance(each, Replace)},
+    )
+
+
+# ── staging ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _with_staged(plan: PlanState, staged: tuple[StagedChange, ...]) -> PlanState:
+    return replace(plan, staged=staged, version=plan.version + (staged != plan.staged))
+
+
+def _subject(change: StagedChange) -> tuple[str, str]:
+    if isinstance(change, Rebalance):
+        return "", ""
+    return ("keyspace", change.keyspace) if isinstance(change, SetReplicas) else ("node", change.node)
+
+
+def _node(metadata: Metadata, name: NodeId, *, may_be_dead: bool = False) -> NodeInfo:
+    node = next((each for each in metadata.nodes if each.id == name), None)
+    if node is None:
+        known = format_names(each.id for each in metadata.nodes if each.is_member)
+        raise InvalidRequest(f"there is no node {quoted(name)}; known: {known}", node=name)
+    if not node.is_member and not (may_be_dead and node.standing is MembershipState.DEAD):
+        raise InvalidRequest(f"{name} is {node.standing}: it is no member of the cluster any more", node=name)
+    return node
+
+
+def _check_change(metadata: Metadata, change: StagedChange, down: Collection[NodeId]) -> None:
+    """Raise InvalidRequest or UnknownKeyspace if a change is invalid by itself."""
+    match change:
+        case Leave():
+            _node(metadata, change.node)
+        case Replace():
+            _check_replace(metadata, change, down)
+        case SetWeight():
+            check_node(replace(_node(metadata, change.node), weight=change.weight))
+        case SetReplicas():
+            _check_replicas(metadata, change)
+
+
+def _check_replace(metadata: Metadata, change: Replace, down: Collection[NodeId]) -> None:
+    node, successor = _node(metadata, change.node, may_be_dead=True), _node(metadata, change.successor)
+    if node.is_member and node.id not in down:
+        raise InvalidRequest(
+            f"{node.id} is up, and only a node that is lost for good can be replaced: use `cluster leave {node.id}`, "
+            "which moves its data first",
+            node=node.id,
+        )
+    if successor.id == node.id or successor.id in down or successor.standing is MembershipState.LEAVING:
+        raise InvalidRequest(f"{successor.id} cannot replace {node.id}: name another node that is up and stays")
+
+
+def _check_replicas(metadata: Metadata, change: SetReplicas) -> None:
+    keyspace = metadata.ring().keyspace(change.keyspace)
+    before, after = keyspace.settings, replace(keyspace.settings, replicas=change.replicas)
+    check_settings(after)
+    if keyspace.home is not None:
+        raise InvalidRequest(f"keyspace {keyspace.name} belongs to another cluster: change its replicas there")
+    if before.mode == "leaderless":
+        check_quorums_overlap(before, before.replicas, after.replicas)
+
+
+def _drained(metadata: Metadata, action: DrainNode) -> NodeInfo:
+    node = _node(metadata, action.node)
+    if action.drained and not any(
+        each.may_hold_replicas and not each.drained for each in metadata.nodes if each != node
+    ):
+        raise InvalidRequest(f"no other node could lead in place of {node.id}: undrain or add one first", node=node.id)
+    return replace(node, drained=action.drained)
+
+
+# ── commit ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _checked_commit(metadata: Metadata, action: CommitPlan, down: Collection[NodeId]) -> SetPlan:
+    if action.version not in (0, metadata.plan.version):
+        raise InvalidRequest("the staged changes have changed since the plan was shown: review `cluster plan` again")
+    commit = plan_commit(metadata, down)
+    if commit.refusals:
+        raise InvalidRequest(f"nothing was committed: {'; '.join(commit.refusals)}")
+    if commit.needs_force and not action.force:
+        raise InvalidRequest(f"nothing was committed; use --force to accept this: {'; '.join(commit.needs_force)}")
+    return commit.command
+
+
+def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
+    """Return what a commit would do now. The staged changes are checked again, because the cluster may have changed."""
+    plan, ring = metadata.plan, metadata.ring()
+    valid, refusals = [], []
+    for change in plan.staged:
+        try:
+            _check_change(metadata, change, down)
+            valid.append(change)
+        except KvError as error:
+            refusals.append(f"{change}: {error}")
+    nodes = tuple(_changed_nodes(metadata, valid, down))
+    resizes = plan.resizes | dict(_resizes(metadata, valid))
+    subjects, weighted = set(map(_subject, valid)), {each.node for each in plan.former_weights}
+    weights = [each.node for each in valid if isinstance(each, SetWeight) and each.node not in weighted]
+    successors = [each.successor for each in valid if isinstance(each, Replace)]
+    newcomers = tuple(name for name in plan.newcomers if name not in successors)
+    balances = any(isinstance(each, SetWeight | Rebalance) for each in valid) or (newcomers and plan.is_balancing)
+    after = replace(
+        _with_staged(plan, ()),
+        committed=(*(each for each in plan.committed if _subject(each) not in subjects), *valid),
+        activity=Activity.BALANCE if balances else max(plan.activity, Activity.REPAIR),
+        resizes=resizes,
+        former_weights=(*plan.former_weights, *(SetWeight(name, ring.nodes[name].weight) for name in weights)),
+        newcomers=() if balances else newcomers,
+    )
+    grown = {
+        number: resize.after
+        for number, resize in resizes.items()
+        if (keyspace := ring.keyspace_by_id(number)) is not None and resize.after > keyspace.settings.replicas
+    }
+    command = SetPlan(after, nodes, grown)
+    result = apply_change(metadata, command)
+    departing = {node.id for node in nodes if node.standing in (MembershipState.LEAVING, MembershipState.DEAD)}
+    refusals += [f"{name} cannot both leave and replace another node" for name in successors if name in departing]
+    refusals += too_few_nodes(result.ring(), goal_of(after))
+    dying = {node.id for node in nodes if not node.is_member and ring.nodes[node.id].is_member}
+    needs_force = [
+        f"{each.node} is down and cannot hand its data over: it is declared dead, and can never return"
+        for each in valid
+        if isinstance(each, Leave) and each.node in dying and each.node in holders(ring)
+    ]
+    return Commit(command, result, refusals, needs_force + losses(result.ring(), dying))
+
+
+def _changed_nodes(metadata: Metadata, changes: list[StagedChange], down: Collection[NodeId]) -> Iterator[NodeInfo]:
+    nodes = {node.id: node for node in metadata.nodes}
+    for change in changes:
+        if isinstance(change, SetWeight):
+            yield replace(nodes[change.node], weight=change.weight)
+        elif isinstance(change, Leave) and change.node not in down:
+            yield replace(nodes[change.node], standing=MembershipState.LEAVING)
+        elif isinstance(change, Leave | Replace):
+            yield replace(nodes[change.node], standing=MembershipState.DEAD)
+
+
+def _resizes(metadata: Metadata, changes: list[StagedChange]) -> Iterator[tuple[KeyspaceId, Resize]]:
+    for change in changes:
+        if isinstance(change, SetReplicas):
+            keyspace = metadata.ring().keyspace(change.keyspace)
+            running = metadata.plan.resizes.get(keyspace.id)
+            yield keyspace.id, Resize(running.before if running else keyspace.settings.replicas, change.replicas)
+
+
+# ── cancellation ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _cancellation(metadata: Metadata) -> SetPlan:
+    """Restore what the committed changes have changed. Replicas that have moved stay where they are, partitions get
+    their former number of replicas again, and the replicas of dead nodes are still replaced.
+    """
+    plan = metadata.plan
+    weights = {each.node: each.weight for each in plan.former_weights}
+    dead = {node.id for node in metadata.nodes if node.standing is MembershipState.DEAD}
+    nodes = []
+    for node in metadata.nodes:
+        standing = MembershipState.UP if node.standing is MembershipState.LEAVING else node.standing
+        if (restored := replace(node, standing=standing, weight=weights.get(node.id, node.weight))) != node:
+            nodes.append(restored)
+    staying = sum(node.standing in (MembershipState.UP, MembershipState.LEAVING) for node in metadata.nodes)
+    counts = {number: each.before if each.before <= staying else each.after for number, each in plan.resizes.items()}
+    after = replace(
+        plan,
+        committed=tuple(each for each in plan.committed if isinstance(each, Leave | Replace) and each.node in dead),
+        activity=min(plan.activity, Activity.REPAIR),
+        resizes={number: Resize(count, count) for number, count in counts.items()},
+        former_weights=(),
+        newcomers=(),
+        is_paused=False,
+    )
+    cancelled = tuple(change.number for change in metadata.changes if dead.isdisjoint(change.leaving))
+    return SetPlan(after, tuple(nodes), cancelled=cancelled)

@@ -1,0 +1,110 @@
+"""Connects planned changes to a node that leads group 0: answers a `PlanRequest`, and proposes the commands of the
+executor (`plan_executor.py`).
+"""
+
+from dataclasses import dataclass
+
+import msgspec
+
+from kvstore.core.errors import NotYetAvailable
+from kvstore.core.ids import Millis, NodeId, Term
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.config import NodeConfig
+from kvstore.node.liveness import Liveness
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.plan_actions import command_for
+from kvstore.node.metadata.plan_executor import PlanExecutor
+from kvstore.node.metadata.plan_view import MoveProgress, show_plan
+from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.requests import AdminResult, NodeReport, PlanRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.cluster_plan import ShowPlan
+from kvstore.placement.move_plan import ChangeMembers
+from kvstore.placement.replica_change import ReplicaChange
+
+
+@dataclass
+class MoveCounts:
+    """Moves that ended while this node led group 0, and the bytes that they copied."""
+
+    moves: int = 0
+    bytes: int = 0
+
+
+class PlanCoordinator:
+    """Does nothing unless this node leads group 0."""
+
+    def __init__(self, liveness: Liveness, changes: ChangeCoordinator, config: NodeConfig) -> None:
+        self._bytes_per_s = config.raft.move_bytes_per_s
+        self._liveness, self._changes = liveness, changes
+        self._executor: tuple[Term, PlanExecutor] | None = None
+        self._running: dict[int, tuple[ReplicaChange, Millis, int]] = {}
+        """Each change in progress, since when it is in its step, and the bytes that it has copied."""
+        self.total, self._recent = MoveCounts(), MoveCounts()
+        """Since the start of the node, and since the cluster was last settled."""
+
+    def _executor_of(self, now: Millis, group: MetadataGroup) -> PlanExecutor:
+        if self._executor is None or self._executor[0] != group.raft.term:
+            self._executor = group.raft.term, PlanExecutor(now)
+            self._running, self._recent = {}, MoveCounts()
+        return self._executor[1]
+
+    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: PlanRequest) -> None:
+        """Answer a request. Raises InvalidRequest, NotYetAvailable or Unavailable."""
+        metadata, now = group.metadata, out.now.monotonic
+        down = [node.id for node in metadata.nodes if node.is_member and self._liveness.is_down(node.id)]
+        if isinstance(request.action, ShowPlan):
+            self._follow_changes(now, metadata)
+            progress = {
+                change.number: MoveProgress(copied, (now - since) / 1000, self._changes.waits_for(metadata, change))
+                for change, since, copied in self._running.values()
+            }
+            plan = show_plan(metadata, self._executor_of(now, group), down, progress, self._bytes_per_s)
+            plan = msgspec.structs.replace(plan, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
+            out.reply(handle, AdminResult(msgspec.json.encode(plan)))
+        elif metadata.level < GROUPS_LEVEL:
+            raise NotYetAvailable(f"a cluster can change from format level {GROUPS_LEVEL} on: see `cluster level`")
+        else:
+            group.check_idle()
+            group.propose(out, handle, command_for(metadata, request.action, down))
+
+    def on_report(self, out: StepOutput, group: MetadataGroup, report: NodeReport) -> None:
+        self._executor_of(out.now.monotonic, group).reports[NodeId(report.node)] = report
+
+    def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
+        """Propose the next command of the executor. Return whether there was one."""
+        metadata, now, liveness = group.metadata, out.now.monotonic, self._liveness
+        if not group.raft.is_leader or metadata.level < GROUPS_LEVEL:
+            self._executor = None
+            return False
+        executor = self._executor_of(now, group)
+        self._follow_changes(now, metadata)
+        if not group.can_propose:
+            return False
+        others = (node.id for node in metadata.nodes if node.is_member and node.id != liveness.identity.me)
+        command = executor.step(now, metadata, [name for name in others if not liveness.is_up(name)])
+        if command is not None:
+            group.propose(out, 0, command)
+        return command is not None
+
+    def _follow_changes(self, now: Millis, metadata: Metadata) -> None:
+        """Record the progress of the changes, and count those that have ended."""
+        former, self._running = self._running, {}
+        if not (former or metadata.changes or metadata.plan.activity):
+            self._recent.moves = self._recent.bytes = 0
+        for change in metadata.changes:
+            known, since, copied = former.pop(change.number, (change, now, 0))
+            copied = max([copied, *(each.copied_bytes for each in self._changes.reports_of(change).values())])
+            self._running[change.number] = change, since if known.step == change.step else now, copied
+        for change, _, copied in former.values():
+            for counts in (self.total, self._recent):
+                counts.moves += not change.is_cancelled and bool(change.arriving or change.leaving)
+                counts.bytes += copied
+
+    def pending(self, metadata: Metadata) -> MoveCounts:
+        """Return the moves of the present plan that have not ended, and the estimate of their bytes."""
+        executor = self._executor and self._executor[1]
+        tasks = executor.tasks.tasks if executor and executor.tasks and metadata.plan.activity else ()
+        moves = [task for task in tasks if isinstance(task, ChangeMembers) and (task.arriving or task.leaving)]
+        return MoveCounts(len(moves), sum(task.copied_bytes for task in moves))

@@ -1,0 +1,225 @@
+"""The part of group 0's leader in planned changes: decides the states of nodes, plans moves and begins them (pure).
+
+    JOINING ─ has caught up ─▶ UP ─ leave ─▶ LEAVING ─ holds nothing ─▶ GONE
+                                └── replace, forced leave ─▶ DEAD ─ holds nothing ─▶ GONE
+
+The metadata has the goal (`plan_state.py`). The tasks, the reports of nodes and all times are in memory: a new leader
+plans again from the ring, in which the moves so far have happened.
+
+Automatic balancing begins when a node has joined, or when several checks in a row find a node or a leader beyond a wide
+tolerance. It then balances to a narrow one, and rests. So noise in sizes and load moves nothing back and forth.
+"""
+
+from collections.abc import Collection
+from dataclasses import replace as replace_fields
+from typing import Final
+
+from msgspec.structs import replace
+
+from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId
+from kvstore.node.metadata.plan_actions import goal_of
+from kvstore.node.metadata.plan_state import Activity, PlanState, SetPlan
+from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
+from kvstore.node.metadata.state import CancelChange, Change, Metadata
+from kvstore.node.requests import NodeReport
+from kvstore.placement.cluster_plan import Replace
+from kvstore.placement.move_plan import ChangeMembers, plan_cluster, voters_for
+from kvstore.placement.nodes import MembershipState, NodeInfo
+from kvstore.placement.plan_review import holders
+from kvstore.placement.target_layout import Goal
+
+REPORTS_WAIT_MS: Final = 3_000
+"""A new leader waits this long for the sizes that it plans with."""
+REPLAN_MS: Final = 500
+"""Pause after a plan that was empty or outdated."""
+JOIN_WAIT_MS: Final = 5_000
+"""Balancing begins this long after the last join, so that nodes that join together get their data directly."""
+CHECK_INTERVAL_MS: Final = 300_000
+UNEVEN_CHECKS: Final = 3
+WIDE_TOLERANCE: Final = 0.25
+REST_MS: Final = 3_600_000
+"""Time after balancing in which uneven nodes do not begin it again."""
+
+
+class PlanExecutor:
+    """The state of one term as leader of group 0."""
+
+    def __init__(self, now: Millis) -> None:
+        self.reports: dict[NodeId, NodeReport] = {}
+        self.tasks: TaskList | None = None
+        self.waits_for: list[str] = []
+        """Why nothing was begun at the last step, apart from the reasons of the tasks."""
+        self._planned_for: object = None
+        self._plan_at: int = now
+        self._began_at = self._joined_at = now
+        self._check_at, self._uneven_checks = now + CHECK_INTERVAL_MS, 0
+
+    def goal(self, plan: PlanState) -> Goal:
+        """Return the goal of a plan, with the sizes and the load of the last reports."""
+        sizes: dict[KeyspaceId, int] = {}
+        load: dict[KeyspaceId, float] = {}
+        for report in self.reports.values():
+            sizes.update({number: max(size, sizes.get(number, 0)) for number, size in report.sizes.items()})
+            load.update({number: rate + load.get(number, 0.0) for number, rate in report.load.items()})
+        return replace_fields(goal_of(plan), sizes=sizes, load=load)
+
+    def step(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
+        """Return the next command, which has to be applied before the next call. `down`: members that are not up."""
+        self.waits_for = []
+        command = (
+            _futile_change(metadata)
+            or self._next_node_state(now, metadata, down)
+            or self._next_activity(now, metadata, down)
+        )
+        if command is not None or not metadata.plan.activity:
+            return command
+        self._uneven_checks = 0
+        if metadata.plan.activity is Activity.BALANCE:
+            self._check_at = now + REST_MS
+        return self._next_move(now, metadata, down)
+
+    # ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _next_node_state(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> SetPlan | None:
+        plan = metadata.plan
+        for node in metadata.nodes:
+            if node.standing is MembershipState.JOINING and node.id in self.reports and node.id not in down:
+                # A node reports when its own metadata has its join.
+                self._joined_at = now
+                is_successor = any(isinstance(each, Replace) and each.successor == node.id for each in plan.committed)
+                newcomers = plan.newcomers if is_successor else (*plan.newcomers, node.id)
+                return SetPlan(replace(plan, newcomers=newcomers), (replace(node, standing=MembershipState.UP),))
+        departing = _departing(metadata)
+        held = holders(metadata.ring()) if departing else set()
+        for node in departing:
+            if node.id not in held and self._may_go(node, down):
+                self.reports.pop(node.id, None)
+                gone = replace(node, standing=MembershipState.GONE, drained=False)
+                return SetPlan(replace(plan, newcomers=tuple(n for n in plan.newcomers if n != node.id)), (gone,))
+        return None
+
+    def _may_go(self, node: NodeInfo, down: Collection[NodeId]) -> bool:
+        """A node without replicas may still keep hints, which are acknowledged writes."""
+        if node.standing is MembershipState.DEAD:
+            return True
+        report = self.reports.get(node.id)
+        if node.id in down:
+            self.waits_for.append(f"{node.id} is down: start it, or let it leave again with --force")
+        elif report is not None and report.hint_stores:
+            self.waits_for.append(f"{node.id} keeps hints for replicas that are down")
+        return node.id not in down and report is not None and report.is_leaving and not report.hint_stores
+
+    # ── when moves begin ─────────────────────────────────────────────────────────────────────────────────────────
+
+    def _next_activity(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> SetPlan | None:
+        plan = metadata.plan
+        if not plan.activity and plan.is_balancing and _departing(metadata):
+            return SetPlan(replace(plan, activity=Activity.REPAIR))
+        if plan.newcomers and (reason := _balancing_waits_for(metadata, down)):
+            self.waits_for += [f"{', '.join(plan.newcomers)} has no share yet: {reason}"] * plan.is_balancing
+        elif plan.newcomers and now >= self._joined_at + JOIN_WAIT_MS:
+            if plan.is_balancing:
+                return SetPlan(replace(plan, activity=Activity.BALANCE, newcomers=()))
+            nodes = sum(node.may_hold_replicas for node in metadata.nodes)
+            if not plan.activity and len(metadata.ring().voters) < voters_for(nodes):
+                return SetPlan(replace(plan, activity=Activity.REPAIR))
+        elif now >= self._check_at and not plan.activity:
+            self._check_at = now + CHECK_INTERVAL_MS
+            self._uneven_checks = self._uneven_checks + 1 if self._is_uneven(metadata, down) else 0
+            if self._uneven_checks >= UNEVEN_CHECKS:
+                return SetPlan(replace(plan, activity=Activity.BALANCE))
+        return None
+
+    def _is_uneven(self, metadata: Metadata, down: Collection[NodeId]) -> bool:
+        nodes = [node.id for node in metadata.nodes if node.is_member]
+        if not metadata.plan.is_balancing or _balancing_waits_for(metadata, down) or metadata.changes:
+            return False
+        sizes = {len(group.replicas) for group in metadata.groups}
+        sizes |= {keyspace.settings.replicas for keyspace in metadata.keyspaces.with_own_replicas}
+        if sizes <= {len(nodes)} or not self.reports.keys() >= set(nodes) or metadata.hand_over or metadata.trial:
+            return False
+        goal = replace_fields(self.goal(metadata.plan), balance=True, tolerance=WIDE_TOLERANCE)
+        tasks = plan_cluster(metadata.ring(), goal).tasks
+        return any(isinstance(task, ChangeMembers) and task.group != METADATA_GROUP for task in tasks)
+
+    # ── moves ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _next_move(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
+        plan = metadata.plan
+        if plan.is_paused:
+            self.waits_for.append("moves are paused: run `cluster resume`")
+            return None
+        if down and plan.activity is Activity.BALANCE and not plan.committed and not _departing(metadata):
+            self.waits_for.append(f"{', '.join(sorted(down))} is down")
+            return None
+        is_new = not self.is_current(metadata)
+        if is_new and not self._plan(now, metadata, down):
+            return None
+        assert self.tasks is not None, "a plan was made"
+        try:
+            command = self.tasks.next_command(now, metadata, down)
+        except OutdatedPlanError:
+            self.tasks, self._plan_at = None, now + REPLAN_MS
+            return None
+        if command is not None or self.tasks.tasks or metadata.changes or metadata.hand_over:
+            return command
+        self.tasks = None
+        if plan.activity is Activity.BALANCE:
+            return SetPlan(replace(plan, activity=Activity.REPAIR))
+        # Only a new plan without tasks shows that nothing was missed, such as a keyspace that was created meanwhile.
+        self._plan_at = now + REPLAN_MS * is_new
+        return _completion(plan) if is_new and not _departing(metadata) else None
+
+    def is_current(self, metadata: Metadata) -> bool:
+        """Return whether the tasks were planned for the present goal."""
+        return self.tasks is not None and self._planned_for == _inputs(metadata)
+
+    def _plan(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> bool:
+        """Plan the tasks. Return False if it is too early for that."""
+        self.tasks = None
+        silent = {node.id for node in metadata.nodes if node.is_member} - self.reports.keys() - set(down)
+        if metadata.hand_over is not None or now < self._plan_at or (silent and now < self._began_at + REPORTS_WAIT_MS):
+            return False
+        goal = self.goal(metadata.plan)
+        self.tasks, self._planned_for = TaskList(plan_cluster(metadata.ring(), goal), goal), _inputs(metadata)
+        return True
+
+
+def _departing(metadata: Metadata) -> list[NodeInfo]:
+    return [node for node in metadata.nodes if node.standing in (MembershipState.LEAVING, MembershipState.DEAD)]
+
+
+def _futile_change(metadata: Metadata) -> CancelChange | None:
+    """Return the cancellation of a change that copies to a node which is dead or leaves."""
+    departing = {node.id for node in _departing(metadata)} if metadata.changes else set()
+    futile = (
+        each for each in metadata.changes if each.present_step.can_cancel and departing.intersection(each.arriving)
+    )
+    return next((CancelChange(change.number) for change in futile), None)
+
+
+def _inputs(metadata: Metadata) -> object:
+    """Return what makes a new plan necessary when it changes."""
+    goal = goal_of(metadata.plan)
+    nodes = metadata.ring().nodes
+    staying = [(name, nodes[name].weight, nodes[name].zone) for name in goal.receivers(metadata.ring())]
+    return goal, staying, [node.id for node in metadata.nodes if node.standing is MembershipState.DEAD]
+
+
+def _balancing_waits_for(metadata: Metadata, down: Collection[NodeId]) -> str:
+    """Return why automatic balancing does not begin. An operator may be about to replace a node by a new one."""
+    if down:
+        return f"{', '.join(sorted(down))} is down"
+    if metadata.plan.staged:
+        return "changes are staged: commit or clear them"
+    if any(node.standing is MembershipState.JOINING for node in metadata.nodes):
+        return "another node is joining"
+    return "moves are paused: run `cluster resume`" if metadata.plan.is_paused else ""
+
+
+def _completion(plan: PlanState) -> SetPlan:
+    """Return the command that ends the activity. A smaller number of replicas is published only now: a client that
+    has it takes fewer replicas for a quorum.
+    """
+    replicas = {keyspace: resize.after for keyspace, resize in plan.resizes.items()}
+    return SetPlan(replace(plan, committed=(), activity=Activity.NONE, resizes={}, former_weights=()), (), replicas)

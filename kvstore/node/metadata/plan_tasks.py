@@ -1,0 +1,195 @@
+"""The tasks of a plan that remain (`placement/move_plan.py`): finds the next command, or why none can be given (pure).
+
+A task is checked against the metadata when it begins, and stays in the list until the metadata shows its result. So one
+that was cancelled begins again, and one that no longer fits makes the plan outdated.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from typing import Final
+
+from kvstore.core.errors import KvError
+from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
+from kvstore.core.text_format import format_names
+from kvstore.node.metadata.plan_state import DropGroup
+from kvstore.node.metadata.state import BeginChange, BeginHandOver, Change, CreateGroups, Metadata, apply_change
+from kvstore.placement.keyspaces import majority_of
+from kvstore.placement.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
+from kvstore.placement.nodes import MembershipState
+from kvstore.placement.plan_review import describe_group
+from kvstore.placement.replica_change import AVAILABLE_KINDS, KIND_OF_MODE, Kind, change_of
+from kvstore.placement.ring import Ring
+from kvstore.placement.target_layout import Goal
+
+MOVES_PER_NODE_MAX: Final = 2
+"""Copies that one node receives or sends at a time."""
+HAND_OVER_RETRY_MS: Final = 2_000
+
+
+class OutdatedPlanError(Exception):
+    """The metadata has changed in a way that the plan did not expect."""
+
+
+class TaskList:
+    """Gives the commands of one plan."""
+
+    def __init__(self, plan: MovePlan, goal: Goal) -> None:
+        self.plan, self._goal = plan, goal
+        self.tasks = list(plan.tasks)
+        self.waits_for: list[str] = []
+        """Why tasks that were due at the last call did not begin. Other moves are not named as a reason."""
+        self._tried = (GroupId(0), Millis(0))
+        """The partition of the last hand-over, and when that may be repeated."""
+
+    def next_command(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
+        """Drop the tasks that are done, and return the command of the first one that may begin.
+
+        The command has to be applied before the next call. Raises OutdatedPlanError.
+        """
+        ring, self.waits_for = metadata.ring(), []
+        busy = {change.group for change in metadata.changes}
+        if metadata.hand_over is not None:
+            busy |= {metadata.hand_over.source, metadata.hand_over.target}
+        copies = Counter(node for each in metadata.changes for node in _copying(ring, each.before, each.after))
+        for place, task in self._with_places():
+            groups = {task.group, task.target} if isinstance(task, HandPartitions) else {task.group}
+            if busy.isdisjoint(groups):
+                rest = _rest_of(task, ring)
+                self.tasks[place : place + 1] = [] if rest is None else [rest]
+                if rest is None:
+                    continue
+                if (command := self._begin(now, rest, metadata, ring, down, copies)) is not None:
+                    return command
+            busy |= groups
+        return None
+
+    def _with_places(self) -> Iterator[tuple[int, Task]]:
+        """Yield each task with its index, while the caller removes some."""
+        for from_end in range(len(self.tasks), 0, -1):
+            yield len(self.tasks) - from_end, self.tasks[-from_end]
+
+    def _begin(
+        self, now: Millis, task: Task, metadata: Metadata, ring: Ring, down: Collection[NodeId], copies: Counter[NodeId]
+    ) -> Change | None:
+        match task:
+            case AddGroup():
+                if self._waits(ring, task.group, (), _absent(ring, task.replicas, down)):
+                    return None
+                self._name_group(task, GroupId(metadata.next_group))
+                return CreateGroups((task.replicas,))
+            case HandPartitions():
+                partition, place = task.partitions[0], ring.place_of(task.partitions[0])
+                assert place is not None, "partitions that were dropped are done"
+                is_resting = self._tried[0] == partition and now < self._tried[1]
+                obstacle = _absent(ring, place.partition.replicas, down)
+                if self._waits(ring, task.group, task.partitions, obstacle) or metadata.hand_over or is_resting:
+                    return None
+                self._tried = partition, Millis(now + HAND_OVER_RETRY_MS)
+                return BeginHandOver(partition, task.target)
+            case ChangeMembers():
+                if any(copies[node] >= MOVES_PER_NODE_MAX for node in _copying(ring, task.before, task.after)):
+                    return None
+                self._check_size(task, ring)
+                command = BeginChange(task.group, task.after)
+                obstacle = unsafe_because(ring, task, down) or _refusal(metadata, command)
+                partitions = [item.partition for item in task.items] if obstacle else ()
+                return None if self._waits(ring, task.group, partitions, obstacle) else command
+            case RemoveGroup():
+                return DropGroup(task.group)
+
+    def _waits(self, ring: Ring, group: GroupId, partitions: Collection[GroupId], obstacle: str) -> bool:
+        if obstacle:
+            self.waits_for.append(f"{describe_group(ring, group, partitions)}: {obstacle}")
+        return bool(obstacle)
+
+    def _name_group(self, created: AddGroup, number: GroupId) -> None:
+        """Remove the task that creates a group, and put the group's number into the others."""
+
+        def renamed(task: Task) -> Task:
+            if isinstance(task, HandPartitions) and task.target == created.group:
+                return replace(task, target=number)
+            return replace(task, group=number) if task.group == created.group else task
+
+        self.tasks = [renamed(task) for task in self.tasks if task is not created]
+
+    def _check_size(self, task: ChangeMembers, ring: Ring) -> None:
+        """Raise OutdatedPlanError if a group is to shrink below what a keyspace needs that it got after the plan."""
+        shrinks = task.leaving is not None and task.arriving is None and ring.nodes[task.leaving].is_member
+        if not shrinks or task.group == METADATA_GROUP:
+            return
+        for keyspace in ring.keyspaces:
+            needed = self._goal.replicas.get(keyspace.id, keyspace.settings.replicas)
+            _expect(needed <= len(task.after) or all(each.carrier != task.group for each in keyspace.partitions))
+
+
+def _rest_of(task: Task, ring: Ring) -> Task | None:
+    """Return what is left of a task whose groups are not busy; None if it is done. Raises OutdatedPlanError."""
+    if isinstance(task, AddGroup):
+        return task
+    present = ring.replica_set(task.group)
+    if present is None:
+        return None  # its keyspace was dropped, or the group was removed
+    if isinstance(task, RemoveGroup):
+        _expect(not any(group.id == task.group and group.size for group in ring.groups))
+        return task
+    if isinstance(task, ChangeMembers):
+        _expect(present.replicas in (task.before, task.after))
+        return task if present.replicas == task.before else None
+    for done, partition in enumerate(task.partitions):
+        carrier = ring.keyspaces.carrier_of(partition)
+        if carrier not in (None, task.target):
+            target = ring.replica_set(task.target)
+            _expect(carrier == task.group and target is not None and set(target.replicas) == set(present.replicas))
+            return replace(task, partitions=task.partitions[done:]) if done else task
+    return None
+
+
+def _expect(holds: bool) -> None:
+    if not holds:
+        raise OutdatedPlanError
+
+
+def _copying(ring: Ring, before: tuple[NodeId, ...], after: tuple[NodeId, ...]) -> list[NodeId]:
+    """Return the nodes that receive a copy in a change, and the one that probably sends it."""
+    arriving = [node for node in after if node not in before]
+    return arriving and arriving + [node for node in before if ring.nodes[node].is_member][:1]
+
+
+def _absent(ring: Ring, nodes: Collection[NodeId], down: Collection[NodeId]) -> str:
+    """Return why not all of these nodes can take part in a task."""
+    for node in nodes:
+        if node in down or not ring.nodes[node].is_member:
+            return f"{node} is down"
+        if ring.nodes[node].standing is MembershipState.JOINING:
+            return f"{node} has not caught up yet"
+    return ""
+
+
+def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) -> str:
+    """Return why a change must not begin: it would hang, or leave the group with a quorum that is down."""
+    place = ring.place_of(task.group)
+    kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
+    living = [node for node in dict.fromkeys(task.before + task.after) if ring.nodes[node].is_member]
+    if kind not in AVAILABLE_KINDS:
+        return "the replicas of partitions in this mode cannot change yet"
+    if not set(living).intersection(task.before):
+        return "all replicas are lost: drop the keyspace, or run `cluster recover`"
+    if kind is not Kind.RAFT:
+        return _absent(ring, living, down)
+    if len(set(living).intersection(task.before)) < majority_of(len(task.before)):
+        return "the majority is lost: run `cluster recover`"
+    for row in (task.before, task.after):
+        if len(missing := [node for node in row if node in down or node not in living]) > (len(row) - 1) // 2:
+            return f"no majority is up without {format_names(missing)}"
+    replaces_absent = task.leaving is not None and (task.leaving in down or task.leaving not in living)
+    needed = [node for node in living if node == task.arriving or not replaces_absent]
+    return _absent(ring, needed, down)
+
+
+def _refusal(metadata: Metadata, command: BeginChange) -> str:
+    try:
+        assert change_of(apply_change(metadata, command).changes, command.group), "a task changes its group"
+    except KvError as error:
+        return str(error)
+    return ""

@@ -1,0 +1,156 @@
+"""Builds the plan that operators see (`placement/cluster_plan.py`), as if the staged changes were committed (pure)."""
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.metadata.plan_actions import plan_commit
+from kvstore.node.metadata.plan_executor import PlanExecutor
+from kvstore.node.metadata.plan_state import Activity
+from kvstore.node.metadata.state import Metadata
+from kvstore.placement import plan_review
+from kvstore.placement.cluster_plan import ClusterPlan, Member, Move, RunningMove
+from kvstore.placement.move_plan import ChangeMembers, HandPartitions, MovePlan, Task, bytes_of, plan_cluster
+from kvstore.placement.nodes import MembershipState
+from kvstore.placement.replica_change import ReplicaChange
+from kvstore.placement.ring import Ring
+from kvstore.placement.target_layout import Bundle, Item, present_bundles
+
+MOVE_SECONDS: Final = 1.0
+HAND_OVER_SECONDS: Final = 0.4
+"""What the estimate of the time adds for the steps of a move and of a hand-over."""
+
+
+class MoveProgress(NamedTuple):
+    """What the leader of group 0 knows of a change in progress."""
+
+    copied_bytes: int = 0
+    step_seconds: float = 0.0
+    waits_for: Sequence[str] = ()
+
+
+def show_plan(
+    metadata: Metadata,
+    executor: PlanExecutor,
+    down: Collection[NodeId],
+    progress: Mapping[int, MoveProgress],
+    bytes_per_s: int,
+) -> ClusterPlan:
+    """Return the plan. `progress` is that of the changes, by their numbers; a node copies `bytes_per_s`."""
+    state = metadata.plan
+    commit = plan_commit(metadata, down) if state.staged else None
+    future = metadata if commit is None else commit.result
+    is_due = state.is_balancing and bool(state.newcomers)
+    goal = executor.goal(replace(future.plan, activity=Activity.BALANCE) if is_due and not commit else future.plan)
+    ring = future.ring()
+    present = [bundle for pool in present_bundles(ring, goal).values() for bundle in pool]
+    tasks: Sequence[Task]
+    if commit is None and executor.tasks is not None and state.activity and executor.is_current(metadata):
+        target, tasks = executor.tasks.plan, executor.tasks.tasks
+    else:
+        target = (
+            plan_cluster(ring, goal) if future.plan.activity or is_due else MovePlan((), tuple(present), ring.voters)
+        )
+        tasks = target.tasks
+    begun = {(change.group, change.after) for change in metadata.changes if not change.is_cancelled}
+    changes = [task for task in tasks if isinstance(task, ChangeMembers) and (task.group, task.after) not in begun]
+    moves = tuple(_move(ring, task) for task in changes if task.arriving or task.leaving)
+    running = tuple(_running(ring, each, present, progress.get(each.number, MoveProgress())) for each in ring.changes)
+    left = Counter[str]()
+    for move, copied in [*((move, 0) for move in moves), *((each.move, each.bytes_copied) for each in running)]:
+        left[move.target] += max(0, move.bytes - copied)
+    hand_overs = sum(len(task.partitions) for task in tasks if isinstance(task, HandPartitions))
+    steps = max(Counter(move.target for move in moves).values(), default=0) + bool(running)
+    moving = [move.group for move in (*moves, *(each.move for each in running)) if move.group > 0]
+    waiting = executor.tasks.waits_for if executor.tasks is not None and state.activity else []
+    is_joining = any(node.standing is MembershipState.JOINING for node in metadata.nodes)
+    return ClusterPlan(
+        version=state.version,
+        members=tuple(_members(metadata.ring(), executor, down, present, target.bundles)),
+        staged=state.staged,
+        committed=state.committed,
+        running=running,
+        moves=moves,
+        hand_overs=hand_overs,
+        bytes=left.total(),
+        seconds=max(left.values(), default=0) / bytes_per_s + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
+        less_safe=plan_review.less_safe(ring, down) + plan_review.less_safe_in_moves(ring, moving),
+        warnings=(*plan_review.warnings(ring, goal, target), *_lost_ledgers(ring, executor)),
+        needs_force=tuple(commit.needs_force) if commit else (),
+        refusals=tuple(commit.refusals) if commit else (),
+        waits_for=plan_review.shortened_list([*executor.waits_for, *waiting]),
+        is_paused=state.is_paused,
+        is_balancing=state.is_balancing,
+        is_settled=not (state.activity or is_due or is_joining or metadata.changes),
+    )
+
+
+def _move(ring: Ring, task: ChangeMembers) -> Move:
+    source, target = task.leaving, task.arriving
+    return Move(
+        group=GroupId(task.group),
+        what=plan_review.describe_group(ring, task.group, [item.partition for item in task.items]),
+        partitions=len(task.items),
+        source=source or "",
+        target=target or "",
+        source_zone=ring.nodes[source].zone if source else "",
+        target_zone=ring.nodes[target].zone if target else "",
+        bytes=task.copied_bytes,
+    )
+
+
+def _running(ring: Ring, change: ReplicaChange, present: Iterable[Bundle], progress: MoveProgress) -> RunningMove:
+    items: list[Item] = [item for bundle in present if bundle.origin == change.group for item in bundle.items]
+    return RunningMove(
+        move=_move(ring, ChangeMembers(change.group, change.before, change.after, tuple(items))),
+        number=change.number,
+        step=change.present_step.name,
+        bytes_copied=progress.copied_bytes,
+        step_seconds=progress.step_seconds,
+        waits_for=tuple(progress.waits_for),
+        can_cancel=change.present_step.can_cancel,
+    )
+
+
+def _load(rows: Iterable[tuple[Sequence[NodeId], Bundle]]) -> tuple[Counter[NodeId], Counter[NodeId]]:
+    """Return the partitions and the bytes on each node."""
+    partitions, size = Counter[NodeId](), Counter[NodeId]()
+    for row, bundle in rows:
+        partitions.update(dict.fromkeys(row, len(bundle.items)))
+        size.update(dict.fromkeys(row, bytes_of(bundle.items)))
+    return partitions, size
+
+
+def _members(
+    ring: Ring, executor: PlanExecutor, down: Collection[NodeId], present: Iterable[Bundle], target: Iterable[Bundle]
+) -> Iterator[Member]:
+    copying = {change.group: change.before for change in ring.changes}
+    replicas, size = _load((copying.get(bundle.origin, bundle.before), bundle) for bundle in present)
+    replicas_after, size_after = _load((bundle.row, bundle) for bundle in target)
+    preferred = Counter(row[0] for row in (ring.voters, *(group.replicas for group in ring.groups)))
+    for name, node in ring.nodes.items():
+        is_up, report = node.is_member and name not in down, executor.reports.get(name)
+        yield Member(
+            node=name,
+            state=node.standing,
+            is_up=is_up,
+            zone=node.zone,
+            machine=node.machine,
+            weight=node.weight,
+            is_voter=name in ring.voters,
+            is_drained=node.drained,
+            leads=(preferred[name] if report is None else report.leads) if is_up else 0,
+            replicas=replicas[name],
+            replicas_after=replicas_after[name],
+            bytes=size[name],
+            bytes_after=size_after[name],
+        )
+
+
+def _lost_ledgers(ring: Ring, executor: PlanExecutor) -> Iterator[str]:
+    for name, report in executor.reports.items():
+        if report.ledger_entries and name in ring.nodes and ring.nodes[name].standing is MembershipState.LEAVING:
+            yield f"{name} has {report.ledger_entries} values in its conflict ledger: see `conflicts` while it runs"

@@ -1,0 +1,231 @@
+"""The tasks that lead from the present layout of a cluster to its target (pure).
+
+For example, a fourth node joins three that have one keyspace in one group. The plan has four bundles: it hands three of
+them over to other groups on the old nodes, and then replaces one member in each of these groups. The new node gets
+three quarters of the data, and each byte is copied once.
+
+A change adds, removes or replaces one member. Tasks are in order: one may begin when no earlier one concerns any of its
+groups. A group that the plan creates has a negative number until it exists.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import pairwise, product
+from typing import Final
+
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.placement.failure_domains import FailureDomains
+from kvstore.placement.ring import Ring
+from kvstore.placement.target_layout import PARTITION_BYTES, Bundle, Goal, Item, final_replicas, plan_layout
+from kvstore.placement.target_leaders import LeaderChoice
+
+VOTERS_MAX: Final = 5
+Row = tuple[NodeId, ...]
+
+
+@dataclass(frozen=True)
+class AddGroup:
+    """Create an empty shared group."""
+
+    group: GroupId
+    replicas: Row
+
+
+@dataclass(frozen=True)
+class HandPartitions:
+    """Hand partitions over from `group` to another group on the same nodes."""
+
+    group: GroupId
+    target: GroupId
+    partitions: tuple[GroupId, ...]
+
+
+@dataclass(frozen=True)
+class ChangeMembers:
+    """Change one member of a group, or only its preferred leader."""
+
+    group: GroupId
+    before: Row
+    after: Row
+    items: tuple[Item, ...] = ()
+    """The partitions that the group has by then."""
+
+    @property
+    def leaving(self) -> NodeId | None:
+        return next((node for node in self.before if node not in self.after), None)
+
+    @property
+    def arriving(self) -> NodeId | None:
+        return next((node for node in self.after if node not in self.before), None)
+
+    @property
+    def copied_bytes(self) -> int:
+        return 0 if self.arriving is None else bytes_of(self.items)
+
+
+@dataclass(frozen=True)
+class RemoveGroup:
+    """Remove an empty shared group."""
+
+    group: GroupId
+
+
+Task = AddGroup | HandPartitions | ChangeMembers | RemoveGroup
+
+
+@dataclass(frozen=True)
+class MovePlan:
+    """The tasks, and the layout after them."""
+
+    tasks: tuple[Task, ...]
+    bundles: tuple[Bundle, ...]
+    voters: Row
+
+
+def bytes_of(items: Iterable[Item]) -> int:
+    return sum(item.cost - PARTITION_BYTES for item in items)
+
+
+def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
+    """Plan the tasks that follow the changes in progress. The same input gives the same plan."""
+    domains = FailureDomains(ring.nodes.values())
+    bundles = plan_layout(ring, goal, domains)
+    leaders = LeaderChoice(ring, goal, bundles)
+    leaders.choose()
+    tasks = _Tasks(ring, goal, domains)
+    before = final_replicas(ring).get(METADATA_GROUP, ring.voters)
+    voters = _target_voters(before, goal.receivers(ring), goal, domains)
+    tasks.change(METADATA_GROUP, before, voters, ())
+    tasks.place(bundles, leaders.merged)
+    return MovePlan(tuple(tasks.tasks), tuple(bundles), voters)
+
+
+def voters_for(nodes: int) -> int:
+    """Return the number of voters of group 0. An even number tolerates no more failures than the odd one below it, but
+    the second of two nodes is the only other copy of the metadata.
+
+    >>> [voters_for(nodes) for nodes in range(1, 8)]
+    [1, 2, 3, 3, 5, 5, 5]
+    """
+    return nodes if nodes < 3 else min(VOTERS_MAX, nodes - 1 + nodes % 2)
+
+
+def _target_voters(before: Row, nodes: Sequence[NodeId], goal: Goal, domains: FailureDomains) -> Row:
+    if not nodes:
+        return before
+    count = voters_for(len(nodes))
+    row = list(dict.fromkeys(node for old in before if (node := goal.successors.get(old, old)) in nodes))
+    while len(row) > count:
+        row.remove(min(reversed(row), key=lambda node: domains.overlap(set(row) - {node})))
+    while len(row) < count:
+        row.append(min((node for node in nodes if node not in row), key=lambda node: domains.overlap([*row, node])))
+    while goal.balance:
+        swaps = (_swapped(row, old, new) for old, new in product(reversed(row), nodes) if new not in row)
+        best = min(swaps, key=domains.overlap, default=row)
+        if domains.overlap(best) >= domains.overlap(row):
+            break
+        row = list(best)
+    return tuple(row)
+
+
+def _swapped(row: Sequence[NodeId], leaving: NodeId | None, arriving: NodeId | None) -> Row:
+    replaced = [arriving if node == leaving else node for node in row] if leaving else [*row, arriving]
+    return tuple(filter(None, replaced))
+
+
+class _Tasks:
+    """Collects the tasks of a plan."""
+
+    def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains) -> None:
+        self._ring, self._goal, self._domains = ring, goal, domains
+        self._nodes = goal.receivers(ring)
+        changing = final_replicas(ring)
+        self._empty = {group.id: changing.get(group.id, group.replicas) for group in ring.groups if not group.size}
+        self._created = 0
+        self.tasks: list[Task] = []
+
+    def change(self, group: GroupId, before: Row, target: Row, items: Sequence[Item]) -> None:
+        """Add the changes that lead from one row to another. The last one also sets the order."""
+        rows = [before, *self._steps(before, target)]
+        if len(rows) > 1:
+            rows[-1] = target
+        elif before[0] != target[0]:
+            rows.append(target)
+        self.tasks += [ChangeMembers(group, old, new, tuple(items)) for old, new in pairwise(rows)]
+
+    def _steps(self, row: Row, target: Row) -> Iterator[Row]:
+        """Yield rows that differ in one member. Dead members go first: the row tolerates fewer failures with them."""
+        while set(row) != set(target):
+            leaving: list[NodeId | None] = [node for node in row if node not in target]
+            arriving: list[NodeId | None] = [node for node in target if node not in row]
+            dead: list[NodeId | None] = [node for node in leaving if node and not self._ring.nodes[node].is_member]
+            swaps = product(dead or leaving or [None], arriving or [None])
+            row = min((_swapped(row, *swap) for swap in swaps), key=self._domains.overlap)
+            yield row
+
+    def place(self, bundles: Sequence[Bundle], merged: dict[Bundle, Bundle]) -> None:
+        """Give each bundle a group, change the members of these groups, and merge and remove surplus groups."""
+        groups: dict[Bundle, GroupId] = {}
+        by_origin: dict[GroupId, list[Bundle]] = {}
+        for bundle in sorted(bundles, key=lambda each: (not self._has_dead_node(each.before), each.origin)):
+            by_origin.setdefault(bundle.origin, []).append(bundle)
+        for origin, parts in by_origin.items():
+            parts.sort(key=lambda part: (-len(part.items), tuple(part.row) != part.before))
+            groups[parts[0]], rows = origin, {parts[0]: parts[0].before}
+            if len(parts) > 1 and self._has_dead_node(parts[0].before):
+                # Its keyspaces need different numbers of replicas. The next plan splits it, when all replicas live.
+                largest = max((tuple(part.row) for part in parts), key=len)
+                self.change(origin, parts[0].before, largest, [item for part in parts for item in part.items])
+                continue
+            for part in parts[1:]:
+                groups[part], rows[part] = self._spare_group(part)
+                self.tasks.append(HandPartitions(origin, groups[part], _numbers(part)))
+            for part in parts:
+                self.change(groups[part], rows[part], tuple(part.row), part.items)
+        for bundle, sibling in merged.items():
+            if bundle in groups and sibling in groups:
+                self.tasks += [HandPartitions(groups[bundle], groups[sibling], _numbers(bundle))]
+                self.tasks += [RemoveGroup(groups[bundle])]
+        self._settle_empty_groups([tuple(each.row) for each in bundles if each.is_shared and each not in merged])
+
+    def _has_dead_node(self, row: Row) -> bool:
+        return not all(self._ring.nodes[node].is_member for node in row)
+
+    def _spare_group(self, bundle: Bundle) -> tuple[GroupId, Row]:
+        """Return an empty group on the present nodes of a bundle, preferably with its leader; create it if needed."""
+        fitting = [group for group, row in self._empty.items() if set(row) == set(bundle.before)]
+        if fitting:
+            group = min(fitting, key=lambda group: self._empty[group][0] != bundle.row[0])
+            return group, self._empty.pop(group)
+        row = tuple(sorted(bundle.before, key=lambda node: node != bundle.row[0]))
+        return self._create(row), row
+
+    def _create(self, row: Row) -> GroupId:
+        self._created += 1
+        self.tasks.append(AddGroup(GroupId(-self._created), row))
+        return GroupId(-self._created)
+
+    def _settle_empty_groups(self, rows: list[Row]) -> None:
+        """Keep the empty groups that new keyspaces can use: on nodes that stay, with a leader that has no other group
+        of that size. Where a keyspace is on all nodes, each of them leads a group, so that the keyspace can spread.
+        """
+        led = Counter((row[0], len(row)) for row in rows)
+        for group, row in self._empty.items():
+            if led[row[0], len(row)] or not set(row) <= set(self._nodes) or not self._is_spread(row):
+                self.tasks.append(RemoveGroup(group))
+            else:
+                led[row[0], len(row)] += 1
+        if any(sorted(row) == self._nodes for row in rows):
+            for place, node in enumerate(self._nodes):
+                if not led[node, len(self._nodes)]:
+                    self._create((*self._nodes[place:], *self._nodes[:place]))
+
+    def _is_spread(self, row: Row) -> bool:
+        """Return whether no other node would reduce the overlap of a row."""
+        overlap = self._domains.overlap
+        return all(overlap(_swapped(row, *swap)) >= overlap(row) for swap in product(row, set(self._nodes) - set(row)))
+
+
+def _numbers(bundle: Bundle) -> tuple[GroupId, ...]:
+    return tuple(sorted(item.partition for item in bundle.items))

@@ -1,0 +1,151 @@
+"""Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure)."""
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, NodeId
+from kvstore.core.text_format import format_names
+from kvstore.placement.failure_domains import FailureDomains
+from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
+from kvstore.placement.move_plan import MovePlan
+from kvstore.placement.ring import Ring
+from kvstore.placement.target_layout import Goal
+
+LINES_MAX: Final = 10
+"""A list of findings has this many lines, and one that counts the others."""
+
+
+def shortened_list(lines: Iterable[str]) -> tuple[str, ...]:
+    found = tuple(dict.fromkeys(lines))
+    return found if len(found) <= LINES_MAX + 1 else (*found[:LINES_MAX], f"and {len(found) - LINES_MAX} more")
+
+
+def holders(ring: Ring) -> set[NodeId]:
+    """Return the nodes that have a replica, are getting one, or vote in group 0."""
+    rows = [ring.voters, *(group.replicas for group in ring.groups)]
+    rows += [change.before + change.after for change in ring.changes]
+    rows += [each.replicas for keyspace in ring.keyspaces.with_own_replicas for each in keyspace.partitions]
+    return {node for row in rows for node in row}
+
+
+def too_few_nodes(ring: Ring, goal: Goal) -> list[str]:
+    """Return the reasons why the nodes that stay are not enough."""
+    nodes = goal.receivers(ring)
+    if not nodes:
+        return ["no node would be left"]
+    counts = ((each.name, goal.replicas.get(each.id, each.settings.replicas)) for each in ring.keyspaces)
+    return list(
+        shortened_list(
+            f"keyspace {name} needs {count} nodes for its replicas, and the cluster would have {len(nodes)} "
+            f"({format_names(nodes)}): add a node, or lower the number of replicas"
+            for name, count in counts
+            if count > len(nodes)
+        )
+    )
+
+
+def _by_keyspace(findings: Iterable[tuple[Keyspace, Partition, str]]) -> Iterator[str]:
+    """Yield a line for each keyspace and finding, with the numbers of the partitions in the keyspace."""
+    found: dict[tuple[str, str], list[str]] = {}
+    for keyspace, partition, finding in findings:
+        if finding:
+            found.setdefault((keyspace.name, finding), []).append(str(partition.group - keyspace.first_partition))
+    for (name, finding), numbers in found.items():
+        yield f"keyspace {name}, partition{'s' if len(numbers) > 1 else ''} {format_names(numbers)}: {finding}"
+
+
+def _partitions_on(ring: Ring, nodes: Collection[NodeId]) -> Iterator[tuple[Keyspace, Partition]]:
+    for keyspace in ring.keyspaces if nodes else ():
+        yield from ((keyspace, each) for each in keyspace.partitions if any(node in nodes for node in each.replicas))
+
+
+def losses(ring: Ring, dying: Collection[NodeId]) -> list[str]:
+    """Return the partitions that lose their quorum or acknowledged writes when these nodes are declared dead."""
+
+    def loss(keyspace: Keyspace, row: tuple[NodeId, ...]) -> str:
+        living = sum(ring.nodes[node].is_member for node in row)
+        if not living:
+            return "all replicas are lost"
+        if keyspace.settings.mode == "leader" and living < majority_of(len(row)):
+            return "the majority is lost, and only `cluster recover` restores it"
+        written = min(len(row), keyspace.settings.write_quorum or majority_of(len(row)))
+        if keyspace.settings.mode == "leaderless" and len(row) - living >= written:
+            return "acknowledged writes may be lost"
+        return ""
+
+    findings = ((keyspace, each, loss(keyspace, each.replicas)) for keyspace, each in _partitions_on(ring, dying))
+    return list(shortened_list(_by_keyspace(findings)))
+
+
+def less_safe(ring: Ring, down: Collection[NodeId]) -> tuple[str, ...]:
+    """Return what has fewer replicas that are up than it should have."""
+    absent = {*down, *(node.id for node in ring.nodes.values() if not node.is_member)}
+
+    def lack(row: tuple[NodeId, ...]) -> str:
+        missing = [node for node in row if node in absent]
+        return f"{len(row) - len(missing)} of {len(row)} replicas are up, without {format_names(missing)}"
+
+    lines = [f"metadata: {lack(ring.voters)}"] if absent.intersection(ring.voters) else []
+    lines += _by_keyspace((keyspace, each, lack(each.replicas)) for keyspace, each in _partitions_on(ring, absent))
+    return shortened_list(lines)
+
+
+def less_safe_in_moves(ring: Ring, groups: Iterable[GroupId]) -> tuple[str, ...]:
+    """Return what is less available while the replicas of these groups change."""
+    moving = {place.keyspace.name: place.keyspace for group in groups if (place := ring.place_of(group))}
+    return shortened_list(
+        f"keyspace {name}: writes to a partition that moves are not sloppy"
+        for name, keyspace in moving.items()
+        if keyspace.settings.sloppy
+    )
+
+
+def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
+    """Return what is weak in the layout after a plan."""
+    nodes, domains = goal.receivers(ring), FailureDomains(ring.nodes.values())
+    lines = []
+    if len(nodes) == 2:
+        lines.append("a cluster of two nodes stops if either one fails: add a third")
+    if len(plan.voters) > 1 and (server := _server_with_majority(ring, plan.voters)):
+        lines.append(f"most voters of the metadata run on the machine {server}: the cluster stops if it fails")
+    single: dict[KeyspaceId, None] = {}
+    together: dict[KeyspaceId, None] = {}
+    for bundle in plan.bundles:
+        if len(bundle.row) == 1 < len(nodes):
+            single.update(dict.fromkeys(item.keyspace for item in bundle.items))
+        elif domains.overlap(bundle.row).machines:
+            together.update(dict.fromkeys(item.keyspace for item in bundle.items))
+    if single:
+        lines.append(f"only one node has each partition of {_names(ring, single)}: raise the number of replicas")
+    if together:
+        lines.append(f"replicas of one partition share a machine in {_names(ring, together)}")
+    dead = [node.id for node in ring.nodes.values() if not node.is_member]
+    lines += [
+        f"keyspace {keyspace.name}: writes that only a dead node had are lost"
+        for keyspace, _ in _partitions_on(ring, dead)
+        if keyspace.settings.mode == "multileader"
+    ]
+    return shortened_list(lines)
+
+
+def _server_with_majority(ring: Ring, row: tuple[NodeId, ...]) -> str:
+    machines = [ring.nodes[node].machine for node in row]
+    return next((name for name in machines if name and len(row) - machines.count(name) < majority_of(len(row))), "")
+
+
+def _names(ring: Ring, keyspaces: Iterable[KeyspaceId]) -> str:
+    return format_names(keyspace.name for keyspace in filter(None, map(ring.keyspace_by_id, keyspaces)))
+
+
+def describe_group(ring: Ring, group: GroupId, partitions: Collection[GroupId]) -> str:
+    """Describe a group by the partitions that it has. A negative number is that of a group that is yet to be made."""
+    place = ring.place_of(group) if group > 0 else None
+    if group == METADATA_GROUP:
+        return "metadata"
+    if place is not None:
+        return f"partition {place.number} of {place.keyspace.name}"
+    places = [each for each in map(ring.place_of, partitions) if each is not None]
+    names = dict.fromkeys(each.keyspace.name for each in places)
+    content = f"partition {places[0].number} of" if len(places) == 1 else f"{len(places)} partitions of"
+    name = f"group {group}" if group > 0 else f"new group {-group}"
+    return f"{name}: {content} {format_names(names)}" if places else f"{name}: empty"

@@ -1,0 +1,319 @@
+"""The layout that a cluster should have: which nodes hold each partition, and which one leads it (pure).
+
+The planner works on *bundles*: partitions that are in one group now, and get the same nodes. A leaderless or
+multileader partition is a bundle of its own. A bundle of a shared group can be split, because a hand-over to another
+group on the same nodes copies nothing.
+
+Bundles of one kind and one number of replicas form a *pool*, in which each node has a fair share
+(`failure_domains.py`). Replicas only move from nodes above their share directly to nodes below it, so hardly more is
+copied than the latter gain. A partition costs the mean size of its keyspace's partitions, plus `PARTITION_BYTES`. Moves
+take from all keyspaces alike: keys are hashed, so a node that has its share of each keyspace has its share of the load.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import product
+from typing import Final, NamedTuple
+
+from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.placement.failure_domains import FailureDomains
+from kvstore.placement.nodes import MembershipState
+from kvstore.placement.ring import Ring
+
+PARTITION_BYTES: Final = 1 << 20
+"""The cost of an empty partition. It makes small partitions count by their number."""
+TOLERANCE: Final = 0.05
+"""A node is balanced if it is within this fraction of its share."""
+GROUPS_PER_NODE_MAX: Final = 3
+"""Bundles are not split for balance beyond this number in a pool: every group has a log, which costs CPU."""
+_EPSILON: Final = 1e-3
+
+
+@dataclass(frozen=True, kw_only=True)
+class Goal:
+    """What the planner has to reach, besides emptying the nodes that are LEAVING or DEAD."""
+
+    balance: bool = False
+    """Whether replicas and leaders also move for balance, and to spread over zones."""
+    tolerance: float = TOLERANCE
+    replicas: Mapping[KeyspaceId, int] = field(default_factory=dict)
+    """Numbers of replicas that differ from the settings."""
+    successors: Mapping[NodeId, NodeId] = field(default_factory=dict)
+    """The nodes that get the replicas of dead ones."""
+    sizes: Mapping[KeyspaceId, int] = field(default_factory=dict)
+    """Mean bytes of a partition."""
+    load: Mapping[KeyspaceId, float] = field(default_factory=dict)
+    """Operations per second."""
+
+    def receivers(self, ring: Ring) -> list[NodeId]:
+        """Return the nodes that hold replicas in the end."""
+        return sorted(
+            name
+            for name, node in ring.nodes.items()
+            if node.may_hold_replicas or (node.standing is MembershipState.JOINING and name in self.successors.values())
+        )
+
+
+class Item(NamedTuple):
+    """A partition in a bundle."""
+
+    partition: GroupId
+    keyspace: KeyspaceId
+    cost: int
+
+
+@dataclass(eq=False)
+class Bundle:
+    """Partitions of the group `origin`, which has the nodes `before`, that get the nodes `row`, the leader first."""
+
+    origin: GroupId
+    is_shared: bool
+    before: tuple[NodeId, ...]
+    row: list[NodeId]
+    items: list[Item]
+    cost: int = 0
+
+    def __post_init__(self) -> None:
+        self.cost = sum(item.cost for item in self.items)
+
+    def choose(self, amount: float) -> list[Item]:
+        """Return partitions of about this cost, at least one, and of each keyspace in proportion."""
+        ordered = sorted(self.items, key=lambda item: -item.cost)
+        fraction, credit, chosen = amount / self.cost, 0.0, []
+        for item in ordered:
+            credit += fraction * item.cost
+            if credit + _EPSILON >= item.cost / 2:
+                chosen.append(item)
+                credit -= item.cost
+        return chosen or ordered[-1:]
+
+    def split_off(self, items: list[Item]) -> "Bundle":
+        """Move some of the partitions to a new bundle with the same nodes."""
+        part, taken = Bundle(self.origin, self.is_shared, self.before, list(self.row), items), set(items)
+        self.items, self.cost = [item for item in self.items if item not in taken], self.cost - part.cost
+        return part
+
+
+def final_replicas(ring: Ring) -> dict[GroupId, tuple[NodeId, ...]]:
+    """Return the nodes that each group with a change in progress has after it."""
+    return {change.group: change.before if change.is_cancelled else change.after for change in ring.changes}
+
+
+def present_bundles(ring: Ring, goal: Goal) -> dict[tuple[bool, int], list[Bundle]]:
+    """Return the bundles as they are after the changes in progress, by their pool: whether their groups are shared,
+    and the number of replicas that they should have.
+    """
+    changing = final_replicas(ring)
+    found: dict[tuple[GroupId, bool, int], tuple[tuple[NodeId, ...], list[Item]]] = {}
+    for keyspace in ring.keyspaces:
+        count = goal.replicas.get(keyspace.id, keyspace.settings.replicas)
+        cost = PARTITION_BYTES + goal.sizes.get(keyspace.id, 0)
+        for each in keyspace.partitions:
+            key = (each.carrier or each.group, bool(each.carrier), count)
+            found.setdefault(key, (each.replicas, []))[1].append(Item(each.group, keyspace.id, cost))
+    pools: dict[tuple[bool, int], list[Bundle]] = {}
+    for (group, is_shared, count), (replicas, items) in found.items():
+        row = changing.get(group, replicas)
+        pools.setdefault((is_shared, count), []).append(Bundle(group, is_shared, row, list(row), items))
+    return pools
+
+
+def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains) -> list[Bundle]:
+    """Return the bundles of the target. A pool with more replicas than there are nodes stays as it is."""
+    pools, receivers = present_bundles(ring, goal), goal.receivers(ring)
+    total: Counter[NodeId] = Counter()
+    for bundles in pools.values():
+        for bundle in bundles:
+            total.update(dict.fromkeys(bundle.row, bundle.cost))
+    for (_, count), bundles in sorted(pools.items()):
+        if count <= len(receivers):
+            pool = _Pool(ring, goal, domains, bundles, count, total)
+            pool.repair()
+            if goal.balance:
+                pool.spread_over_domains()
+                pool.balance()
+            pool.join_equal_bundles()
+    return [bundle for bundles in pools.values() for bundle in bundles]
+
+
+class _Pool:
+    """Changes the bundles of one pool in place. `total` is the cost on each node in all pools."""
+
+    def __init__(
+        self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], count: int, total: Counter[NodeId]
+    ) -> None:
+        self._ring, self._goal, self._overlap = ring, goal, domains.overlap
+        self._bundles, self._count, self._total = bundles, count, total
+        self._nodes = goal.receivers(ring)
+        cost = sum(bundle.cost for bundle in bundles)
+        self._share = {name: max(1.0, share * cost) for name, share in domains.shares(self._nodes, count).items()}
+        self._load: Counter[NodeId] = Counter()
+        self._copies: Counter[NodeId] = Counter()
+        """What each node gains in this plan; negative if it loses."""
+        self._held: Counter[tuple[KeyspaceId, NodeId]] = Counter()
+        """Partitions of each keyspace on each node. Only for bundles of one partition."""
+        for bundle in bundles:
+            for node in bundle.row:
+                self._count_in(bundle, node, 1)
+
+    def _count_in(self, bundle: Bundle, node: NodeId, sign: int) -> None:
+        self._load[node] += sign * bundle.cost
+        if not bundle.is_shared:
+            self._held[bundle.items[0].keyspace, node] += sign
+
+    def _move(self, bundle: Bundle, leaving: NodeId | None, arriving: NodeId | None) -> None:
+        place = len(bundle.row) if leaving is None else bundle.row.index(leaving)
+        bundle.row[place : place + 1] = [] if arriving is None else [arriving]
+        for node, sign in ((leaving, -1), (arriving, 1)):
+            if node is not None:
+                self._count_in(bundle, node, sign)
+                self._total[node] += sign * bundle.cost
+                self._copies[node] += sign * bundle.cost
+
+    def _excess(self, node: NodeId) -> float:
+        return self._load[node] - self._share[node]
+
+    def _fullness(self, node: NodeId, more: float = 0) -> tuple[float, float]:
+        """Return a sort key: the load of a node relative to its share, then that in all pools."""
+        return round((self._load[node] + more) / self._share[node], 6), self._total[node] / self._weight(node)
+
+    def _weight(self, node: NodeId) -> int:
+        return self._ring.nodes[node].weight
+
+    def _can_split(self, bundle: Bundle) -> bool:
+        """A hand-over needs all replicas, so a group with a dead one moves whole."""
+        has_room = len(self._bundles) < GROUPS_PER_NODE_MAX * len(self._nodes)
+        return has_room and len(bundle.items) > 1 and all(self._ring.nodes[node].is_member for node in bundle.before)
+
+    def _part(self, bundle: Bundle, items: list[Item]) -> Bundle:
+        """Return a bundle with exactly these partitions of another one."""
+        if len(items) == len(bundle.items):
+            return bundle
+        self._bundles.append(bundle.split_off(items))
+        return self._bundles[-1]
+
+    def _fitting(self, bundle: Bundle, amount: float, slack: float) -> Bundle:
+        """Return a bundle, or a part of it if it exceeds an amount by more than the slack."""
+        is_whole = bundle.cost <= amount + slack or amount <= 0 or not self._can_split(bundle)
+        return bundle if is_whole else self._part(bundle, bundle.choose(amount))
+
+    # ── moves that are necessary ─────────────────────────────────────────────────────────────────────────────────
+
+    def repair(self) -> None:
+        """Give each bundle its number of replicas, all on nodes that stay. Bundles with few choices come first."""
+        while todo := [each for each in self._bundles if len(each.row) != self._count or self._departing(each)]:
+            for bundle in sorted(todo, key=lambda each: (len(self._candidates(each)), -each.cost)):
+                self._repair_one(bundle)
+
+    def _departing(self, bundle: Bundle) -> NodeId | None:
+        return next((node for node in bundle.row if node not in self._share), None)
+
+    def _candidates(self, bundle: Bundle) -> list[NodeId]:
+        """Return the nodes that can join a bundle with the least overlap."""
+        staying = [node for node in bundle.row if node in self._share]
+        overlaps = {node: self._overlap([*staying, node]) for node in self._nodes if node not in staying}
+        least = min(overlaps.values(), default=None)
+        return [node for node, overlap in overlaps.items() if overlap == least]
+
+    def _repair_one(self, bundle: Bundle) -> None:
+        leaving = self._departing(bundle)
+        successor = None if leaving is None else self._goal.successors.get(leaving)
+        if len(bundle.row) > self._count and leaving is not None:
+            self._move(bundle, leaving, None)
+        elif len(bundle.row) > self._count:
+            overlaps = {node: self._overlap(set(bundle.row) - {node}) for node in bundle.row}
+            choices = [node for node in reversed(bundle.row) if overlaps[node] == min(overlaps.values())]
+            leaving = max(choices, key=self._fullness)
+            amount = self._excess(leaving) if len(choices) > 1 else bundle.cost
+            self._move(self._fitting(bundle, amount, TOLERANCE * self._share[leaving]), leaving, None)
+        elif successor in self._share and successor not in bundle.row:
+            self._move(bundle, leaving, successor)
+        else:
+            choices = self._candidates(bundle)
+            half_unit = min(item.cost for item in bundle.items) / 2
+            arriving = min(choices, key=lambda node: self._fullness(node, half_unit))
+            amount = -self._excess(arriving) if len(choices) > 1 else bundle.cost
+            self._move(self._fitting(bundle, amount, TOLERANCE * self._share[arriving]), leaving, arriving)
+
+    # ── moves for safety and balance ─────────────────────────────────────────────────────────────────────────────
+
+    def spread_over_domains(self) -> None:
+        """Move replicas as long as that reduces the overlap of a bundle."""
+        for bundle in self._bundles:
+            while swaps := self._safest_swaps(bundle):
+                leaving = max((node for node, _ in swaps), key=self._fullness)
+                arriving = min((node for old, node in swaps if old == leaving), key=self._fullness)
+                self._move(bundle, leaving, arriving)
+
+    def _safest_swaps(self, bundle: Bundle) -> list[tuple[NodeId, NodeId]]:
+        row = set(bundle.row)
+        overlaps = {
+            (leaving, arriving): self._overlap(row - {leaving} | {arriving})
+            for leaving, arriving in product(bundle.row, self._nodes)
+            if arriving not in row
+        }
+        least = min(overlaps.values(), default=self._overlap(row))
+        return [swap for swap, overlap in overlaps.items() if overlap == least < self._overlap(row)]
+
+    def balance(self) -> None:
+        """Move replicas from the fullest nodes to the emptiest. Each move lowers the sum of the squared loads."""
+        failed: set[tuple[NodeId, NodeId]] = set()
+        has_moved = False
+        while True:
+            pair = next((pair for pair in self._uneven_pairs() if pair not in failed), None)
+            if pair is None and not has_moved:
+                return
+            if pair is None:
+                failed, has_moved = set(), False
+            elif self._shift(*pair):
+                has_moved = True
+            else:
+                failed.add(pair)
+
+    def _uneven_pairs(self) -> Iterator[tuple[NodeId, NodeId]]:
+        """Yield a node above its share with one below it, if at least one of them is beyond the tolerance."""
+        ordered = sorted(self._nodes, key=self._fullness)
+        uneven = {node for node in ordered if abs(self._excess(node)) > self._goal.tolerance * self._share[node]}
+        givers = [node for node in reversed(ordered) if self._excess(node) > _EPSILON]
+        for taker in ordered:
+            if self._excess(taker) < -_EPSILON:
+                yield from ((giver, taker) for giver in givers if giver in uneven or taker in uneven)
+
+    def _shift(self, giver: NodeId, taker: NodeId) -> bool:
+        """Move a bundle, or a part of one, between two nodes. Return False if none makes them more even."""
+        give, take = self._share[giver], self._share[taker]
+        amount = min(self._excess(giver), -self._excess(taker))
+        fitting = amount + TOLERANCE * min(give, take)
+        limit = 2 * (self._load[giver] / give - self._load[taker] / take) / (1 / give + 1 / take)
+        limit *= 1 - self._goal.tolerance  # a move that only exchanges the roles gains nothing
+
+        def order(bundle: Bundle) -> tuple[bool, bool, float, int]:
+            keyspace = bundle.items[0].keyspace
+            surplus = self._held[keyspace, giver] / give - self._held[keyspace, taker] / take
+            return bundle.cost > fitting, giver in bundle.before, -surplus, -bundle.cost
+
+        for bundle in sorted((each for each in self._bundles if self._may_swap(each, giver, taker)), key=order):
+            items = bundle.choose(amount) if bundle.cost > fitting and self._can_split(bundle) else bundle.items
+            if sum(item.cost for item in items) < limit:
+                self._move(self._part(bundle, items), giver, taker)
+                return True
+        return False
+
+    def _may_swap(self, bundle: Bundle, giver: NodeId, taker: NodeId) -> bool:
+        """A node that receives copies keeps its own, and the reverse. Otherwise more is copied than it gains."""
+        row, before = bundle.row, bundle.before
+        if giver not in row or taker in row:
+            return False
+        if (giver in before and self._copies[giver] > 0) or (taker not in before and self._copies[taker] < 0):
+            return False
+        return self._overlap({*row, taker} - {giver}) <= self._overlap(row)
+
+    def join_equal_bundles(self) -> None:
+        """Undo splits whose parts have got the same nodes."""
+        first: dict[tuple[GroupId, frozenset[NodeId]], Bundle] = {}
+        for bundle in self._bundles:
+            kept = first.setdefault((bundle.origin, frozenset(bundle.row)), bundle)
+            if kept is not bundle:
+                kept.items, kept.cost = kept.items + bundle.items, kept.cost + bundle.cost
+        self._bundles[:] = first.values()

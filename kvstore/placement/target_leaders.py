@@ -1,0 +1,119 @@
+"""The preferred leaders of the shared groups in a target layout (pure).
+
+Groups on the same nodes have different leaders, because a hand-over names its target by the leader. If there are more
+such groups than nodes, the surplus ones are merged into others. Leaders are balanced by the operations of their
+partitions.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.placement.ring import Ring
+from kvstore.placement.target_layout import GROUPS_PER_NODE_MAX, TOLERANCE, Bundle, Goal, Item
+
+IDLE_OPERATIONS = 10
+"""Operations per second that are added for each partition, so that idle partitions count by their number."""
+
+
+class LeaderChoice:
+    """Reorders the rows of bundles in place, and may split bundles so that more nodes lead."""
+
+    def __init__(self, ring: Ring, goal: Goal, bundles: list[Bundle]) -> None:
+        self._ring, self._goal, self._all = ring, goal, bundles
+        self._nodes = goal.receivers(ring)
+        self._rates: dict[KeyspaceId, float] = {
+            keyspace.id: goal.load[keyspace.id] / len(keyspace.partitions)
+            for keyspace in filter(None, map(ring.keyspace_by_id, goal.load))
+        }
+        self._load = {bundle: self._load_of(bundle.items) for bundle in bundles if bundle.is_shared}
+        self._led: dict[NodeId, float] = dict.fromkeys(ring.nodes, 0.0)
+        self._siblings: dict[frozenset[NodeId], list[Bundle]] = {}
+        self.merged: dict[Bundle, Bundle] = {}
+        """Bundles that join the group of another one in the end."""
+
+    def _load_of(self, items: Iterable[Item]) -> float:
+        return sum(IDLE_OPERATIONS + self._rates.get(item.keyspace, 0.0) for item in items)
+
+    def _level(self, node: NodeId, more: float = 0.0) -> float:
+        return (self._led[node] + more) / self._ring.nodes[node].weight
+
+    def _free(self, bundle: Bundle) -> list[NodeId]:
+        """Return the nodes of a bundle that lead no group on the same nodes."""
+        taken = {each.row[0] for each in self._siblings.get(frozenset(bundle.row), ())}
+        return [node for node in bundle.row if node not in taken]
+
+    def _lead(self, bundle: Bundle, node: NodeId) -> None:
+        bundle.row.insert(0, bundle.row.pop(bundle.row.index(node)))
+        self._led[node] += self._load[bundle]
+
+    def _add(self, bundle: Bundle, leader: NodeId) -> None:
+        self._lead(bundle, leader)
+        self._siblings.setdefault(frozenset(bundle.row), []).append(bundle)
+
+    def choose(self) -> None:
+        """Keep the present leaders where that is possible, choose the others, then balance if the goal says so."""
+        ordered = sorted(self._load, key=lambda bundle: (set(bundle.row) != set(bundle.before), -bundle.cost))
+        rest, kept = [], set()
+        for bundle in ordered:
+            leader = self._goal.successors.get(bundle.before[0], bundle.before[0])
+            if leader in self._free(bundle) and bundle.origin not in kept:
+                self._add(bundle, leader)
+                kept.add(bundle.origin)
+            else:
+                rest.append(bundle)
+        for bundle in rest:
+            if free := self._free(bundle):
+                self._add(bundle, min(free, key=lambda node: self._level(node, self._load[bundle])))
+            else:
+                sibling = self.merged[bundle] = min(self._siblings[frozenset(bundle.row)], key=self._load.__getitem__)
+                self._load[sibling] += self._load[bundle]
+                self._led[sibling.row[0]] += self._load.pop(bundle)
+        while self._goal.balance and (self._move_one() or self._split_one()):
+            pass
+
+    def _is_better(self, leader: NodeId, node: NodeId, load: float) -> bool:
+        """Return whether a node that takes this load from a leader stays clearly below what that leader has now."""
+        return node in self._nodes and self._level(node, load) < (1 - self._goal.tolerance) * self._level(leader)
+
+    def _move_one(self) -> bool:
+        for bundle in sorted(self._load, key=lambda each: (-self._level(each.row[0]), -self._load[each])):
+            leader, load = bundle.row[0], self._load[bundle]
+            if better := [node for node in self._free(bundle) if self._is_better(leader, node, load)]:
+                self._led[leader] -= load
+                self._lead(bundle, min(better, key=self._level))
+                return True
+        return False
+
+    def _split_one(self) -> bool:
+        """Give half of a bundle to a node that leads less than half of the average.
+
+        A bundle on all nodes is not split: one leader needs the least work (`spreading.py` decides about those).
+        """
+        counts = Counter(len(bundle.row) for bundle in self._load)
+        average = sum(self._led.values()) / sum(self._ring.nodes[node].weight for node in self._nodes)
+        for bundle in sorted(self._load, key=lambda each: (-self._level(each.row[0]), -self._load[each])):
+            leader, size = bundle.row[0], len(bundle.row)
+            idle = [node for node in self._free(bundle) if self._level(node) < average / 2]
+            if not idle or len(bundle.items) < 2 or size >= len(self._nodes) or bundle in self.merged.values():
+                continue
+            if counts[size] >= GROUPS_PER_NODE_MAX * len(self._nodes) or self._has_dead_node(bundle):
+                continue
+            node, items = min(idle, key=self._level), bundle.choose(bundle.cost / 2)
+            load = self._load_of(items)
+            if len(items) < len(bundle.items) and self._is_better(leader, node, load) and self._may_split:
+                part = bundle.split_off(items)
+                self._all.append(part)
+                self._load[part], self._load[bundle] = load, self._load[bundle] - load
+                self._led[leader] -= load
+                self._add(part, node)
+                return True
+        return False
+
+    @property
+    def _may_split(self) -> bool:
+        """The check for automatic balancing has a wider tolerance, and an idle node is no reason for it to begin."""
+        return self._goal.tolerance <= TOLERANCE
+
+    def _has_dead_node(self, bundle: Bundle) -> bool:
+        return not all(self._ring.nodes[node].is_member for node in bundle.before)

@@ -1,0 +1,160 @@
+"""The metadata and the executor of plans, without nodes: changes and hand-overs advance after a few steps.
+
+Every command is checked against the rules that hold for all plans.
+"""
+
+from collections import Counter
+from random import Random
+
+from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
+from kvstore.core.log_entries import Seal
+from kvstore.node.metadata import state
+from kvstore.node.metadata.plan_actions import command_for
+from kvstore.node.metadata.plan_executor import PlanExecutor
+from kvstore.node.metadata.plan_tasks import MOVES_PER_NODE_MAX
+from kvstore.node.metadata.plan_view import show_plan
+from kvstore.node.requests import NodeReport
+from kvstore.placement.cluster_plan import CommitPlan, StageChange
+from kvstore.placement.keyspaces import Settings
+from kvstore.placement.nodes import MembershipState, NodeInfo
+from kvstore.placement.replica_change import Kind
+
+MB = 1 << 20
+
+
+class ModelCluster:
+    def __init__(self, nodes=3, *, zones=1, seed=0, level=2):
+        self.rng, self.zones, self.now = Random(seed), zones, 0
+        self.metadata, self.executor = state.Metadata(), PlanExecutor(0)
+        self.down, self.sizes, self.load, self.hint_stores = set(), {}, {}, 0
+        self.copied, self.begun = Counter(), []
+        """Bytes that each node received, and the changes."""
+        founders = tuple(self._node(number) for number in range(1, nodes + 1)) if isinstance(nodes, int) else nodes
+        self.apply(state.FormCluster(ClusterId("model"), TimelineId(1), tuple(founders)))
+        self.apply(state.RaiseLevel(level))
+
+    def _node(self, number, **fields):
+        return NodeInfo(f"n{number}", **{"zone": f"z{(number - 1) % self.zones}"} | fields)
+
+    @property
+    def ring(self):
+        return self.metadata.ring()
+
+    def create(self, name, *, size=10 * MB, **settings):
+        settings = state.with_defaults(Settings(name, **{"replicas": 0} | settings), self.metadata.nodes)
+        self.sizes[self.metadata.next_keyspace] = size
+        if settings.mode == "leader" and self.metadata.level > 1:
+            self.apply(state.plan_in_groups(self.metadata, settings, if_absent=False))
+        else:
+            self.apply(state.CreateKeyspace(settings, state.plan_own_replicas(self.metadata, settings)))
+
+    def join(self, **fields):
+        node = self._node(len(self.metadata.nodes) + 1, standing=MembershipState.JOINING, **fields)
+        self.apply(state.SetNode(node))
+        return node.id
+
+    def act(self, action):
+        self.apply(command_for(self.metadata, action, self.down))
+
+    def commit(self, *changes, force=False):
+        for change in changes:
+            self.act(StageChange(change))
+        self.act(CommitPlan(force))
+
+    def show(self):
+        self._report()
+        return show_plan(self.metadata, self.executor, self.down, {}, 16 * MB)
+
+    def change_leader(self):
+        self.executor = PlanExecutor(self.now)
+
+    def apply(self, command):
+        before = self.metadata
+        self.metadata = state.apply_change(before, state.decode_change(state.encode_change(command)))
+        if isinstance(command, state.BeginChange):
+            self._check_begin(self.metadata.changes[-1])
+        self._check_layout()
+
+    def move(self, group, row):
+        """Move a group at once, as an operator might."""
+        self.metadata = state.apply_change(self.metadata, state.BeginChange(group, row))
+        while changes := self.metadata.changes:
+            self.apply(state.AdvanceChange(changes[0].number, changes[0].step))
+
+    def _check_begin(self, change):
+        self.begun.append(change)
+        assert len(change.arriving) <= 1 and len(change.leaving) <= 1, "one member at a time"
+        absent = self.down | {node.id for node in self.metadata.nodes if not node.is_member}
+        assert not absent.intersection(change.arriving), "a node that is down gets a replica"
+        for row in (change.before, change.after) if change.kind is Kind.RAFT else ():
+            assert 2 * len(set(row) - absent) > len(row), f"no majority of {row} is up"
+        receiving = Counter(node for each in self.metadata.changes for node in each.arriving)
+        assert max(receiving.values(), default=0) <= MOVES_PER_NODE_MAX
+        for node in change.arriving:
+            self.copied[node] += sum(
+                size for each, size in self._partitions() if (each.carrier or each.group) == change.group
+            )
+
+    def _check_layout(self):
+        rows = [self.ring.voters, *(group.replicas for group in self.metadata.groups)]
+        for keyspace in self.metadata.keyspaces:
+            resize = self.metadata.plan.resizes.get(keyspace.id)
+            for each in keyspace.partitions:
+                rows.append(each.replicas)
+                assert resize or len(each.replicas) >= keyspace.settings.replicas, f"{keyspace.name} lacks a replica"
+                assert each.carrier or len(each.replicas) <= keyspace.settings.replicas, "quorums would not intersect"
+        gone = {node.id for node in self.metadata.nodes if node.standing is MembershipState.GONE}
+        assert gone.isdisjoint(node for row in rows for node in row), "a node that is gone has a replica"
+
+    def _partitions(self):
+        return ((each, self.sizes[keyspace.id]) for keyspace in self.metadata.keyspaces for each in keyspace.partitions)
+
+    def held(self, keyspace=None):
+        """Return the bytes on each node, or its partitions of one keyspace."""
+        if keyspace is not None:
+            return Counter(node for row in self.ring.keyspace(keyspace).rows() for node in row)
+        return sum((Counter(dict.fromkeys(each.replicas, size)) for each, size in self._partitions()), Counter())
+
+    def states(self):
+        return {node.id: str(node.standing) for node in self.metadata.nodes}
+
+    def moves(self):
+        return [each for each in self.begun if each.group != METADATA_GROUP and (each.arriving or each.leaving)]
+
+    def _report(self):
+        up = [node for node in self.metadata.nodes if node.is_member and node.id not in self.down]
+        for node in up:
+            load = self.load if node is up[0] else {}
+            is_leaving = node.standing is MembershipState.LEAVING
+            self.executor.reports[node.id] = NodeReport(node.id, self.sizes, load, 0, is_leaving, self.hint_stores)
+
+    def step(self, ms=500):
+        self.now += ms
+        self._report()
+        hand_over = self.metadata.hand_over
+        while hand_over is not None and self.metadata.hand_over is not None:
+            stage = self.metadata.hand_over.stage
+            self.apply(state.AdvanceHandOver(hand_over.number, stage, Seal(hand_over.number, 1, 1, 1)))
+        for change in self.metadata.changes:
+            if self.rng.random() < 0.7 and (change.is_cancelled or self.down.isdisjoint(change.arriving)):
+                self.apply(state.AdvanceChange(change.number, change.step))
+        down = [node.id for node in self.metadata.nodes if node.is_member and node.id in self.down]
+        if (command := self.executor.step(self.now, self.metadata, down)) is not None:
+            self.apply(command)
+
+    def run(self, steps):
+        for _ in range(steps):
+            self.step()
+
+    def settle(self, *, leader_changes=0.0, steps=5_000):
+        """Run until nothing is left to do. Return the bytes that were copied beyond what the nodes gained."""
+        before, self.copied = self.held(), Counter()
+        for _ in range(steps):
+            if self.rng.random() < leader_changes:
+                self.change_leader()
+            self.step()
+            plan = self.metadata.plan
+            is_due = (plan.newcomers and plan.is_balancing) or "joining" in self.states().values()
+            if not (plan.activity or is_due or self.metadata.changes):
+                return self.copied.total() / max(1, (self.held() - before).total())
+        raise AssertionError(f"not settled: {self.show()}")
