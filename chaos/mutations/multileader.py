@@ -11,9 +11,10 @@ from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import conflict_policies, replica, state_transfer, tombstone_gc, writes
 from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
+from kvstore.replication.multileader.local_reads import LocalReads
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits
-from kvstore.replication.multileader.replica import LocalReads, MultileaderReplica
+from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.state_transfer import StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
 

@@ -10,10 +10,10 @@ from kvstore.sim.faults import MoveReplicas
 SHAPES: Final[dict[str, tuple[str, ...]]] = {
     "leader": ("replace", "replace several", "reorder", "add", "remove"),
     "leaderless": (),
-    "multileader": (),
+    "multileader": ("replace", "replace several", "reorder", "add", "remove"),
 }
 """By mode: the changes that are drawn, of `replace`, `replace several`, `reorder`, `add` and `remove`. Group 0 changes
-as groups of mode leader do. The checkers of the other modes compare quorums with a fixed number of replicas.
+as groups of mode leader do. The checkers of mode leaderless compare quorums with a fixed number of replicas.
 """
 
 CANCELLED_SHARE: Final = 0.2
@@ -30,6 +30,7 @@ def draw_move(
     replicas: Sequence[NodeId],
     nodes: Sequence[NodeId],
     replicas_min: int = TOLERANT_REPLICAS,
+    replicas_max: int = REPLICAS_MAX,
 ) -> MoveReplicas | None:
     """Return a change of a group that has these replicas; None if the mode has none that is possible."""
     spare = [node for node in nodes if node not in replicas]
@@ -38,7 +39,7 @@ def draw_move(
         "replace": bool(spare),
         "replace several": len(spare) > 1 and len(replicas) > 1,
         "reorder": len(replicas) > 1,
-        "add": bool(spare) and len(replicas) < REPLICAS_MAX,
+        "add": bool(spare) and len(replicas) < replicas_max,
         "remove": len(replicas) > replicas_min,
     }
     shapes = [shape for shape in SHAPES[mode] if is_possible[shape]]

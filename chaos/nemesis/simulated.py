@@ -280,7 +280,11 @@ class SimNemesis(Nemesis):
         if replicas is None:
             return None
         mode = "leader" if place is None else place.keyspace.settings.mode
-        return draw_move(rng, mode, group, replicas.replicas, self._cluster.names, self._config.replicas_min)
+        config = self._config
+        if mode == "multileader":  # clients may ask for as many disks as the keyspace was created with
+            limits = (config.keyspace.replicas, config.keyspace.replicas + config.extra_leaders)
+            return draw_move(rng, mode, group, replicas.replicas, self._cluster.names, *limits)
+        return draw_move(rng, mode, group, replicas.replicas, self._cluster.names, config.replicas_min)
 
     # --- triggers -----------------------------------------------------------------------------------------------------
 

@@ -29,4 +29,5 @@ def with_moves(config: RunConfig) -> RunConfig:
         cluster=replace(config.cluster, nodes=nodes + spare),
         move_pause_ms=rng.choice((100, 500, 500, 2_000)),
         replicas_min=min(replicas, TOLERANT_REPLICAS) if is_tolerant else 1,
+        extra_leaders=rng.choice((0, 0, 1, 2)) if config.keyspace.mode == "multileader" else 0,
     )

@@ -18,14 +18,17 @@ def applied_on_disk(machine: Machine, group: GroupId) -> Context:
 
 
 def others_have_applied_all(cluster: Simulator, node: NodeId) -> bool:
-    """Return whether the disks of the other leaders, together, have every write that is on this one."""
+    """Return whether the disks of the other leaders, together, have every write that is on this one. Leaders that
+    arrive or leave do not count as others.
+    """
     ring = cluster.ring
-    for group in ring.groups_on(node) if ring is not None else ():
-        place = ring.place_of(group) if ring is not None else None
-        if place is None or place.keyspace.settings.mode != "multileader":
+    keyspaces = [each for each in ring.keyspaces if each.settings.mode == "multileader"] if ring is not None else []
+    for group in (partition.group for keyspace in keyspaces for partition in keyspace.partitions):
+        replicas = ring.replica_set(group) if ring is not None else None
+        if replicas is None or node not in replicas.nodes:
             continue
         others: Context = {}
-        for other in place.partition.replicas:
+        for other in replicas.replicas:
             if other != node:
                 others = joined(others, applied_on_disk(cluster.machines[other], group))
         if not descends(others, applied_on_disk(cluster.machines[node], group)):

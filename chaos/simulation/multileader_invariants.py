@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from chaos.simulation.invariants import Invariants
-from chaos.simulation.leaderless_disk_state import replicas_of
 from chaos.simulation.multileader_disk_state import applied_on_disk
 from chaos.simulation.oracle import Violation
 from kvstore.core.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
@@ -221,20 +220,22 @@ class MultileaderInvariants(Invariants):
             return
         self.replies += 1
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
-            self._check_stored(request, answer, request.write_quorum or place.keyspace.settings.w)
+            self._check_stored(request, answer, request.write_quorum or place.keyspace.settings.w, asked_at)
         elif isinstance(answer, Found):
             self._check_returned(request.group, answer)
 
-    def _check_stored(self, request: WriteRequest, answer: Written, needed: int) -> None:
+    def _check_stored(self, request: WriteRequest, answer: Written, needed: int, asked_at: Micros) -> None:
         receipt, group = answer.receipt, request.group
         batch, commits = decode_batch(request.commands), self._commits[group]
         results = decode_results(answer.results)
         if all(result.status != Status.WRITTEN for result in results):
             return
-        replicas = replicas_of(self.cluster, group)
+        sets = self.placement.sets_since(group, asked_at)
+        needed = min(needed, *(len(each.replicas) for each in sets))
         if receipt.on_disk < needed:
             raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
-        if any(self.machines[name].wipes for name in replicas):
+        replicas = sets[-1].nodes
+        if any(self.machines[name].wipes for each in sets for name in each.nodes):
             return
         vectors = [applied_on_disk(self.machines[name], group) for name in replicas]
         for command, result in zip(batch.commands, results, strict=True):
@@ -242,7 +243,7 @@ class MultileaderInvariants(Invariants):
             if result.status != Status.WRITTEN or not dots:
                 continue
             have = max(sum(covers(vector, dot) for vector in vectors) for dot in dots)
-            if have < receipt.on_disk:
+            if have < min(receipt.on_disk, len(sets[-1].replicas)):
                 raise Violation(
                     "acknowledged is on disk",
                     f"group {group}: {receipt.node} acknowledges {command.key!r} on {receipt.on_disk} disks, but "

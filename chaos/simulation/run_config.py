@@ -177,6 +177,8 @@ class RunConfig:
     """Mean time between two requests to change the replicas of a group; 0: none."""
     replicas_min: int = 0
     """The fewest replicas that these changes leave to a group."""
+    extra_leaders: int = 0
+    """How many more leaders than at its creation these changes may give to a multileader partition."""
 
     @property
     def is_causal(self) -> bool:

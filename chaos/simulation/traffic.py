@@ -83,6 +83,7 @@ class Traffic:
             config.load,
             config.keyspace,
             config.transactions or "serializable",
+            config.extra_leaders,
         )
         repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
         self.workloads = [kind(workload_config) for kind in workloads_of(config)]

@@ -65,6 +65,8 @@ class WorkloadConfig:
     """The keyspace to use; None: the workload creates one of its own."""
     isolation: TransactionLevel = "serializable"
     """Isolation level of transactions."""
+    extra_replicas: int = 0
+    """How many more replicas a partition may have at times."""
 
     @property
     def read_quorum(self) -> int:
@@ -83,7 +85,7 @@ class WorkloadConfig:
     @property
     def copies(self) -> int:
         """Copies of which a read and a write must have one in common: if R + W exceeds this, every read is fresh."""
-        return 1 if self.mode == LEADER else self.replicas
+        return 1 if self.mode == LEADER else self.replicas + self.extra_replicas
 
     @property
     def readers(self) -> int:

@@ -45,8 +45,8 @@ from kvstore.placement.nodes import HomeCluster
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
 from kvstore.server.grpc_api.retry import commit_change
+from kvstore.server.home_cluster import HomeClusterClient
 from kvstore.server.main import open_runtime
-from kvstore.server.offline_sync import HomeClusterClient
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
@@ -72,6 +72,7 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
     """Create the keyspace in the embedded database, unless it exists. Raises KvError."""
     ring = runtime.node.ring
     assert ring is not None, "the database is open"
+    links.addresses[options.keyspace] = parse_url(options.url).endpoints
     existing = next((keyspace for keyspace in ring.keyspaces if keyspace.name == options.keyspace), None)
     if existing is None:
         await _create_keyspace(runtime, options)
@@ -111,6 +112,7 @@ def describe_home(ring: Ring, keyspace: Keyspace, options: JoinOptions, place: s
         prefix=options.prefix,
         session=secrets.randbits(63) | 1,
         place=place,
+        epoch=ring.epoch,
     )
 
 

@@ -27,10 +27,12 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
+from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
@@ -128,7 +130,7 @@ class ReplicaFactory:
         if where.keyspace.settings.mode == "leaderless":
             return self._create_leaderless_partition(batch, group, group_metadata, where, ring)
         if where.keyspace.settings.mode == "multileader":
-            return self._create_multileader_partition(batch, group, group_metadata, where)
+            return self._create_multileader_partition(batch, group, group_metadata, where, ring)
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         settings = partition_settings(where.keyspace)
 
@@ -212,31 +214,34 @@ class ReplicaFactory:
         )
 
     def _create_multileader_partition(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
     ) -> MultileaderPartition:
         """Create a multileader replica. With a damaged log it has lost acknowledged writes, and starts empty and
         RECOVERING.
         """
+        replica_set = ring.replica_set(group)
+        assert replica_set is not None, "a multileader partition has replicas of its own"
         try:
-            return self._open_multileader_partition(group, group_metadata, where)
+            return self._open_multileader_partition(group, group_metadata, where, replica_set)
         except Corruption:
-            if len(where.partition.replicas) == 1:
+            if replica_set.replicas == (self._me,) and not Membership.of(replica_set).leaving:
                 raise
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
         return self._open_multileader_partition(
-            group, self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined), where
+            group, self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined), where, replica_set
         )
 
     def _open_multileader_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, replica_set: ReplicaSet
     ) -> MultileaderPartition:
         config = self._config.multileader
-        host = MultileaderPartition(
+        return MultileaderPartition(
             group,
             group_metadata,
             me=self._me,
             where=where,
+            replica_set=replica_set,
             engine=self._engine,
             clock=self._clock,
             rng=Random(self._rng.getrandbits(64)),
@@ -249,13 +254,13 @@ class ReplicaFactory:
                 retry_ms=Millis(config.retry_ms),
                 stuck_ms=Millis(config.stuck_ms),
                 log_bytes_max=config.log_bytes_max,
+                throttle=self.throttle,
             ),
             functions=self.functions,
             disk=self._liveness.identity.place,
             has_sent_heartbeat=self._liveness.has_sent_heartbeat,
+            is_down=self._liveness.is_down,
         )
-        host.replica.down.update(node for node in host.replica.links if self._liveness.is_down(node))
-        return host
 
     def create_metadata(
         self, batch: DiskBatch, group: GroupId, voter_status: VoterStatus, joined: int = 0

@@ -73,7 +73,7 @@ class ReplicaLifecycle:
         self._deleted: set[GroupId] = set()
         """Groups whose rows are deleted by a batch that may not be on disk yet, or whose hints are being returned."""
         self._inactive: set[GroupId] = set()
-        """Leaderless replicas that may have been on a lost disk, and wait until the metadata is current."""
+        """Replicas of the other modes that may have been on a lost disk, and wait until the metadata is current."""
         replicas.hint_stores.has_closed_replica = self._has_closed_replica
         self._reclaimed = 0
 
@@ -190,6 +190,9 @@ class ReplicaLifecycle:
             host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
             self._replicas.add(host, replicas, where)
             if isinstance(host, LeaderlessPartition) and not host.replica.configuration.is_current:
+                self._inactive.add(group)
+            elif isinstance(host, MultileaderPartition) and not self._is_metadata_current():
+                host.deactivate()
                 self._inactive.add(group)
 
     def _partition_group(self, group: GroupId) -> PartitionGroup | None:
@@ -382,15 +385,24 @@ class ReplicaLifecycle:
         """Return whether a replica of the group waits to be opened, or its rows wait to be deleted."""
         return group in self._ahead or group in self._deleted or any(each[1] == group for each in self._dropped)
 
+    def _is_metadata_current(self) -> bool:
+        """Return whether the metadata is as new as any that was on a lost disk."""
+        host = self._replicas.metadata_group
+        if host.group_metadata.voter_status or host.state is None:
+            return False
+        return host.state.applied.index >= (self._floor or 0)
+
     def _activate(self, out: StepOutput) -> None:
-        """Let leaderless replicas take part once the metadata is as new as any that was on a lost disk."""
-        host, ring = self._replicas.metadata_group, self._replicas.ring
-        if host.group_metadata.voter_status or host.state is None or host.state.applied.index < (self._floor or 0):
+        """Let the inactive replicas take part once the metadata is current."""
+        ring = self._replicas.ring
+        if not self._is_metadata_current():
             return
         for group in sorted(self._inactive):
             partition = self._replicas.touch(group)
             if isinstance(partition, LeaderlessPartition) and ring is not None:
                 partition.follow_ring(out, ring, is_current=True)
+            elif isinstance(partition, MultileaderPartition):
+                partition.activate(out)
         self._inactive.clear()
 
     def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:

@@ -402,21 +402,33 @@ def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forw
     if host is None or (isinstance(host, LeaderPartition) and not host.raft.is_leader):
         leader = host.raft.leader if host is not None else None
         _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
-    else:
+    elif isinstance(host, LeaderPartition) or forwarded or not _forward_feed(node, out, handle, request, host):
         node.feeds.on_request(out, handle, request, host, place)
 
 
 def _forward_if_recovering(node: "Node", out: StepOutput, handle: int, request: Request, host: CausalHost) -> bool:
-    """Forward a request if this node's multileader replica is still recovering and another leader is up.
+    """Forward a request if this node's multileader replica recovers, arrives or leaves, and another leader is up.
 
     The same holds for a leaderless replica that coordinates no requests.
     """
     if isinstance(host, LeaderlessPartition):
         if host.replica.is_coordinator or isinstance(request, OutcomeRequest):
             return False
-    elif not host.replica.is_recovering:
+    elif host.replica.is_serving and not host.replica.is_recovering:
         return False
     other = _preferred_replica(node, out, tuple(host.replica.up))
+    if other is not None:
+        node.forwards.forward(out, handle, request, other)
+    return other is not None
+
+
+def _forward_feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, host: CausalHost) -> bool:
+    """Forward a request that this node's multileader replica cannot serve, or whose cursor is older than its log."""
+    if isinstance(host, LeaderlessPartition):
+        return False
+    if _forward_if_recovering(node, out, handle, request, host):
+        return True
+    other = _preferred_replica(node, out, host.leaders_with_older_log(request.after))
     if other is not None:
         node.forwards.forward(out, handle, request, other)
     return other is not None

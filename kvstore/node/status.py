@@ -450,7 +450,7 @@ def _multileader_status(node: "Node", host: MultileaderPartition) -> GroupStatus
         unflushed_rows=host.state.dirty_rows,
         followers=[],
         mode="multileader",
-        replicas=sorted([node.me, *(link.peer for link in replica.peers)]),
+        replicas=sorted(replica.membership.serving),
         damaged_rows=replica.row_repair.found,
         lacks=host.missing_merge_function,
         lag={link.peer: lag for link in replica.peers if (lag := link.lag(replica))},

@@ -13,6 +13,7 @@ any of its writes is taken.
 """
 
 import re
+from collections.abc import Iterable
 from enum import StrEnum
 
 import msgspec
@@ -110,6 +111,23 @@ class OfflineLeader(msgspec.Struct, frozen=True, array_like=True):
     """Start of its current session, in ms since 1970."""
 
 
+class HomeTable(msgspec.Struct, frozen=True):
+    """Where the replicas of a keyspace are at an epoch. Of the nodes, only names and client addresses are set."""
+
+    epoch: int
+    nodes: tuple[NodeInfo, ...]
+    replicas: tuple[tuple[NodeId, ...], ...]
+
+    @staticmethod
+    def of(epoch: int, nodes: Iterable[NodeInfo], replicas: tuple[tuple[NodeId, ...], ...]) -> "HomeTable":
+        """Return the table with the members among these nodes."""
+        members = tuple(NodeInfo(node.id, client_address=node.client_address) for node in nodes if node.is_member)
+        return HomeTable(epoch, members, replicas)
+
+    def has_same_content(self, other: "HomeTable") -> bool:
+        return (self.nodes, self.replicas) == (other.nodes, other.replicas)
+
+
 class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     """An offline leader's record of the cluster that its keyspace belongs to."""
 
@@ -128,6 +146,19 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     """Earlier sessions that the cluster may have accepted; empty if it never accepted one."""
     place: str = ""
     """Path of the folder when it was last opened. Under another path it is a copy, which writes under a new name."""
+    epoch: int = 0
+    """The cluster's epoch at which `nodes` and `replicas` were read."""
+
+    def with_table(self, table: HomeTable) -> "HomeCluster":
+        """Return the record with the nodes and replicas of a table, if that is newer."""
+        if table.epoch <= self.epoch:
+            return self
+        return msgspec.structs.replace(self, epoch=table.epoch, nodes=table.nodes, replicas=table.replicas)
+
+    @property
+    def replica_nodes(self) -> set[NodeId]:
+        """The nodes that hold a replica of the keyspace."""
+        return {node for replicas in self.replicas for node in replicas}
 
     def peer(self, node: NodeId) -> NodeId:
         """Return the offline leader's name for a node of the cluster. Names of nodes never contain an @."""

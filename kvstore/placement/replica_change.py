@@ -64,11 +64,18 @@ LEADERLESS_STEPS: Final = (
 )
 LEADERLESS_CANCELLED: Final = Step("cancelling", Confirmers.BEFORE, can_cancel=False)
 
+MULTILEADER_ADMITTING: Final = Step("admitting", Confirmers.BEFORE)
+MULTILEADER_COPYING: Final = Step("copying", Confirmers.AFTER)
+MULTILEADER_JOINT: Final = Step("joint", Confirmers.BEFORE)
+MULTILEADER_SWITCHING: Final = Step("switching", Confirmers.BOTH, can_cancel=False, is_switched=True)
+MULTILEADER_CLOSING: Final = Step("closing", Confirmers.BOTH, can_cancel=False, is_switched=True)
 MULTILEADER_STEPS: Final = (
-    Step("admitting", Confirmers.BEFORE),
-    Step("copying", Confirmers.AFTER),
-    Step("closing", Confirmers.BOTH, can_cancel=False, is_switched=True),
-    Step("draining", Confirmers.AFTER, can_cancel=False, is_switched=True),
+    MULTILEADER_ADMITTING,
+    MULTILEADER_COPYING,
+    MULTILEADER_JOINT,
+    MULTILEADER_SWITCHING,
+    MULTILEADER_CLOSING,
+    Step("removing", Confirmers.AFTER, can_cancel=False, is_switched=True),
 )
 MULTILEADER_CANCELLED: Final = Step("cancelling", Confirmers.BEFORE, can_cancel=False)
 
@@ -79,7 +86,7 @@ STEPS: Final = {
 }
 """The steps of each kind, followed by that of a cancelled change."""
 
-AVAILABLE_KINDS: Final[set[Kind]] = {Kind.RAFT, Kind.LEADERLESS}
+AVAILABLE_KINDS: Final[set[Kind]] = {Kind.RAFT, Kind.LEADERLESS, Kind.MULTILEADER}
 
 
 class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):

@@ -10,6 +10,7 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     grpc_api/            gRPC services for clients and administration
     http_server.py       health checks, metrics and status over HTTP
     offline_sync.py      streams between a cluster and offline leaders
+    home_cluster.py      the connections of an offline leader to its cluster
     storage/             data directory, journal and disk writer
     metrics.py           Prometheus metrics
     merge_functions.py   finds, tries and admits merge functions

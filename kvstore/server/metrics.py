@@ -112,6 +112,7 @@ _MULTILEADER_COUNTERS: Final[_Rows[MultileaderPartition]] = (
     ("commits_applied", "Commits of other leaders that were applied.", lambda host: host.replica.applied_commits),
     ("commits_repeated", "Commits that were received again.", lambda host: host.replica.repeated_commits),
     ("damaged_rows", "Rows found damaged.", lambda host: host.replica.row_repair.found),
+    ("fetched_bytes", "Records fetched in state transfers and moves.", lambda host: host.replica.fetched_bytes),
 )
 _MULTILEADER_GAUGES: Final[_Rows[MultileaderPartition]] = (
     ("recovering", "1 while the replica has no consistent state.", lambda host: host.replica.is_recovering),

@@ -4,30 +4,20 @@
 `SyncStream`. The queue of a stream is bounded: messages that find it full are dropped, and the leaders send them
 again.
 
-`HomeClusterClient` is the side of the embedded database. It keeps dialling every node that holds replicas, and local
-writes never wait for a connection: they are sent when there is one. A cluster that refuses the database permanently is
-not dialled again until the database is reopened.
+The side of the embedded database is in `home_cluster.py`.
 """
 
 import asyncio
-import contextlib
 import logging
-import random
-import secrets
 from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc
-import msgspec
 
-from kvstore.core.causality import Context, descends
 from kvstore.core.errors import (
-    ClonedLeader,
-    InvalidRequest,
     KvError,
     MalformedFrame,
-    NotConnected,
     NotReady,
     WrongCluster,
     WrongTimeline,
@@ -40,19 +30,16 @@ from kvstore.node.effects import (
     OfflineLeaderConnected,
     OfflineLeaderDisconnected,
     OfflineLeaderMessages,
-    PeerRefused,
 )
-from kvstore.node.requests import AdmitRequest, ChangeHomeRequest, Failure
-from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster, OfflineLeader
+from kvstore.node.requests import AdmitRequest, Failure
+from kvstore.placement.nodes import HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring
-from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.v1 import sync_pb2_grpc
-from kvstore.wire.client_messages import decode_failure, encode_failure
-from kvstore.wire.multileader_messages import decode_sync, encode_sync
+from kvstore.wire.client_messages import encode_failure
+from kvstore.wire.multileader_messages import decode_sync, encode_sync, encode_table
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
@@ -61,6 +48,16 @@ log = logging.getLogger("kvstore.server.sync")
 
 _ADMIT_MS_MAX = 5_000
 """Milliseconds for the cluster to commit a session."""
+OPTIONS: Final[list[tuple[str, Any]]] = [
+    ("grpc.max_send_message_length", REQUEST_BYTES_MAX + (2 << 20)),
+    ("grpc.max_receive_message_length", RECORD_BYTES_MAX + REQUEST_BYTES_MAX),
+    ("grpc.keepalive_time_ms", 20_000),
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 5_000),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.use_local_subchannel_pool", 1),  # each attempt opens a new connection, without the backoff of an old one
+    ("grpc.enable_http_proxy", 0),
+]
 
 
 class SyncService(sync_pb2_grpc.SyncServicer):
@@ -75,8 +72,9 @@ class SyncService(sync_pb2_grpc.SyncServicer):
             if first is grpc.aio.EOF or not first.HasField("hello"):
                 raise MalformedFrame("the first message of an offline leader must be a hello")
             await self._admit(first.hello)
-            await context.write(pb.SyncMessage(welcome=True))
-            await self._exchange(first.hello, context)
+            table = self._table(first.hello)
+            await context.write(pb.SyncMessage(welcome=True, table=encode_table(table)))
+            await self._exchange(first.hello, table, context)
         except KvError as error:
             log.warning("an offline leader is refused: %s", error)
             await context.write(pb.SyncMessage(refused=encode_failure(Failure.of(error))))
@@ -99,13 +97,19 @@ class SyncService(sync_pb2_grpc.SyncServicer):
         await commit_change(runtime, AdmitRequest(hello.keyspace, leader, tuple(hello.before)), _ADMIT_MS_MAX)
         await AdminApi(runtime).wait_for_ring(lambda ring: self._is_current(ring, hello), _ADMIT_MS_MAX)
 
-    async def _exchange(self, hello: pb.SyncHello, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+    async def _exchange(
+        self, hello: pb.SyncHello, sent: HomeTable, context: grpc.aio.ServicerContext[Any, Any]
+    ) -> None:
         """Exchange messages until the leader disconnects or its session is no longer the current one."""
         stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace)
 
         def check_session() -> None:
+            nonlocal sent
             if not self._is_current(self._ring(), hello):
                 stream.end()  # it reconnects, and is then refused with a reason
+            elif not (table := self._table(hello)).has_same_content(sent):
+                sent = table
+                stream.send_table(table)
 
         self._runtime.watch_ring(check_session)
         check_session()  # the ring may have changed since `_admit`
@@ -113,6 +117,10 @@ class SyncService(sync_pb2_grpc.SyncServicer):
             await stream.run(context.read, context.write)
         finally:
             self._runtime.unwatch_ring(check_session)
+
+    def _table(self, hello: pb.SyncHello) -> HomeTable:
+        ring = self._ring()
+        return HomeTable.of(ring.epoch, ring.nodes.values(), ring.keyspace(hello.keyspace).rows())
 
     def _ring(self) -> Ring:
         ring = self._runtime.node.ring
@@ -165,6 +173,14 @@ class SyncStream:
             self._waiting_bytes += message.ByteSize()
         self._has_output.set()
 
+    def send_table(self, table: HomeTable) -> None:
+        """Queue a new table, even if the queue is full. New replicas on this node learn of the connection."""
+        message = pb.SyncMessage(table=encode_table(table))
+        self._waiting.append(message)
+        self._waiting_bytes += message.ByteSize()
+        self._has_output.set()
+        self._runtime.sync_streams.announce(self.peer)
+
     async def run(self, read: Callable[[], Awaitable[Any]], write: Callable[[pb.SyncMessage], Awaitable[Any]]) -> None:
         """Exchange messages until one side ends the stream. Raises what `read` and `write` raise, and
         MalformedFrame.
@@ -214,6 +230,11 @@ class SyncStreams:
         """Send messages to a connected leader."""
         self._streams[peer].send(messages)
 
+    def announce(self, peer: NodeId) -> None:
+        """Notify the replicas again that a leader is connected, if it is: some of their links to it may be new."""
+        if peer in self._streams:
+            self._runtime.submit(OfflineLeaderConnected(peer))
+
     def begin(self, stream: SyncStream) -> None:
         """Use this stream for its leader from now on. An earlier stream is ended, even if its connection still seems
         alive.
@@ -232,279 +253,3 @@ class SyncStreams:
             del self._streams[stream.peer]
             log.info("%s is disconnected", stream.peer)
             self._runtime.submit(OfflineLeaderDisconnected(stream.peer))
-
-
-if TYPE_CHECKING:
-    from kvstore.server.runtime import NodeRuntime
-
-
-REDIAL_S_MIN, REDIAL_S_MAX = 0.2, 30.0
-WELCOME_S_MAX = 10.0
-CHANGE_MS_MAX = 10_000
-SYNC_POLL_S = 0.02
-OPTIONS: Final[list[tuple[str, Any]]] = [
-    ("grpc.max_send_message_length", REQUEST_BYTES_MAX + (2 << 20)),
-    ("grpc.max_receive_message_length", RECORD_BYTES_MAX + REQUEST_BYTES_MAX),
-    ("grpc.keepalive_time_ms", 20_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.http2.ping_timeout_ms", 5_000),
-    ("grpc.http2.max_pings_without_data", 0),
-    ("grpc.use_local_subchannel_pool", 1),  # each attempt opens a new connection, without the backoff of an old one
-    ("grpc.enable_http_proxy", 0),
-]
-STREAM_ERRORS: Final = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
-"""Errors that gRPC raises for a stream that has ended; the second if it is written to before the end was reported."""
-
-
-class HomeClusterClient:
-    """The connections of one embedded node to its home clusters."""
-
-    def __init__(self, runtime: "NodeRuntime") -> None:
-        self._runtime = runtime
-        self._tasks: dict[str, asyncio.Task[None]] = {}
-        self.refused: dict[str, KvError] = {}
-        """By keyspace, the error with which its cluster refused this leader."""
-        self._is_offline = False
-        """Whether the application has switched synchronization off."""
-        self._change_lock = asyncio.Lock()
-        self._sync_waiting = asyncio.Event()
-        """Set while `sync` waits: the cluster is dialled more often."""
-        runtime.watch_ring(self._update_tasks)
-        self._update_tasks()
-
-    def _update_tasks(self) -> None:
-        """Start connecting for keyspaces that have a home cluster, and stop for those that were removed."""
-        ring = self._runtime.node.ring
-        joined = (
-            {each.name for each in ring.keyspaces.with_own_replicas if each.home is not None}
-            if ring is not None
-            else set()
-        )
-        if self._is_offline:
-            joined = set()
-        for name in joined - self._tasks.keys():
-            self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
-        for name in self._tasks.keys() - joined:
-            self._tasks.pop(name).cancel()
-
-    def _keyspace(self, name: str) -> tuple[Keyspace, HomeCluster]:
-        ring = self._runtime.node.ring
-        assert ring is not None, "only called for a keyspace of the ring"
-        keyspace = ring.keyspace(name)
-        assert keyspace.home is not None, "a keyspace keeps its home cluster"
-        return keyspace, keyspace.home
-
-    async def _run_leader(self, name: str) -> None:
-        """Begin a session and keep a stream to every node, until the cluster refuses this leader."""
-        try:
-            home = await self._begin_session(name)
-            nodes = sorted({node for replicas in home.replicas for node in replicas})
-            async with asyncio.TaskGroup() as group:
-                for node in nodes:
-                    group.create_task(self._keep_dialling(name, node))
-        except* InvalidRequest as errors:
-            error = errors.exceptions[0]
-            assert isinstance(error, InvalidRequest), "a task group keeps what its tasks raised"
-            self.refused[name] = error
-            why = f"{name} is no longer synchronized: {error}"
-            log.warning("%s", why)
-            _, home = self._keyspace(name)
-            self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why))
-
-    async def _begin_session(self, name: str) -> HomeCluster:
-        """Begin a new session. Keep the current one if the cluster has never accepted it and the folder was not
-        copied or moved.
-        """
-        place = self._runtime.directory.place
-        keyspace, home = self._keyspace(name)
-        if home.place != place and keyspace.settings.conflicts == "lww":
-            raise ClonedLeader(
-                f"the folder of {home.name} was copied or moved: {JOIN_FROM_EMPTY_FOLDER}", node=home.name
-            )
-
-        def with_session(home: HomeCluster) -> HomeCluster:
-            if home.session not in home.before and home.place == place:
-                return home
-            before = home.before if home.session in home.before or not home.before else (*home.before, home.session)
-            return msgspec.structs.replace(home, session=secrets.randbits(63) | 1, before=before, place=place)
-
-        while True:
-            try:
-                return await self._change_home(name, with_session)
-            except InvalidRequest:
-                raise
-            # the disk may be slow or full; this task must retry, as no other one begins the session
-            except KvError as error:
-                log.debug("%s: no new session yet: %s", name, error)
-                await asyncio.sleep(REDIAL_S_MIN)
-
-    async def _change_home(self, name: str, change: Callable[[HomeCluster], HomeCluster]) -> HomeCluster:
-        """Change the stored data of a home cluster; it is durable on return. Changes run one after the other."""
-        async with self._change_lock:
-            _, home = self._keyspace(name)
-            changed = change(home)
-            if changed != home:
-                await commit_change(self._runtime, ChangeHomeRequest(name, changed), CHANGE_MS_MAX)
-            return changed
-
-    async def _keep_dialling(self, name: str, node: NodeId) -> None:
-        """Keep a stream to a node. Raises InvalidRequest or a subclass if the cluster refuses this leader."""
-        wait_s = REDIAL_S_MIN
-        while True:
-            began = self._runtime.loop.time()
-            try:
-                await self._exchange(name, node)
-            except InvalidRequest:
-                raise
-            except (KvError, *STREAM_ERRORS, TimeoutError) as error:
-                log.debug("%s: %s", node, error)
-            was_stable = self._runtime.loop.time() - began > WELCOME_S_MAX
-            wait_s = REDIAL_S_MIN if was_stable else min(2 * wait_s, REDIAL_S_MAX)
-            await asyncio.sleep(REDIAL_S_MIN)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(random.uniform(0, wait_s)):
-                    await self._sync_waiting.wait()
-
-    async def _exchange(self, name: str, node: NodeId) -> None:
-        keyspace, home = self._keyspace(name)
-        address = next(each.client_address for each in home.nodes if each.id == node)
-        async with grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
-            stream = sync_pb2_grpc.SyncStub(channel).Lead()
-            await stream.write(pb.SyncMessage(hello=self._hello(home)))
-            async with asyncio.timeout(WELCOME_S_MAX):
-                first = await stream.read()
-            if first is grpc.aio.EOF:
-                raise NotConnected(f"{address} closed the stream")
-            _raise_refusal(first)
-            await self._change_home(name, _as_accepted)
-            await SyncStream(self._runtime, home.peer(node), keyspace.name).run(
-                _with_refusals(stream.read), stream.write
-            )
-
-    def _hello(self, home: HomeCluster) -> pb.SyncHello:
-        return pb.SyncHello(
-            cluster=home.cluster,
-            timeline=home.timeline,
-            keyspace=home.keyspace,
-            name=home.name,
-            prefix=home.prefix,
-            session=home.session,
-            before=home.before,
-            stamp=self._runtime.node.clock.latest,
-        )
-
-    async def rejoin(self, name: str, new_name: NodeId) -> None:
-        """Join the cluster again as a new leader. Raises InvalidRequest if that cannot help."""
-        keyspace, home = self._keyspace(name)
-        if keyspace.settings.conflicts == "lww":
-            raise InvalidRequest(f"{home.name} cannot rejoin: {JOIN_FROM_EMPTY_FOLDER}")
-        task = self._tasks[name]
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
-        self.refused.pop(name, None)
-        await self._change_home(
-            name, lambda home: msgspec.structs.replace(home, name=new_name, session=secrets.randbits(63) | 1, before=())
-        )
-        self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
-
-    async def sync(self, name: str) -> None:
-        """Wait until the cluster has all local writes and this database has all writes that the cluster had at the
-        call.
-
-        For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
-        KvError if the cluster refuses this leader. Waits forever if the cluster cannot be reached.
-        """
-        if self._is_offline:
-            raise NotConnected("the database is set offline; local writes are kept and sent later")
-        if name not in self._tasks:
-            raise InvalidRequest(f"{name!r} has not joined a cluster: there is nothing to synchronize with")
-        keyspace, _ = self._keyspace(name)
-        hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
-        barriers = [SyncBarrier(host.replica) for host in hosts if host is not None]
-        self._sync_waiting.set()
-        try:
-            await self._wait_in_sync(name, barriers)
-        finally:
-            self._sync_waiting.clear()
-
-    async def _wait_in_sync(self, name: str, barriers: "list[SyncBarrier]") -> None:
-        queried: set[NodeId] = set()
-        while True:
-            if name in self.refused:
-                raise self.refused[name]
-            up = {peer for barrier in barriers for peer in barrier.replica.sources}
-            if up - queried:
-                self._runtime.submit(
-                    *(OfflineLeaderConnected(peer) for peer in up - queried)
-                )  # requests its current version vector
-                queried |= up
-            elif all(barrier.is_in_sync() for barrier in barriers):
-                return
-            await asyncio.sleep(SYNC_POLL_S)
-
-    async def go_offline(self) -> None:
-        """End all streams, and do not dial until `go_online`."""
-        self._is_offline = True
-        tasks, self._tasks = list(self._tasks.values()), {}
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-    def go_online(self) -> None:
-        """Resume dialling."""
-        self._is_offline = False
-        self._update_tasks()
-
-    async def close(self) -> None:
-        """End all streams permanently."""
-        self._runtime.unwatch_ring(self._update_tasks)
-        await self.go_offline()
-
-
-class SyncBarrier:
-    """Detects when one partition and its replicas in the home cluster have each other's writes, as of the call of
-    `sync`.
-    """
-
-    def __init__(self, replica: MultileaderReplica) -> None:
-        self.replica = replica
-        self._local_vector = {replica.actor: replica.counter}
-        self._peer_vectors: dict[NodeId, Context] = {}
-
-    def is_in_sync(self) -> bool:
-        """Return whether at least one replica is connected, all connected ones have the local writes, and theirs are
-        here.
-        """
-        links = [self.replica.links[peer] for peer in self.replica.sources]
-        for link in links:
-            if link.has_sent_vector:
-                self._peer_vectors.setdefault(link.peer, link.vector)
-        return bool(links) and all(
-            link.peer in self._peer_vectors
-            and descends(link.vector, self._local_vector)
-            and descends(self.replica.vector, self._peer_vectors[link.peer])
-            for link in links
-        )
-
-
-def _as_accepted(home: HomeCluster) -> HomeCluster:
-    """Record that the cluster has accepted the session: only this one has to be named next time."""
-    return home if home.session in home.before else msgspec.structs.replace(home, before=(home.session,))
-
-
-def _raise_refusal(message: pb.SyncMessage) -> None:
-    """Raise the error that ends the stream, if the message contains one."""
-    if message.HasField("refused"):
-        raise decode_failure(message.refused).error()
-
-
-def _with_refusals(read: Callable[[], Any]) -> Callable[[], Any]:
-    """Wrap `read` so that every message is checked."""
-
-    async def read_checked() -> Any:
-        message = await read()
-        if message is not grpc.aio.EOF:
-            _raise_refusal(message)
-        return message
-
-    return read_checked

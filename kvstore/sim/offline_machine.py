@@ -17,9 +17,9 @@ from kvstore.node.effects import (
     OfflineLeaderDisconnected,
     OfflineLeaderMessages,
 )
-from kvstore.node.requests import AdminResult, AdmitRequest, Answer, CreateKeyspaceRequest, Request
+from kvstore.node.requests import AdminResult, AdmitRequest, Answer, ChangeHomeRequest, CreateKeyspaceRequest, Request
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.placement.nodes import HomeCluster, OfflineLeader
+from kvstore.placement.nodes import HomeCluster, HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring
 from kvstore.replication.multileader.messages import Message
 from kvstore.sim.cluster import Simulator
@@ -57,8 +57,8 @@ class OfflineMachine(Machine):
         self.cluster = cluster
         self.keyspace = ""
         self.is_offline = False
-        self._connections: dict[NodeId, tuple[int, int]] = {}
-        """Open connections: the numbers of the node's process and of its own at the time of connecting."""
+        self._connections: dict[NodeId, tuple[int, int, object]] = {}
+        """Open connections: the numbers of the node's process and of its own, and both sides' tables."""
         cluster.offline_leaders[self.name] = self
 
     # --- joining ------------------------------------------------------------------------------------------------------
@@ -129,8 +129,8 @@ class OfflineMachine(Machine):
     def _update_connections(self) -> None:
         """Open and close connections to all nodes as needed, periodically."""
         for machine in self.cluster.machines.values():
-            starts = (machine.starts, self.starts)
             is_open = self._can_connect(machine)
+            starts = (machine.starts, self.starts, self._exchange_tables(machine) if is_open else None)
             if machine.name in self._connections and not (is_open and self._connections[machine.name] == starts):
                 self._disconnect(machine)
             if is_open and machine.name not in self._connections:
@@ -138,6 +138,18 @@ class OfflineMachine(Machine):
                 machine.receive(OfflineLeaderConnected(self.name))
                 self.receive(OfflineLeaderConnected(self._peer_name(machine.name)))
         self.cluster.scheduler.after(RECONNECT_INTERVAL, self._update_connections)
+
+    def _exchange_tables(self, machine: Machine) -> object:
+        """Store a node's table if it is newer and differs. Return the replicas in both sides' tables."""
+        assert self.node is not None and machine.node is not None, "both are up"
+        ours, ring = self._shared_keyspace(self.node.ring), machine.node.ring
+        assert ours is not None and ours.home is not None and ring is not None, "both have the keyspace"
+        table = HomeTable.of(ring.epoch, ring.nodes.values(), ring.keyspace(self.keyspace).rows())
+        home = ours.home.with_table(table)
+        if home.replicas != ours.home.replicas:
+            change = ChangeHomeRequest(self.keyspace, home)
+            self.request(self.cluster.new_handle(), change, REQUEST_TIMEOUT_MS, lambda answer: None)
+        return ours.home.replicas, table.replicas
 
     def _can_connect(self, machine: Machine) -> bool:
         if self.is_offline or self.node is None or machine.node is None:

@@ -9,16 +9,41 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class SyncMessage(_message.Message):
-    __slots__ = ("hello", "welcome", "messages", "refused")
+    __slots__ = ("hello", "welcome", "messages", "refused", "table")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
+    TABLE_FIELD_NUMBER: _ClassVar[int]
     hello: SyncHello
     welcome: bool
     messages: _containers.RepeatedCompositeFieldContainer[_peer_pb2.Addressed]
     refused: _kv_pb2.Failure
-    def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ...) -> None: ...
+    table: SyncTable
+    def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ..., table: _Optional[_Union[SyncTable, _Mapping]] = ...) -> None: ...
+
+class SyncTable(_message.Message):
+    __slots__ = ("epoch", "addresses", "partitions")
+    class AddressesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    addresses: _containers.ScalarMap[str, str]
+    partitions: _containers.RepeatedCompositeFieldContainer[SyncReplicas]
+    def __init__(self, epoch: _Optional[int] = ..., addresses: _Optional[_Mapping[str, str]] = ..., partitions: _Optional[_Iterable[_Union[SyncReplicas, _Mapping]]] = ...) -> None: ...
+
+class SyncReplicas(_message.Message):
+    __slots__ = ("nodes",)
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SyncHello(_message.Message):
     __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp")

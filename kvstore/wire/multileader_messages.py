@@ -12,9 +12,10 @@ from typing import Any
 
 from kvstore.core.causality import decode_context
 from kvstore.core.errors import Corruption, MalformedFrame
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import Addressed
 from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.nodes import HomeTable, NodeInfo
 from kvstore.replication.multileader.messages import (
     Applied,
     Commits,
@@ -151,6 +152,23 @@ def decode_sync(keyspace: Keyspace, sync_message: sync_pb2.SyncMessage) -> list[
         _check(message)
         found.append((keyspace.partitions[addressed.group].group, message))
     return found
+
+
+def encode_table(table: HomeTable) -> sync_pb2.SyncTable:
+    return sync_pb2.SyncTable(
+        epoch=table.epoch,
+        addresses={node.id: node.client_address for node in table.nodes},
+        partitions=[sync_pb2.SyncReplicas(nodes=replicas) for replicas in table.replicas],
+    )
+
+
+def decode_table(keyspace: Keyspace, table: sync_pb2.SyncTable) -> HomeTable:
+    """Decode the table of a keyspace. Raises MalformedFrame."""
+    replicas = tuple(tuple(map(NodeId, partition.nodes)) for partition in table.partitions)
+    if len(replicas) != len(keyspace.partitions) or not all(replicas):
+        raise MalformedFrame(f"the table must name the replicas of {len(keyspace.partitions)} partitions")
+    nodes = tuple(NodeInfo(NodeId(name), client_address=address) for name, address in sorted(table.addresses.items()))
+    return HomeTable(table.epoch, nodes, replicas)
 
 
 def _check(message: Message) -> None:

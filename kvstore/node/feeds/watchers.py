@@ -217,10 +217,7 @@ class Feeds:
             watched.majority_at = watched.cut_off_notified_at = now
         elif now - watched.cut_off_notified_at >= CUT_OFF_NOTICE_MS:
             watched.cut_off_notified_at = now
-            found = self._empty_answer(watched, behind_ms=now - watched.majority_at)
-            for handle in [handle for handles in watched.waiting.values() for handle in handles]:
-                self._remove_waiting(handle)
-                out.reply(handle, found)
+            self._answer_all(out, watched, self._empty_answer(watched, behind_ms=now - watched.majority_at))
 
     def _end_wait(self, out: StepOutput, handle: int) -> None:
         """Answer a request whose wait is over, with changes if there are any by now."""
@@ -236,6 +233,9 @@ class Feeds:
     def _send_changes(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Answer waiting requests with the changes that were applied since the last call."""
         feed = watched.feed
+        if isinstance(feed, VectorFeed) and not feed.partition.replica.is_serving:
+            self._answer_all(out, watched, self._empty_answer(watched))  # a new leader needs recent cursors
+            return
         try:
             feed.check(out.now.monotonic)
             if feed.end == watched.end:
@@ -290,7 +290,9 @@ class Feeds:
             del self._due[parked.until // 1_000]
 
     def _fail(self, out: StepOutput, watched: WatchedPartition, error: KvError) -> None:
-        failure = Failure.of(error)
+        self._answer_all(out, watched, Failure.of(error))
+
+    def _answer_all(self, out: StepOutput, watched: WatchedPartition, answer: FeedFound | Failure) -> None:
         for handle in [handle for handles in watched.waiting.values() for handle in handles]:
             self._remove_waiting(handle)
-            out.reply(handle, failure)
+            out.reply(handle, answer)

@@ -10,7 +10,6 @@ timeout the client gets an error that lets it try another leader, because this o
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
-from typing import NamedTuple
 
 from msgspec import json
 from msgspec.msgpack import encode
@@ -31,10 +30,12 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
-from kvstore.core.session_token import UNKNOWN_WRITES, decode_position
+from kvstore.core.session_token import decode_position
 from kvstore.core.text_format import quoted
 from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
+from kvstore.node.multileader.replica_change import observe_clocks, progress_of
+from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
 from kvstore.node.multileader.state import MultileaderState, open_log
 from kvstore.node.requests import (
     Acks,
@@ -57,7 +58,8 @@ from kvstore.node.requests import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, majority_of
-from kvstore.replication.events import Received
+from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
+from kvstore.replication.events import PeerDown, Received
 from kvstore.replication.multileader.effects import (
     Answer,
     Effects,
@@ -73,6 +75,7 @@ from kvstore.replication.multileader.effects import (
 )
 from kvstore.replication.multileader.log import decode_step
 from kvstore.replication.multileader.log_shipping import OfflineRelation
+from kvstore.replication.multileader.membership import ALL_LEADERS, Membership
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.settings import MultileaderSettings
@@ -80,73 +83,6 @@ from kvstore.replication.multileader.step_log import LOG_TERM
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
-
-# ── waits of sessions ─────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-class DeferredRequest(NamedTuple):
-    """A request, what has to be applied before it, and how to serve it then (raises KvError)."""
-
-    handle: int
-    after: Context
-    until: Millis
-    serve: Callable[[StepOutput], None]
-
-
-class SessionWaits:
-    """The waiting requests of one leader."""
-
-    def __init__(self) -> None:
-        self._requests: list[DeferredRequest] = []
-
-    def __len__(self) -> int:
-        return len(self._requests)
-
-    @property
-    def wake_at(self) -> Millis | None:
-        """When the first request times out."""
-        return min((each.until for each in self._requests), default=None)
-
-    def add(self, handle: int, after: Context, until: Millis, serve: Callable[[StepOutput], None]) -> None:
-        self._requests.append(DeferredRequest(handle, after, until, serve))
-
-    def on_applied(self, out: StepOutput, vector: Context) -> None:
-        """Serve the requests that waited for this vector."""
-        ready = [each for each in self._requests if descends(vector, each.after)]
-        if not ready:
-            return
-        self._requests = [each for each in self._requests if each not in ready]
-        for each in ready:
-            try:
-                each.serve(out)
-            except KvError as error:
-                out.reply(each.handle, Failure.of(error))
-
-    def fail_timed_out(self, out: StepOutput, now: Millis, why: str) -> None:
-        """Answer the requests that have timed out."""
-        late = [each for each in self._requests if each.until <= now]
-        self._requests = [each for each in self._requests if each.until > now]
-        for each in late:
-            out.reply(each.handle, Failure.of(NotReady(why)))
-
-    def pop_handles(self) -> list[int]:
-        """Remove all requests. Return their handles."""
-        early, self._requests = self._requests, []
-        return [each.handle for each in early]
-
-
-def decode_seen(after: bytes, actor: int, counter: int) -> Context:
-    """Return what the client has seen. Raises InvalidRequest if that is more of `actor` than its `counter`.
-
-    Whether other actors have written that much is unknown here: if not, the request times out.
-    """
-    seen = decode_position(after)
-    if seen.get(actor, 0) > counter:
-        raise InvalidRequest(UNKNOWN_WRITES)
-    return seen
-
-
-# ── the partition ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 RESTORED_PER_STEP = 100
 """Entries that are read at once from a log that was put aside."""
@@ -164,6 +100,7 @@ class MultileaderPartition(CausalPartition):
         *,
         me: NodeId,
         where: Place,
+        replica_set: ReplicaSet,
         engine: Engine,
         clock: HybridClock,
         rng: Random,
@@ -171,6 +108,7 @@ class MultileaderPartition(CausalPartition):
         functions: MergeFunctionRegistry,
         disk: str = "",
         has_sent_heartbeat: Callable[[NodeId], bool] = lambda peer: True,
+        is_down: Callable[[NodeId], bool] = lambda peer: False,
     ) -> None:
         """Load the state and the log. Raises Corruption if the end of the log is damaged: it is unknown then what was
         acknowledged.
@@ -181,7 +119,7 @@ class MultileaderPartition(CausalPartition):
         """
         super().__init__(me, where, functions)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
-        self.voters: tuple[NodeId, ...] = where.partition.replicas
+        self.replica_set, self.voters = replica_set, replica_set.nodes
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
         self.state: MultileaderState = MultileaderState(engine, group_metadata.data, settings.policy)
@@ -189,9 +127,10 @@ class MultileaderPartition(CausalPartition):
         if self.state.applied != self.state.flushed:
             self.dirty_since = Millis(0)
         clock.observe(Stamp(self.state.stamp))
+        observe_clocks(clock, replica_set.change)
         self.replica: MultileaderReplica = MultileaderReplica(
             me=me,
-            replicas=self.voters,
+            membership=Membership.of(replica_set),
             settings=settings,
             table=self.state,
             log=log,
@@ -201,7 +140,8 @@ class MultileaderPartition(CausalPartition):
             offline_relations=offline_relations_of(where),
             is_new_actor=group_metadata.disk not in ("", disk),
         )
-        self._disk, self._has_sent_heartbeat = disk, has_sent_heartbeat
+        self.replica.down.update(filter(is_down, self.replica.links))
+        self._disk, self._has_sent_heartbeat, self._is_down = disk, has_sent_heartbeat, is_down
         self._is_starting = True
         self._engine, self._restored_up_to = engine, Index(0)
         self.session_waits = SessionWaits()
@@ -228,6 +168,26 @@ class MultileaderPartition(CausalPartition):
         if where.keyspace is not self._partition_place.keyspace:
             self._partition_place = where
             self.replica.set_offline_leaders(offline_relations_of(where))
+
+    def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
+        """Handle that the metadata has other replicas for the group, or another step of their change."""
+        super().follow_replicas(out, replica_set)
+        observe_clocks(self._clock, replica_set.change)
+        linked = set(self.replica.links)
+        self.step_replica(out, Membership.of(replica_set)._replace(is_current=self.replica.membership.is_current))
+        for peer in [peer for peer in self.replica.links if peer not in linked and self._is_down(peer)]:
+            self.step_replica(out, PeerDown(peer))
+
+    def deactivate(self) -> None:
+        """Serve no clients until `activate`, because the ring may be outdated. Called before the first step."""
+        self.replica.membership = self.replica.membership._replace(is_current=False)
+
+    def activate(self, out: StepOutput) -> None:
+        self.step_replica(out, Membership.of(self.replica_set))
+
+    def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress:
+        """Return how far this replica is with the present step of a change."""
+        return progress_of(self, change)
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -294,14 +254,16 @@ class MultileaderPartition(CausalPartition):
             return
         replica = self.replica
         without_vector = [
-            link.peer for link in replica.peers if not (link.ever_sent_vector and self._has_sent_heartbeat(link.peer))
+            peer
+            for peer, link in replica.links.items()
+            if link.offline_relation is None and not (link.ever_sent_vector and self._has_sent_heartbeat(peer))
         ]
-        if any(peer not in replica.down for peer in without_vector):
+        if awaited := [peer for peer in replica.up if peer in without_vector]:
             raise NotReady(
-                f"{self._me} has just started and waits for a message of {' '.join(without_vector)}; nothing was done"
+                f"{self._me} has just started and waits for a message of {' '.join(awaited)}; nothing was done"
             )
         self._is_starting = False
-        if without_vector and replica.counter:
+        if (without_vector or self.replica_set.dead) and replica.counter:
             replica.write_as_another()
 
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
@@ -332,7 +294,7 @@ class MultileaderPartition(CausalPartition):
 
     def _required_disks(self, request: WriteRequest) -> int:
         """Return how many leaders must have a write on disk before it is acknowledged."""
-        count = len(self.voters)
+        count = len(self.replica_set.replicas)
         if request.sloppy == Sloppy.YES:
             raise ConsistencyNotSupported("a multileader keyspace keeps no hints: ask for one, quorum or all")
         if request.write_quorum > count:
@@ -343,7 +305,7 @@ class MultileaderPartition(CausalPartition):
             case Acks.MAJORITY:
                 return majority_of(count)
             case Acks.ALL:
-                return count
+                return ALL_LEADERS
         return self._partition_place.keyspace.settings.w if request.acks == Acks.DEFAULT else 1
 
     def read(self, out: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
@@ -370,6 +332,18 @@ class MultileaderPartition(CausalPartition):
             self.step_replica(
                 out, PageRequested(handle, request.start, request.end, request.limit or PAGE_RECORDS_MAX, size)
             )
+
+    def leaders_with_older_log(self, cursor: bytes) -> tuple[NodeId, ...]:
+        """Return the leaders that are up and came first, if a change brought this one after a cursor of the change
+        feed. Raises InvalidRequest or Corruption.
+        """
+        joined, replica = self.group_metadata.joined, self.replica
+        if not joined or not cursor or replica.is_recovering:
+            return ()
+        if replica.log.find_position(decode_position(cursor), replica.vector, Index(0)) is not None:
+            return ()
+        numbers = {peer: self.replica_set.joined_by(peer) or 0 for peer in replica.up}
+        return tuple(peer for peer, number in numbers.items() if number == min(numbers.values()) < joined)
 
     def _check_prefix(self, keys: Iterable[bytes]) -> None:
         """Check that an offline leader is responsible for the keys. Raises OutsidePrefix."""

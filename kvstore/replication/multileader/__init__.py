@@ -22,6 +22,7 @@ Read `change_sets.py` first: it explains the idea in one page.
     writes.py             client writes                          log_shipping.py     sends commits to other leaders
     tombstone_gc.py       removal of tombstones                  state_transfer.py   for leaders that no log can serve
     conflict_policies.py  siblings, last writer wins, CRDTs      settings.py         limits and times
+    membership.py         leaders that arrive and leave          local_reads.py      reads that wait for the disk
 
 Sources: Petersen et al., "Flexible Update Propagation for Weakly Consistent Replication" (Bayou), SOSP 1997; Lloyd et
 al., "Don't Settle for Eventual" (COPS), SOSP 2011; Akkoorath et al., "Cure", ICDCS 2016.

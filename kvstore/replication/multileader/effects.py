@@ -13,6 +13,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.change_sets import Record
+from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import Message
 
 # ── client requests ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -59,7 +60,7 @@ class PageRequested(NamedTuple):
 
 
 Request = WritesRequested | ReadRequested | PageRequested
-Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed
+Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed | Membership
 
 # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -238,6 +238,7 @@ class Link:
             or self._is_truncated
             or self.peer in replica.down
             or not (self.share or self._forwarded_actors)
+            or (self.peer in replica.membership.closed and not self.catching_up)
         ):
             return
         # the log was truncated while it was slow: it has those entries, or will never get them from here
@@ -365,6 +366,10 @@ class LogShipper:
         self.hub: NodeId | None = None
         """The present hub of a star."""
 
+    def on_membership(self) -> None:
+        """Handle that leaders have arrived or left."""
+        self._unavailable = None
+
     def update_shares(self, replica: "MultileaderReplica", out: Effects) -> None:
         """Assign the shares of all links again if the set of unavailable leaders has changed."""
         settings, links = replica.settings, replica.links
@@ -372,16 +377,20 @@ class LogShipper:
             return
         if (settings.topology, settings.hub) != self._layout:
             self._layout, self._unavailable, self.hub = (settings.topology, settings.hub), None, None
+        membership = replica.membership
         unavailable = replica.down | {peer for peer, link in links.items() if link.catching_up}
+        if membership.step is not None:
+            unavailable.update(membership.arriving, membership.leaving)
         if replica.is_recovering:
             unavailable.add(replica.me)
         if unavailable != self._unavailable:
             self._unavailable = unavailable
-            found = shares(replica.me, replica.replicas, unavailable, topology=settings.topology, hub=settings.hub)
+            leaders = membership.living if replica.me not in membership.dead else (replica.me,)
+            found = shares(replica.me, leaders, unavailable, topology=settings.topology, hub=settings.hub)
             for peer, share in found.items():
                 links[peer].set_share(share, replica, out)
             if settings.topology == STAR:
-                self.hub = current_hub(replica.me, replica.replicas, unavailable, settings.hub)
+                self.hub = current_hub(replica.me, leaders, unavailable, settings.hub)
 
 
 def notify_origins(replica: "MultileaderReplica", sender: NodeId, origins: set[int], out: Effects) -> None:
@@ -401,8 +410,8 @@ def shares(
 ) -> dict[NodeId, ShippingScope]:
     """Return what the leader `me` sends to each of the others. `leaders` must have the same order everywhere.
 
-    `unavailable`: leaders that forward nothing, perhaps including `me`: they are down or catching up. If the hub is one
-    of them, or is no leader here, the first of the others is the hub.
+    `unavailable`: leaders that forward nothing, perhaps including `me`: they are down, catching up, arriving or
+    leaving. If the hub is one of them, or is no leader here, the first of the others is the hub.
 
     >>> shares("n3", ["n1", "n2", "n3"], ["n1"], topology="ring")
     {'n1': <ShippingScope.ALL: 2>, 'n2': <ShippingScope.ALL: 2>}

@@ -5,7 +5,6 @@ writes elsewhere. So a read never returns what a crash could still undo: it wait
 keys. Mostly there are none.
 """
 
-from collections import deque
 from collections.abc import Mapping
 from random import Random
 from typing import assert_never
@@ -18,7 +17,6 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.change_sets import RecordTable, decode_commit, is_ready
 from kvstore.replication.multileader.effects import (
-    Answer,
     Effects,
     Event,
     PageDone,
@@ -28,8 +26,10 @@ from kvstore.replication.multileader.effects import (
     Refused,
     WritesRequested,
 )
+from kvstore.replication.multileader.local_reads import LocalReads
 from kvstore.replication.multileader.log import Log
 from kvstore.replication.multileader.log_shipping import Link, LogShipper, OfflineRelation, notify_origins
+from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import (
     Applied,
     Commits,
@@ -55,55 +55,6 @@ from kvstore.replication.multileader.writes import OpenWrites
 from kvstore.replication.table_scans import readable_page
 
 
-class LocalReads:
-    """Changes that are not on disk yet, and results that wait for them."""
-
-    def __init__(self) -> None:
-        self._changed: dict[bytes, Index] = {}
-        self._steps: deque[tuple[Index, list[bytes]]] = deque()
-        self._waiting: list[tuple[Index, int, Answer]] = []
-        self._floor = Index(0)
-
-    def __len__(self) -> int:
-        return len(self._waiting)
-
-    def handles(self) -> list[int]:
-        return [handle for _, handle, _ in self._waiting]
-
-    def delay_until(self, index: Index) -> None:
-        """Delay all reads until this entry is on disk: a crash before that would restart the state transfer."""
-        self._floor = index
-
-    def on_changed(self, index: Index, keys: list[bytes]) -> None:
-        """Record that this log entry changes these keys."""
-        self._steps.append((index, keys))
-        self._changed.update(dict.fromkeys(keys, index))
-
-    def answer(self, handle: int, answer: Answer, keys: list[bytes], out: Effects) -> None:
-        """Answer a read when all changes of its keys are on disk."""
-        changed = self._changed
-        index = max((changed[key] for key in keys if key in changed), default=Index(0)) if changed else Index(0)
-        self.answer_after(max(index, self._floor), handle, answer, out)
-
-    def answer_after(self, index: Index, handle: int, answer: Answer, out: Effects) -> None:
-        """Answer a read when this entry is on disk."""
-        if self._steps and index >= self._steps[0][0]:
-            self._waiting.append((index, handle, answer))
-        else:
-            out.replies.append((handle, answer))
-
-    def on_persisted(self, index: Index, out: Effects) -> None:
-        """Answer the reads that waited for the log to be on disk up to this entry."""
-        while self._steps and self._steps[0][0] <= index:
-            at, keys = self._steps.popleft()
-            for key in keys:
-                if self._changed.get(key) == at:
-                    del self._changed[key]
-        if self._waiting:
-            out.replies += [(handle, answer) for at, handle, answer in self._waiting if at <= index]
-            self._waiting = [each for each in self._waiting if each[0] > index]
-
-
 class MultileaderReplica:
     """One leader of a partition. It has no clock, disk, socket or random generator of its own; its state is in
     `table` and `log`.
@@ -113,7 +64,7 @@ class MultileaderReplica:
         self,
         *,
         me: NodeId,
-        replicas: tuple[NodeId, ...],
+        membership: Membership,
         settings: MultileaderSettings,
         table: RecordTable,
         log: Log,
@@ -129,8 +80,7 @@ class MultileaderReplica:
         `offline_relations`: the offline leaders, or the home cluster. `is_new_actor`: the disk is a copy, so another
         leader may write as the actor in its log.
         """
-        assert me in replicas, f"{me} is not one of the replicas"
-        self.me, self.replicas, self.settings, self.table, self.clock = me, replicas, settings, table, clock
+        self.me, self.membership, self.settings, self.table, self.clock = me, membership, settings, table, clock
         self.log = log
         self.persisted = log.last
         self.actor = (not is_new_actor and log.step.actor) or rng.getrandbits(63) | 1
@@ -138,9 +88,11 @@ class MultileaderReplica:
         """What this leader has applied. Never changed in place."""
         self.merged_vector: Context = log.step.merged_vector if recovering else {}
         """What the records from state transfers depend on, until all of it is applied. Never changed in place."""
+        self.vector_at_step = self.vector
+        """What it had applied when the present membership began, or at the start."""
         self.counter = self.vector.get(self.actor, 0)
         """Number of this leader's latest write, including this step."""
-        self.links = {node: Link(node) for node in replicas if node != me}
+        self.links = {node: Link(node) for node in membership.living if node != me}
         self.log_shipper = LogShipper()
         self.down: set[NodeId] = set()
         self.set_offline_leaders(offline_relations or {})
@@ -149,6 +101,8 @@ class MultileaderReplica:
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
         """Whether the state is not causally consistent, so that no client is served."""
         self.state_transfer = StateTransfer() if self.is_recovering else None
+        self.fetched_bytes = 0
+        """Bytes of the records that state transfers have brought since the start."""
         self.wake_at: Millis | None = Millis(0)
         self.applied_commits = self.repeated_commits = 0
         """Commits of other leaders that were applied, and those that arrived again."""
@@ -163,13 +117,27 @@ class MultileaderReplica:
 
     @property
     def peers(self) -> list[Link]:
-        """The other replicas, which writes may wait for."""
-        return [link for link in self.links.values() if link.offline_relation is None]
+        """The other serving replicas, which writes may wait for."""
+        return [link for peer, link in self.links.items() if peer in self.membership.serving]
 
     @property
     def up(self) -> list[NodeId]:
-        """The other replicas that are up."""
-        return [peer for peer, link in self.links.items() if link.offline_relation is None and peer not in self.down]
+        """The other serving replicas that are up."""
+        return [peer for peer in self.links if peer in self.membership.serving and peer not in self.down]
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the present ring names this leader for clients."""
+        return self.me in self.membership.serving and self.membership.is_current
+
+    @property
+    def is_arriving(self) -> bool:
+        return self.me in self.membership.arriving
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether this leader leaves and applies nothing any more. One that is recovering completes that first."""
+        return self.me in self.membership.closed and not self.is_recovering
 
     @property
     def sources(self) -> list[NodeId]:
@@ -190,11 +158,31 @@ class MultileaderReplica:
             for peer, link in self.links.items()
             if link.offline_relation not in (None, offline_relations.get(peer))
         ]:
-            del self.links[peer]
-            self.down.discard(peer)
+            self._unlink(peer)
         for peer in [peer for peer in offline_relations if peer not in self.links]:
             self.links[peer] = Link(peer, offline_relations[peer])
             self.down.add(peer)
+
+    def _set_membership(self, membership: Membership, out: Effects) -> None:
+        """Link to the leaders of another membership. A new one counts as up."""
+        was_settled, living = self.membership.is_settled, membership.living
+        self.membership, self.vector_at_step = membership, self.vector
+        for peer in [peer for peer, link in self.links.items() if link.offline_relation is None and peer not in living]:
+            self._unlink(peer)
+        self.links |= {peer: Link(peer) for peer in living if peer != self.me and peer not in self.links}
+        self.log_shipper.on_membership()
+        if membership.is_settled and not was_settled:
+            self.tombstone_collector.require_new_vectors(self)
+        self.writes.on_replicated(self, out)
+
+    def _unlink(self, peer: NodeId) -> None:
+        """Remove a link, and the commits that wait: leaders that have applied them send them again."""
+        del self.links[peer]
+        self.down.discard(peer)
+        self.causal_buffer.clear()
+        self.tree_build.on_unlinked(peer)
+        if self.state_transfer is not None:
+            self.state_transfer.on_unlinked(peer)
 
     def handles(self) -> list[int]:
         """Return the handles of all client requests that are waiting."""
@@ -204,10 +192,13 @@ class MultileaderReplica:
         """Raise NotReady if this leader serves no clients."""
         if self.is_recovering:
             raise NotReady(f"{self.me} is catching up with the other leaders of this partition; nothing was done")
+        if not self.is_serving:
+            raise NotReady(f"{self.me} does not serve this partition yet, or any more; nothing was done")
 
     def check_reachable(self, needed: int) -> None:
         """Raise QuorumUnreachable if fewer than `needed` leaders are up."""
-        names = [self.me, *self.up]
+        nodes, needed = self.membership.quorum(needed)
+        names = [self.me, *(peer for peer in self.links if peer in nodes and peer not in self.down)]
         if len(names) < needed:
             raise QuorumUnreachable(needed=needed, got=len(names), replicas=" ".join(names))
 
@@ -217,8 +208,15 @@ class MultileaderReplica:
 
     def must_serve_first(self) -> bool:
         """Return whether all leaders are up, all are catching up, and this one must be the first to serve again."""
-        peers = self.peers
-        return len(peers) == len(self.up) > 0 and all(link.catching_up and self.me < link.peer for link in peers)
+        arriving = self.membership.arriving
+        return all(
+            link.offline_relation is None
+            and peer not in self.down
+            and link.catching_up
+            and (self.is_arriving, self.me) < (peer in arriving, peer)
+            for peer, link in self.links.items()
+            if link.is_source
+        )
 
     def __str__(self) -> str:
         vector = " ".join(f"{actor:x}:{count}" for actor, count in sorted(self.vector.items()))
@@ -251,14 +249,16 @@ class MultileaderReplica:
                 if peer in self.links:
                     self.links[peer].on_up(self, out)
             case PeerDown(peer=peer):
-                self.down.add(peer)
                 if peer in self.links:
+                    self.down.add(peer)
                     self.links[peer].on_down()
                 self.writes.on_replicated(self, out)
             case RowDamaged(key=key):
                 self.on_damage(key)
             case TimePassed():
                 self._on_time_passed(now, out)
+            case Membership():
+                self._set_membership(event, out)
             case _:
                 assert_never(event)
         if self.vector is not before:
@@ -266,12 +266,25 @@ class MultileaderReplica:
         if self.state_transfer is not None and self.state_transfer.is_complete(self.vector):
             self.state_transfer, self.is_recovering, self.merged_vector = None, False, {}
             self.reads.delay_until(Index(self.log.last + 1))
+        if self.membership.step is not None:
+            self._restrict(out)
         self.log_shipper.update_shares(self, out)
         self.step_log.end_step(self, out)
         out.damaged, self._damage = self._damage, []
         self._set_alarm(now)
         out.wake_at = self.wake_at
         return out
+
+    def _restrict(self, out: Effects) -> None:
+        """End the step of a leader that arrives or leaves.
+
+        An arriving leader sends no vector while it fetches the state: the others would send their whole logs, too.
+        """
+        if self.is_closed:
+            self.state_transfer = None
+            self.causal_buffer.clear()
+        elif self.is_arriving and self._is_fetching_state:
+            out.send_after_fsync = [each for each in out.send_after_fsync if not isinstance(each[1], Applied)]
 
     def _on_message(self, now: Instant, sender: NodeId, message: Message, out: Effects) -> None:
         match message:
@@ -317,8 +330,8 @@ class MultileaderReplica:
         floor = decode_context(message.vector)
         if self.state_transfer is not None and self.state_transfer.has_source(self, except_peer=sender):
             return  # the source of the state transfer has these writes in its log
-        if not any(self.links[peer].lead(self) for peer in self.sources):
-            return  # no leader has more than this one
+        if self.is_closed or not any(self.links[peer].lead(self) for peer in self.sources):
+            return  # this leader needs nothing, or no leader has more
         if not self._is_fetching_state and not descends(self.vector, floor):
             self.state_transfer = StateTransfer(floor)
             self.state_transfer.tick(self, now, out)
@@ -364,9 +377,12 @@ class MultileaderReplica:
             retry_at = Millis(now.monotonic + self.settings.retry_ms)
             if self.wake_at is None or self.wake_at > retry_at:
                 self.wake_at = retry_at
-        collect_at = None if self.is_recovering else self.tombstone_collector.wake_at(now)
-        if collect_at is not None and (self.wake_at is None or self.wake_at > collect_at):
-            self.wake_at = collect_at
+        if self.is_recovering:
+            due_at = self.state_transfer.throttled_until if self.state_transfer is not None else None
+        else:
+            due_at = self.tombstone_collector.wake_at(now)
+        if due_at is not None and (self.wake_at is None or self.wake_at > due_at):
+            self.wake_at = due_at
 
     # ── client reads ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -413,7 +429,7 @@ class MultileaderReplica:
         """Apply the commits that are ready, keep the others until they are, and acknowledge with this leader's
         vector.
         """
-        if self._accept(message):
+        if not self.is_closed and self._accept(message):
             out.send_after_fsync.append((sender, self.applied(message.id)))
             notify_origins(self, sender, self.step_log.origins, out)
 

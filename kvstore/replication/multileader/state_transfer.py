@@ -75,15 +75,40 @@ class StateTransfer:
         self._source_vector: Context = {}
         """The part of the goal that the source had applied. The rest comes from the sources of earlier transfers."""
         self._lost_since: Millis | None = None
+        self.throttled_until: Millis | None = None
+        """When an arriving leader requests the next page, if it has to wait."""
+
+    def on_unlinked(self, peer: NodeId) -> None:
+        """Handle that a leader was removed."""
+        if peer == self._peer:
+            self._peer, self._sent_at = None, Millis(0)
+
+    def waits_for(self, replica: "MultileaderReplica") -> str:
+        """Return why the transfer has not ended, for operators."""
+        if self.goal is not None:
+            away = f"; not connected: {', '.join(sorted(replica.down))}" if replica.down else ""
+            return f"it applies the writes that were made during the copy{away}"
+        return f"it copies from {self._peer}" if self._peer in replica.sources else "no complete replica is up"
 
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Repeat the request for the next page if it was not answered in time."""
         if self.goal is not None:
             self._give_up_lost_writes(replica, now, self.goal)
-        elif self.is_counting or now.monotonic - self._sent_at >= replica.settings.stuck_ms:
+        elif self.is_counting or self.throttled_until or now.monotonic - self._sent_at >= replica.settings.stuck_ms:
             self._send_request(replica, now, out)
 
+    def _must_wait(self, replica: "MultileaderReplica", now: Instant) -> bool:
+        """Return whether an arriving leader must not request a page now."""
+        self.throttled_until, throttle = None, replica.settings.throttle
+        if not replica.is_arriving:
+            return False
+        if replica.membership.may_copy and throttle is not None and throttle.free_at > now.monotonic:
+            self.throttled_until = throttle.free_at
+        return self.throttled_until is not None or not replica.membership.may_copy
+
     def _send_request(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
+        if self._must_wait(replica, now):
+            return
         sources = [peer for peer in replica.sources if not replica.links[peer].catching_up]
         if not sources:
             if replica.must_serve_first():
@@ -149,6 +174,10 @@ class StateTransfer:
         vector = decode_context(page.vector)
         if self._base is None:
             self._base = vector
+        size = sum(len(key) + len(record) for key, record in page.records)
+        replica.fetched_bytes += size
+        if replica.is_arriving and replica.settings.throttle is not None:
+            replica.settings.throttle.charge(now.monotonic, len(page.records), size)
         self._compare(replica, page, vector)
         if replica.is_recovering or self._differing_bytes > replica.settings.kept_bytes_max:
             self._merge(replica)
@@ -221,8 +250,9 @@ class StateTransfer:
         lost = _lost_writes(replica, goal)
         if self._peer is not None and replica.links[self._peer].actor == self._source:
             lost = {actor: count for actor, count in lost.items() if count > self._source_vector.get(actor, 0)}
-        is_unknown = any(link.catching_up or not link.has_sent_vector for link in replica.links.values())
-        if not lost or replica.down:
+        links = [link for peer, link in replica.links.items() if peer not in replica.membership.arriving]
+        is_unknown = any(link.catching_up or not link.has_sent_vector for link in links)
+        if not lost or any(link.peer in replica.down for link in links):
             self._lost_since = None
         elif self._lost_since is None:
             self._lost_since = now.monotonic
@@ -261,6 +291,10 @@ class HashTreeBuild:
 
     def __len__(self) -> int:
         return len(self._requests)
+
+    def on_unlinked(self, peer: NodeId) -> None:
+        """Drop the request of a leader that was removed."""
+        self._requests.pop(peer, None)
 
     def on_fetch_tree(self, replica: "MultileaderReplica", sender: NodeId, request: FetchTree, out: Effects) -> None:
         """Answer a request, at once or when the tree is complete."""
@@ -414,6 +448,9 @@ class CausalBuffer:
             return
         waiting[commit.first] = (commit, data)
         self._bytes += len(data)
+
+    def clear(self) -> None:
+        self._waiting, self._bytes = {}, 0
 
     def pop_ready(self, vector: Context) -> _Arrived | None:
         """Remove and return a commit that can be applied now; None if there is none."""

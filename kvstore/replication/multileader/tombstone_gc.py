@@ -106,9 +106,15 @@ class TombstoneCollector:
             for link in homes:
                 if link.stable is not None and descends(replica.vector, link.stable[1]):
                     self._stable = joined(self._stable, link.stable[0])
-        else:
+        elif replica.membership.is_settled and all(link.has_sent_vector for link in replica.links.values()):
             self._update_stable(replica)
         return self._stable
+
+    def require_new_vectors(self, replica: "MultileaderReplica") -> None:
+        """Handle the end of a change of leaders: earlier vectors may lack the last writes of a dead leader."""
+        self._floor_requires = None
+        for link in replica.links.values():
+            link.has_sent_vector = False
 
     def _update_stable(self, replica: "MultileaderReplica") -> None:
         if self._floor_requires is not None and descends(replica.vector, self._floor_requires):
@@ -131,6 +137,8 @@ class TombstoneCollector:
             for link in replica.links.values()
             if not all(covers(link.vector, dot) for dot in dots)
         }
+        if dots and not lacking and not replica.membership.is_settled:
+            return {replica.me: "waits until the replicas have changed, and none of them is dead"}
         return lacking or ({replica.me: "waits for older writes of other leaders, or until it is due"} if dots else {})
 
 

@@ -256,7 +256,7 @@ class OpenWrites:
         """Answer the writes that are on this leader's own disk up to `replica.persisted`."""
         while self._unpersisted and self._unpersisted[0].entry <= replica.persisted:
             write = self._unpersisted.popleft()
-            if write.request.needed == 1:
+            if write.request.needed == 1 and replica.membership.step is None:
                 out.replies.append((write.request.handle, WriteDone(write.results, 1, write.siblings)))
             else:
                 self._unreplicated.append(write)
@@ -269,13 +269,17 @@ class OpenWrites:
 
     @staticmethod
     def _is_complete(replica: "MultileaderReplica", write: Write, out: Effects) -> bool:
-        names = [replica.me, *(link.peer for link in replica.peers if descends(link.vector, write.extent))]
-        request = write.request
-        if len(names) >= request.needed:
-            out.replies.append((request.handle, WriteDone(write.results, len(names), write.siblings)))
+        request, membership = write.request, replica.membership
+        nodes, needed = membership.quorum(request.needed)
+        links = [link for peer, link in replica.links.items() if peer in nodes]
+        names = [replica.me] if replica.me in nodes else []
+        names += [link.peer for link in links if descends(link.vector, write.extent)]
+        if len(names) >= needed:
+            on_disk = min(len(names), len(membership.serving))
+            out.replies.append((request.handle, WriteDone(write.results, on_disk, write.siblings)))
             return True
-        if len({*names, *replica.up}) < request.needed:
-            error = QuorumNotMet(needed=request.needed, got=len(names), replicas=" ".join(names))
+        if len({*names, *(link.peer for link in links if link.peer not in replica.down)}) < needed:
+            error = QuorumNotMet(needed=needed, got=len(names), replicas=" ".join(names))
             out.replies.append((request.handle, Refused(error)))
             return True
         return False

@@ -32,6 +32,7 @@ from kvstore.replication.multileader.effects import (
 )
 from kvstore.replication.multileader.log import EMPTY_STEP, Log, LoggedStep, Numbered, decode_step, replay
 from kvstore.replication.multileader.log_shipping import OfflineRelation
+from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import Message
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.settings import MultileaderSettings
@@ -80,6 +81,7 @@ class MultileaderCluster:
         """
         self.members = tuple(NodeId(f"n{i}") for i in range(1, count + 1))
         self.offline_leaders = {NodeId(name): prefix for name, prefix in (offline_leaders or {}).items()}
+        self.memberships = dict.fromkeys(self.members, Membership(self.members))
         self.names = (*self.members, *self.offline_leaders)
         self.settings = MultileaderSettings(**settings)  # type: ignore[arg-type]
         self.rng = Random(seed)
@@ -117,8 +119,8 @@ class MultileaderCluster:
         clock.observe(Stamp(max((stamp for _, stamp in table.operations.values()), default=0)))
         log = Log(Index(disk.begins), last, step, disk.read, lambda: Index(disk.readable), TAIL_BYTES)
         self.replicas[name] = MultileaderReplica(
-            me=name, replicas=(name,) if name in self.offline_leaders else self.members, settings=self.settings,
-            table=table,
+            me=name, membership=Membership((name,)) if name in self.offline_leaders else self.memberships[name],
+            settings=self.settings, table=table,
             log=log, clock=clock, rng=Random(f"{name}{self.starts}"),
             recovering=disk.is_recovering, offline_relations=self.offline_relations_of(name),
         )  # fmt: skip

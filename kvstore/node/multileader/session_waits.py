@@ -1,0 +1,73 @@
+"""Requests that wait until a leader has applied what their sessions have seen (`core/session_token.py`)."""
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from kvstore.core.causality import Context, descends
+from kvstore.core.errors import InvalidRequest, KvError, NotReady
+from kvstore.core.ids import Millis
+from kvstore.core.session_token import UNKNOWN_WRITES, decode_position
+from kvstore.node.requests import Failure
+from kvstore.node.step_output import StepOutput
+
+
+class DeferredRequest(NamedTuple):
+    """A request, what has to be applied before it, and how to serve it then (raises KvError)."""
+
+    handle: int
+    after: Context
+    until: Millis
+    serve: Callable[[StepOutput], None]
+
+
+class SessionWaits:
+    """The waiting requests of one leader."""
+
+    def __init__(self) -> None:
+        self._requests: list[DeferredRequest] = []
+
+    def __len__(self) -> int:
+        return len(self._requests)
+
+    @property
+    def wake_at(self) -> Millis | None:
+        """When the first request times out."""
+        return min((each.until for each in self._requests), default=None)
+
+    def add(self, handle: int, after: Context, until: Millis, serve: Callable[[StepOutput], None]) -> None:
+        self._requests.append(DeferredRequest(handle, after, until, serve))
+
+    def on_applied(self, out: StepOutput, vector: Context) -> None:
+        """Serve the requests that waited for this vector."""
+        ready = [each for each in self._requests if descends(vector, each.after)]
+        if not ready:
+            return
+        self._requests = [each for each in self._requests if each not in ready]
+        for each in ready:
+            try:
+                each.serve(out)
+            except KvError as error:
+                out.reply(each.handle, Failure.of(error))
+
+    def fail_timed_out(self, out: StepOutput, now: Millis, why: str) -> None:
+        """Answer the requests that have timed out."""
+        late = [each for each in self._requests if each.until <= now]
+        self._requests = [each for each in self._requests if each.until > now]
+        for each in late:
+            out.reply(each.handle, Failure.of(NotReady(why)))
+
+    def pop_handles(self) -> list[int]:
+        """Remove all requests. Return their handles."""
+        early, self._requests = self._requests, []
+        return [each.handle for each in early]
+
+
+def decode_seen(after: bytes, actor: int, counter: int) -> Context:
+    """Return what the client has seen. Raises InvalidRequest if that is more of `actor` than its `counter`.
+
+    Whether other actors have written that much is unknown here: if not, the request times out.
+    """
+    seen = decode_position(after)
+    if seen.get(actor, 0) > counter:
+        raise InvalidRequest(UNKNOWN_WRITES)
+    return seen

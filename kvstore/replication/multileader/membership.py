@@ -1,0 +1,123 @@
+"""Membership: the nodes that lead a partition, while leaders arrive and leave (`placement/replica_change.py`).
+
+    admitting   every leader links to the arriving ones, and stops collecting tombstones
+    copying     an arriving leader fetches the state, and then follows the logs. It serves no client
+    joint       a write to all leaders waits for the old and the new ones. An old leader confirms when the arriving
+                ones have what it had applied before
+    switching   the arriving leaders serve, and the leaving ones do not
+    closing     a leaving leader applies nothing, so its vector is final. It confirms when every remaining leader has
+                that vector on disk
+    removing    the remaining leaders confirm that they know which nodes are dead
+
+Two nodes are at most one step apart. So a write that was acknowledged by all leaders is on each one that serves reads.
+Smaller quorums count the leaders that the ring names. A write that counted a leaving leader is in its final vector, so
+it is on all remaining leaders at the end.
+
+A tombstone may be collected without the arriving leader only before its admission. Then all leaders had applied the
+delete, so the state that it fetches later has the delete, too. A dead leader has no link, but its last writes may still
+spread. So collection continues only when no dead node is a replica, and with vectors that were sent after that.
+"""
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvstore.core.causality import Context, descends
+from kvstore.core.ids import NodeId
+from kvstore.placement.replica_change import (
+    MULTILEADER_COPYING,
+    MULTILEADER_JOINT,
+    MULTILEADER_SWITCHING,
+    ReplicaSet,
+    Step,
+)
+
+if TYPE_CHECKING:
+    from kvstore.replication.multileader.replica import MultileaderReplica
+
+ALL_LEADERS: Final = 1 << 16
+"""The quorum of a write to all leaders, whatever their number is when it is acknowledged."""
+
+
+class Membership(NamedTuple):
+    """The leaders of a partition on nodes of its cluster. As an event, it replaces the former membership."""
+
+    serving: tuple[NodeId, ...]
+    """Those that the ring names, dead ones included."""
+    arriving: tuple[NodeId, ...] = ()
+    leaving: tuple[NodeId, ...] = ()
+    dead: frozenset[NodeId] = frozenset()
+    step: Step | None = None
+    """The present step of a change."""
+    is_current: bool = True
+    """False after the loss of the disk, while the metadata may be older than steps that the node has confirmed."""
+
+    @staticmethod
+    def of(replica_set: ReplicaSet) -> "Membership":
+        """Return the membership at the present step of a change, if there is one."""
+        serving, change, dead = replica_set.replicas, replica_set.change, replica_set.dead
+        if change is None:
+            return Membership(serving, dead=dead)
+        if change.present_step.is_switched:
+            return Membership(serving, (), change.leaving, dead, change.present_step)
+        return Membership(serving, change.arriving, (), dead, change.present_step)
+
+    @property
+    def may_copy(self) -> bool:
+        """Whether the arriving leaders may fetch the state."""
+        return self.step in (MULTILEADER_COPYING, MULTILEADER_JOINT)
+
+    @property
+    def is_joint(self) -> bool:
+        return self.step in (MULTILEADER_JOINT, MULTILEADER_SWITCHING)
+
+    @property
+    def closed(self) -> tuple[NodeId, ...]:
+        """The leaving leaders, when they apply nothing any more."""
+        return self.leaving if self.leaving and not self.is_joint else ()
+
+    def quorum(self, needed: int) -> tuple[tuple[NodeId, ...], int]:
+        """Return the leaders that count for a write on `needed` disks, and how many of them must have it."""
+        if needed < len(self.serving):
+            return self.serving, needed
+        nodes = self.serving
+        if self.is_joint:
+            nodes += tuple(node for node in self.arriving + self.leaving if node not in self.dead)
+        return nodes, len(nodes)
+
+    @property
+    def living(self) -> tuple[NodeId, ...]:
+        """All leaders that are not dead, in the same order on every node."""
+        return tuple(node for node in self.serving + self.arriving + self.leaving if node not in self.dead)
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether tombstones may become stable."""
+        return self.step is None and not self.dead and self.is_current
+
+
+def copying_waits_for(replica: "MultileaderReplica") -> str:
+    """Return why an arriving leader cannot serve yet; empty if it can."""
+    return replica.state_transfer.waits_for(replica) if replica.state_transfer is not None else ""
+
+
+def joint_waits_for(replica: "MultileaderReplica") -> str:
+    """Return why the arriving leaders may lack writes that this one has acknowledged; empty if they lack none."""
+    if dead := [node for node in replica.membership.arriving if node in replica.membership.dead]:
+        return f"{', '.join(dead)} is dead: cancel the change"
+    return _lacking(replica, replica.membership.arriving, replica.vector_at_step)
+
+
+def closing_waits_for(replica: "MultileaderReplica") -> str:
+    """Return why a leaving leader cannot be deleted yet; empty if it can."""
+    if replica.state_transfer is not None:
+        return replica.state_transfer.waits_for(replica)
+    if not replica.peers:
+        return "all remaining replicas are dead, so this one has the only copy"
+    return _lacking(replica, [link.peer for link in replica.peers], replica.vector)
+
+
+def _lacking(replica: "MultileaderReplica", peers: Iterable[NodeId], vector: Context) -> str:
+    links = [replica.links[peer] for peer in peers]
+    complete = [link for link in links if link.has_sent_vector and not link.catching_up]
+    lacking = [link.peer for link in links if link not in complete or not descends(link.vector, vector)]
+    return f"its last writes are not on {', '.join(lacking)} yet" if lacking else ""

@@ -1,0 +1,344 @@
+"""The connections of an offline leader, an embedded database, to its home cluster (`offline_sync.py`).
+
+The database keeps dialling every node that holds replicas, and local writes never wait for a connection: they are sent
+when there is one. A cluster that refuses the database permanently is not dialled again until the database is reopened.
+
+Each node sends the table of replicas with its welcome, and when the table changes. While no replica can be reached, the
+database requests the table from the other nodes that it knows, and from the addresses with which it was opened.
+"""
+
+import asyncio
+import contextlib
+import logging
+import random
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import grpc
+import msgspec
+
+from kvstore.core.causality import Context, descends
+from kvstore.core.errors import (
+    ClonedLeader,
+    InvalidRequest,
+    KvError,
+    NotConnected,
+    NotReady,
+    WrongCluster,
+)
+from kvstore.core.ids import NodeId
+from kvstore.node.effects import (
+    OfflineLeaderConnected,
+    PeerRefused,
+)
+from kvstore.node.requests import ChangeHomeRequest
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
+from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.server.grpc_api.retry import commit_change
+from kvstore.server.offline_sync import OPTIONS, SyncStream
+from kvstore.v1 import sync_pb2 as pb
+from kvstore.v1 import sync_pb2_grpc
+from kvstore.wire.client_messages import decode_failure
+from kvstore.wire.multileader_messages import decode_table
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime
+
+log = logging.getLogger("kvstore.server.sync")
+
+REDIAL_S_MIN, REDIAL_S_MAX = 0.2, 30.0
+WELCOME_S_MAX = 10.0
+CHANGE_MS_MAX = 10_000
+SYNC_POLL_S = 0.02
+LOOK_UP_AFTER_S = 1.0
+"""Seconds that the known replicas get before the table is requested from other nodes."""
+STREAM_ERRORS: Final = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
+"""Errors that gRPC raises for a stream that has ended; the second if it is written to before the end was reported."""
+
+
+class HomeClusterClient:
+    """The connections of one embedded node to its home clusters."""
+
+    def __init__(self, runtime: "NodeRuntime") -> None:
+        self._runtime = runtime
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self.refused: dict[str, KvError] = {}
+        """By keyspace, the error with which its cluster refused this leader."""
+        self._is_offline = False
+        """Whether the application has switched synchronization off."""
+        self.addresses: dict[str, tuple[str, ...]] = {}
+        """By keyspace, the addresses of the cluster with which the database was opened."""
+        self._table_changed: dict[str, asyncio.Event] = {}
+        self._change_lock = asyncio.Lock()
+        self._sync_waiting = asyncio.Event()
+        """Set while `sync` waits: the cluster is dialled more often."""
+        runtime.watch_ring(self._update_tasks)
+        self._update_tasks()
+
+    def _update_tasks(self) -> None:
+        """Start connecting for keyspaces that have a home cluster, and stop for those that were removed. The others
+        check their tables.
+        """
+        ring = self._runtime.node.ring
+        joined = (
+            {each.name for each in ring.keyspaces.with_own_replicas if each.home is not None}
+            if ring is not None
+            else set()
+        )
+        if self._is_offline:
+            joined = set()
+        for name in joined - self._tasks.keys():
+            self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+        for name in self._tasks.keys() - joined:
+            self._tasks.pop(name).cancel()
+        for changed in self._table_changed.values():
+            changed.set()
+
+    def _keyspace(self, name: str) -> tuple[Keyspace, HomeCluster]:
+        ring = self._runtime.node.ring
+        assert ring is not None, "only called for a keyspace of the ring"
+        keyspace = ring.keyspace(name)
+        assert keyspace.home is not None, "a keyspace keeps its home cluster"
+        return keyspace, keyspace.home
+
+    async def _run_leader(self, name: str) -> None:
+        """Begin a session and keep a stream to every node with a replica, until the cluster refuses this leader."""
+        try:
+            await self._begin_session(name)
+            changed = self._table_changed[name] = asyncio.Event()
+            dialling: dict[NodeId, asyncio.Task[None]] = {}
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._keep_trying(partial(self._request_table, name), first_wait_s=LOOK_UP_AFTER_S))
+                while True:
+                    _, home = self._keyspace(name)
+                    for node in dialling.keys() - home.replica_nodes:
+                        dialling.pop(node).cancel()
+                    for node in sorted(home.replica_nodes):
+                        self._runtime.sync_streams.announce(home.peer(node))
+                        if node not in dialling:
+                            dialling[node] = group.create_task(self._keep_trying(partial(self._exchange, name, node)))
+                    await changed.wait()
+                    changed.clear()
+        except* InvalidRequest as errors:
+            error = errors.exceptions[0]
+            assert isinstance(error, InvalidRequest), "a task group keeps what its tasks raised"
+            self.refused[name] = error
+            why = f"{name} is no longer synchronized: {error}"
+            log.warning("%s", why)
+            _, home = self._keyspace(name)
+            self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why))
+
+    async def _begin_session(self, name: str) -> HomeCluster:
+        """Begin a new session. Keep the current one if the cluster has never accepted it and the folder was not
+        copied or moved.
+        """
+        place = self._runtime.directory.place
+        keyspace, home = self._keyspace(name)
+        if home.place != place and keyspace.settings.conflicts == "lww":
+            raise ClonedLeader(
+                f"the folder of {home.name} was copied or moved: {JOIN_FROM_EMPTY_FOLDER}", node=home.name
+            )
+
+        def with_session(home: HomeCluster) -> HomeCluster:
+            if home.session not in home.before and home.place == place:
+                return home
+            before = home.before if home.session in home.before or not home.before else (*home.before, home.session)
+            return msgspec.structs.replace(home, session=secrets.randbits(63) | 1, before=before, place=place)
+
+        while True:
+            try:
+                return await self._change_home(name, with_session)
+            except InvalidRequest:
+                raise
+            # the disk may be slow or full; this task must retry, as no other one begins the session
+            except KvError as error:
+                log.debug("%s: no new session yet: %s", name, error)
+                await asyncio.sleep(REDIAL_S_MIN)
+
+    async def _change_home(self, name: str, change: Callable[[HomeCluster], HomeCluster]) -> HomeCluster:
+        """Change the stored data of a home cluster; it is durable on return. Changes run one after the other."""
+        async with self._change_lock:
+            _, home = self._keyspace(name)
+            changed = change(home)
+            if changed != home:
+                await commit_change(self._runtime, ChangeHomeRequest(name, changed), CHANGE_MS_MAX)
+            return changed
+
+    async def _keep_trying(self, connect: Callable[[], Awaitable[None]], first_wait_s: float = 0) -> None:
+        """Connect again whenever a connection ends. Raises InvalidRequest if the cluster refuses this leader."""
+        wait_s = REDIAL_S_MIN
+        await asyncio.sleep(first_wait_s)
+        while True:
+            began = self._runtime.loop.time()
+            try:
+                await connect()
+            except InvalidRequest:
+                raise
+            except (KvError, *STREAM_ERRORS, TimeoutError) as error:
+                log.debug("no connection to the cluster: %s", error)
+            was_stable = self._runtime.loop.time() - began > WELCOME_S_MAX
+            wait_s = REDIAL_S_MIN if was_stable else min(2 * wait_s, REDIAL_S_MAX)
+            await asyncio.sleep(REDIAL_S_MIN)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(random.uniform(0, wait_s)):
+                    await self._sync_waiting.wait()
+
+    async def _exchange(self, name: str, node: NodeId) -> None:
+        """Exchange messages with a node until the stream ends. A dead node has no address."""
+        _, home = self._keyspace(name)
+        for address in [each.client_address for each in home.nodes if each.id == node]:
+            async with self._connect(name, address) as stream:
+                await SyncStream(self._runtime, home.peer(node), name).run(
+                    partial(self._read, name, stream), stream.write
+                )
+
+    async def _request_table(self, name: str) -> None:
+        """If no replica is connected, try the other known addresses until one answers with its table."""
+        _, home = self._keyspace(name)
+        dialled = {each.client_address for each in home.nodes if each.id in home.replica_nodes}
+        for address in (*self.addresses.get(name, ()), *(each.client_address for each in home.nodes)):
+            if any(home.peer(node) in self._runtime.sync_streams for node in home.replica_nodes):
+                return
+            if address not in dialled:
+                dialled.add(address)
+                with contextlib.suppress(WrongCluster, NotConnected, NotReady, TimeoutError, *STREAM_ERRORS):
+                    async with self._connect(name, address):
+                        return
+
+    @contextlib.asynccontextmanager
+    async def _connect(self, name: str, address: str) -> AsyncIterator[Any]:
+        """Open a stream, and store what the welcome contains."""
+        async with grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
+            stream = sync_pb2_grpc.SyncStub(channel).Lead()
+            await stream.write(pb.SyncMessage(hello=self._hello(self._keyspace(name)[1])))
+            async with asyncio.timeout(WELCOME_S_MAX):
+                first = await self._read(name, stream)
+            if first is grpc.aio.EOF:
+                raise NotConnected(f"{address} closed the stream")
+            await self._change_home(name, _as_accepted)
+            yield stream
+
+    async def _read(self, name: str, stream: Any) -> Any:
+        """Return the next message, after storing its table. Raises the error that ends the stream, if it has one."""
+        message = await stream.read()
+        if message is grpc.aio.EOF:
+            return message
+        if message.HasField("refused"):
+            raise decode_failure(message.refused).error()
+        if message.HasField("table"):
+            table = decode_table(self._keyspace(name)[0], message.table)
+            await self._change_home(name, lambda home: home.with_table(table))
+        return message
+
+    def _hello(self, home: HomeCluster) -> pb.SyncHello:
+        return pb.SyncHello(
+            cluster=home.cluster,
+            timeline=home.timeline,
+            keyspace=home.keyspace,
+            name=home.name,
+            prefix=home.prefix,
+            session=home.session,
+            before=home.before,
+            stamp=self._runtime.node.clock.latest,
+        )
+
+    async def rejoin(self, name: str, new_name: NodeId) -> None:
+        """Join the cluster again as a new leader. Raises InvalidRequest if that cannot help."""
+        keyspace, home = self._keyspace(name)
+        if keyspace.settings.conflicts == "lww":
+            raise InvalidRequest(f"{home.name} cannot rejoin: {JOIN_FROM_EMPTY_FOLDER}")
+        task = self._tasks[name]
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        self.refused.pop(name, None)
+        await self._change_home(
+            name, lambda home: msgspec.structs.replace(home, name=new_name, session=secrets.randbits(63) | 1, before=())
+        )
+        self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+
+    async def sync(self, name: str) -> None:
+        """Wait until the cluster has all local writes and this database has all writes that the cluster had at the
+        call.
+
+        For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
+        KvError if the cluster refuses this leader. Waits forever if the cluster cannot be reached.
+        """
+        if self._is_offline:
+            raise NotConnected("the database is set offline; local writes are kept and sent later")
+        if name not in self._tasks:
+            raise InvalidRequest(f"{name!r} has not joined a cluster: there is nothing to synchronize with")
+        keyspace, _ = self._keyspace(name)
+        hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
+        barriers = [SyncBarrier(host.replica) for host in hosts if host is not None]
+        self._sync_waiting.set()
+        try:
+            await self._wait_in_sync(name, barriers)
+        finally:
+            self._sync_waiting.clear()
+
+    async def _wait_in_sync(self, name: str, barriers: "list[SyncBarrier]") -> None:
+        queried: set[NodeId] = set()
+        while True:
+            if name in self.refused:
+                raise self.refused[name]
+            up = {peer for barrier in barriers for peer in barrier.replica.sources}
+            if up - queried:
+                self._runtime.submit(
+                    *(OfflineLeaderConnected(peer) for peer in up - queried)
+                )  # requests its current version vector
+                queried |= up
+            elif all(barrier.is_in_sync() for barrier in barriers):
+                return
+            await asyncio.sleep(SYNC_POLL_S)
+
+    async def go_offline(self) -> None:
+        """End all streams, and do not dial until `go_online`."""
+        self._is_offline = True
+        tasks, self._tasks = list(self._tasks.values()), {}
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def go_online(self) -> None:
+        """Resume dialling."""
+        self._is_offline = False
+        self._update_tasks()
+
+    async def close(self) -> None:
+        """End all streams permanently."""
+        self._runtime.unwatch_ring(self._update_tasks)
+        await self.go_offline()
+
+
+class SyncBarrier:
+    """Detects when one partition and its replicas in the home cluster have each other's writes, as of the call of
+    `sync`.
+    """
+
+    def __init__(self, replica: MultileaderReplica) -> None:
+        self.replica = replica
+        self._local_vector = {replica.actor: replica.counter}
+        self._peer_vectors: dict[NodeId, Context] = {}
+
+    def is_in_sync(self) -> bool:
+        """Return whether at least one replica is connected, all connected ones have the local writes, and theirs are
+        here.
+        """
+        links = [self.replica.links[peer] for peer in self.replica.sources]
+        for link in links:
+            if link.has_sent_vector:
+                self._peer_vectors.setdefault(link.peer, link.vector)
+        return bool(links) and all(
+            link.peer in self._peer_vectors
+            and descends(link.vector, self._local_vector)
+            and descends(self.replica.vector, self._peer_vectors[link.peer])
+            for link in links
+        )
+
+
+def _as_accepted(home: HomeCluster) -> HomeCluster:
+    """Record that the cluster has accepted the session: only this one has to be named next time."""
+    return home if home.session in home.before else msgspec.structs.replace(home, before=(home.session,))
