@@ -12,6 +12,7 @@ ALL_TO_ALL = "all-to-all"
 """The default topology of multileader partitions, which is not displayed."""
 CLUSTER = "(cluster)"
 """Displayed instead of a keyspace for the group that stores the cluster's metadata."""
+QUOTA_WARNING = 0.9
 TWO_NODES = "a cluster of two nodes tolerates no failure, because its majority is both: add a third one"
 
 _NUMBERS = re.compile(r"(\d+)", re.ASCII)
@@ -121,6 +122,8 @@ class ClusterView:
     keyspaces: int = 0
     moves: tuple[Mapping[str, Any], ...] = ()
     """The changes of replicas in progress, as in a node's report."""
+    quotas: tuple[tuple[str, int, int], ...] = ()
+    """Each keyspace with a quota: its name, the largest size that a node has measured, and the quota."""
 
     @property
     def members(self) -> int:
@@ -130,7 +133,11 @@ class ClusterView:
     @property
     def warnings(self) -> list[str]:
         """What is weak in a cluster that may be healthy."""
-        return [TWO_NODES] if self.members == 2 else []
+        return [TWO_NODES] * (self.members == 2) + [
+            f"{name} uses {used / quota:.0%} of its quota" + ": only deletes are accepted" * (used >= quota)
+            for name, used, quota in self.quotas
+            if used >= QUOTA_WARNING * quota
+        ]
 
     @property
     def up(self) -> int:
@@ -173,11 +180,13 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     dead = [NodeView(name, "DOWN") for name in members.keys() - {report.get("node") for report in reports}]
     nodes = [*(_node(report, committed, answered) for report in reports), *dead]
     moves = [report.get("moves", ()) for report in answered if report["epoch"] == newest["epoch"]]
+    quotas = dict(sorted(each for report in answered for each in report.get("quotas", {}).items()))
     return ClusterView(
         cluster=str(newest.get("cluster", "?")),
         healthy=healthy,
         nodes=tuple(sorted((_as_member(node, members) for node in nodes), key=lambda n: natural_order(n.id))),
         moves=tuple(max(moves, key=lambda each: sum(len(move["waits_for"]) for move in each), default=())),
+        quotas=tuple((name, used, quota) for name, (used, quota) in quotas.items()),
         partitions=partitions,
         epoch=int(newest.get("epoch", 0)),
         timeline=int(newest.get("timeline", 0)),

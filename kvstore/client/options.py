@@ -418,8 +418,8 @@ def _replicas(level: Level | None, what: str, keyspace: KeyspaceInfo) -> int:
     return level
 
 
-def check_count(name: str, number: int) -> int:
-    """Return a number for a 32-bit field of a request. Raises InvalidRequest."""
-    if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < 1 << 32:
-        raise InvalidRequest(f"{name} must be a whole number from 0 to {(1 << 32) - 1}, got {number!r}")
+def check_count(name: str, number: int, bits: int = 32) -> int:
+    """Return a number for an unsigned field of a request. Raises InvalidRequest."""
+    if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < 1 << bits:
+        raise InvalidRequest(f"{name} must be a whole number from 0 to {(1 << bits) - 1}, got {number!r}")
     return number

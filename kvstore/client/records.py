@@ -262,6 +262,10 @@ class KeyspaceInfo:
     """Multileader: the central node of a `star`; empty: the first replica of each partition."""
     transactions: str = STRATEGIES[0]
     """Default strategy of transactions."""
+    ttl_ms: int = 0
+    """The ttl of puts that have none; 0: they never expire."""
+    quota_bytes: int = 0
+    """The size at which only deletes are accepted; 0: none."""
 
     @property
     def is_leaderless(self) -> bool:
@@ -289,6 +293,8 @@ class KeyspaceInfo:
             history_seconds=keyspace.history_seconds,
             acks=keyspace.acks or "majority",
             transactions=keyspace.transactions or STRATEGIES[0],
+            ttl_ms=keyspace.ttl_ms,
+            quota_bytes=keyspace.quota_bytes,
             **_leaderless_settings(keyspace),
         )
 

@@ -152,7 +152,7 @@ class Explanation:
 
 
 def settings_of(info: KeyspaceInfo) -> Settings:
-    """Return the settings with which a keyspace was created."""
+    """Return the settings of a keyspace, as nodes have them."""
     return Settings(
         info.name,
         info.mode,
@@ -169,6 +169,8 @@ def settings_of(info: KeyspaceInfo) -> Settings:
         info.topology or ALL_TO_ALL,
         info.hub,
         info.transactions,
+        info.ttl_ms,
+        info.quota_bytes,
     )
 
 

@@ -65,6 +65,7 @@ from kvstore.node.requests import (
 )
 from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.flush_scheduler import FlushScheduler
+from kvstore.node.storage.quota_meter import QuotaMeter
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.placement.ring import Ring
@@ -116,6 +117,7 @@ class Node:
         self.plan_coordinator = PlanCoordinator(self.liveness, self.change_coordinator, config)
         self._reporter = NodeReporter(self)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
+        self.quota_meter = QuotaMeter(engine, self.groups, self.open_requests.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.clock_rejections = ClockRefusals()
         self.damage: list[str] = []
@@ -178,6 +180,7 @@ class Node:
             self.member_tracker.follow_metadata(out)
         if heartbeats:
             self.level_raise.on_heartbeat(out)
+            self.quota_meter.on_heartbeat(out.now.monotonic)
             if groups.metadata.changes:
                 for report in change_reports(self, out):
                     self._report(out, report)

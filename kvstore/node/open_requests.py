@@ -30,7 +30,7 @@ from kvstore.core.errors import (
     WrongPartition,
     WrongType,
 )
-from kvstore.core.ids import CLIENT_ID_MAX, Millis
+from kvstore.core.ids import CLIENT_ID_MAX, KeyspaceId, Millis
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.text_format import quoted
@@ -63,7 +63,7 @@ from kvstore.node.requests import (
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hashing import first_key_outside, partitions_of
 from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Settings
+from kvstore.placement.keyspaces import Keyspace, Settings
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest, SnapshotChunk
@@ -107,6 +107,8 @@ class OpenRequests:
         """Whether a write was refused for lack of space since the last `reclaim`."""
         self.clock_ahead_ms = 0
         self.exceeds_unflushed_limit = False
+        self.quota_used_bytes: dict[KeyspaceId, int] = {}
+        """The sizes of the keyspaces that have a quota (`storage/quota_meter.py`)."""
 
     @property
     def requests_open(self) -> int:
@@ -165,7 +167,7 @@ class OpenRequests:
             check_partition(batch.keys, place)
         if place.keyspace.settings.mode != "leader":
             _check_kinds(batch, place.keyspace.settings)
-        self._check_space(len(request.commands), batch.frees_space)
+        self._check_space(len(request.commands), batch.frees_space, place.keyspace)
         return batch
 
     def check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int) -> AnyBatch:
@@ -179,13 +181,13 @@ class OpenRequests:
         if isinstance(batch, CommitBatch):
             batch.check(keyspace.value_bytes_max)
             _check_shares(batch, place)
-            self._check_space(size_bytes, batch.frees_space)
+            self._check_space(size_bytes, batch.frees_space, place.keyspace)
         elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
             check_operation(batch.client, batch.sequence)
         if isinstance(batch, PrepareRequest):
             batch.check(keyspace.value_bytes_max)
             check_partition(batch.keys, place)
-            self._check_space(size_bytes, batch.frees_space)
+            self._check_space(size_bytes, batch.frees_space, place.keyspace)
         return batch
 
     def check_clock(self) -> None:
@@ -198,13 +200,19 @@ class OpenRequests:
         if size_bytes > self.unflushed_bytes_left and self.can_allocate and not self.exceeds_unflushed_limit:
             self.measure_capacity(size_bytes)
 
-    def _check_space(self, size_bytes: int, frees_space: bool) -> None:
+    def _check_space(self, size_bytes: int, frees_space: bool, keyspace: Keyspace) -> None:
         """Check that the disk has space for a write, together with all accepted writes that still wait in memory."""
         if frees_space:
             if self.is_reserve_low:  # each delete needs a log entry: it waits until earlier ones were compacted
                 self.needs_space = True
                 raise Overloaded("the disk is full: deletes wait until space was reclaimed", retry_after_ms=100)
             return
+        if self.quota_used_bytes and self.quota_used_bytes.get(keyspace.id, 0) >= keyspace.settings.quota_bytes > 0:
+            raise StorageFull(
+                f"nothing was written: keyspace {keyspace.name} has {self.quota_used_bytes[keyspace.id]:,} bytes, and "
+                f"a quota of {keyspace.settings.quota_bytes:,}; delete keys, or raise it with `kvstore keyspace alter`",
+                limit=keyspace.settings.quota_bytes,
+            )
         self.allocate_for(size_bytes)
         if self.is_disk_full or WRITES_PER_BYTE * size_bytes > self.free_bytes:
             self.needs_space = True

@@ -23,6 +23,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
 from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
+from kvstore.node.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.effects import NODE_LEVEL, Forward
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
@@ -276,6 +277,8 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         leader = host.raft.leader if host is not None else None
         _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
         return
+    if place.keyspace.settings.ttl_ms:
+        request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
     batch = node.open_requests.check_write(request, place)
     if isinstance(batch, CommitBatch):
         assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
@@ -337,7 +340,9 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
     node.open_requests.check_clock()
     shares = {GroupId(number): share for number, share in Coordinator.of(host.group, commit).shares.items()}
     for number, share in shares.items():
-        node.open_requests.check_transaction(share, node.groups.place_of(number), len(msgspec.msgpack.encode(share)))
+        place = node.groups.place_of(number)
+        node.open_requests.check_transaction(share, place, len(msgspec.msgpack.encode(share)))
+        shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
     group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
     node.groups.touch(group.group)
     node.groups.gathering.commands += 1

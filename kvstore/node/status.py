@@ -209,6 +209,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     keyspaces: int = 0
     members: dict[str, MemberStatus] = {}
     moves: list[MoveStatus] = []
+    quotas: dict[str, tuple[int, int]] = {}
+    """The size and the quota of each keyspace that has one, and a replica here."""
 
 
 def node_status(node: "Node", now: Instant) -> NodeStatus:
@@ -272,6 +274,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         keyspaces=len(node.groups.metadata.keyspaces),
         members=members_status(node),
         moves=moves_status(node),
+        quotas=node.quota_meter.usage(),
     )
 
 

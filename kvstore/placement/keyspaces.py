@@ -8,7 +8,7 @@ import msgspec
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId, PartitionId
-from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
+from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, TTL_MS_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_MAX
 from kvstore.core.merge_functions.functions import IDENTITY
 from kvstore.placement.hashing import check_partitions, partition_of
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
@@ -29,6 +29,8 @@ MERGE_FUNCTION_PREFIX: Final = "merge:"
 REPLICAS_MAX: Final = 9
 HISTORY_VERSIONS_MAX: Final = 1_000_000
 HISTORY_SECONDS_MAX: Final = 10 * 365 * 86_400
+QUOTA_BYTES_MAX: Final = 1 << 60
+LIMITS_NEED_LEVEL: Final = "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for"
 STRATEGIES: Final = ("optimistic", "pessimistic")
 """Strategies of transactions; see `client/transactions`."""
 NO_CARRIER: Final = GroupId(0)
@@ -38,6 +40,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     """Settings of a keyspace. `alteration.py` says which of them can change.
 
     All modes: `replicas` is the number of nodes that hold each partition, `value_bytes_max` the longest value in bytes.
+    Puts without a ttl get `ttl_ms`. While the rows of the current values take `quota_bytes`, only deletes are accepted.
+    For both, 0 is none, and other values need format level 2.
 
     Leader mode: superseded versions are kept for snapshot reads while they are among the newest `history_versions` of
     their key and were superseded less than `history_seconds` ago. `acks` is how many replicas a write waits for by
@@ -72,6 +76,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     topology: str = ALL_TO_ALL
     hub: str = ""
     transactions: str = STRATEGIES[0]
+    ttl_ms: int = 0
+    quota_bytes: int = 0
 
     @property
     def r(self) -> int:
@@ -85,7 +91,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
 
     def single_replica(self) -> "Settings":
         """Return the settings for the single node of an offline leader."""
-        return msgspec.structs.replace(self, replicas=1, write_quorum=0, topology=ALL_TO_ALL, hub="")
+        return msgspec.structs.replace(self, replicas=1, write_quorum=0, topology=ALL_TO_ALL, hub="", quota_bytes=0)
 
     @property
     def merges(self) -> bool:
@@ -187,6 +193,10 @@ def check_settings(settings: Settings) -> None:
     _check_range("value_bytes_max", settings.value_bytes_max, 1, VALUE_BYTES_MAX)
     _check_range("history_versions", settings.history_versions, 0, HISTORY_VERSIONS_MAX)
     _check_range("history_seconds", settings.history_seconds, 0, HISTORY_SECONDS_MAX)
+    _check_range("ttl_ms", settings.ttl_ms, 0, TTL_MS_MAX)
+    _check_range("quota_bytes", settings.quota_bytes, 0, QUOTA_BYTES_MAX)
+    if settings.ttl_ms and settings.merges:
+        raise InvalidRequest(f"ttl is for values that are put: those of conflicts={settings.conflicts} never expire")
     if settings.transactions not in STRATEGIES:
         raise InvalidRequest(f"transactions {settings.transactions!r}: must be one of {', '.join(STRATEGIES)}")
     _check_conflict_handling(settings)

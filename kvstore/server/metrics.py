@@ -348,6 +348,10 @@ class NodeCollector(Collector):
             "kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", node.open_requests.free_bytes
         )
         yield _gauge("kvstore_storage_bytes_max", "The configured limit.", node.config.storage.map_bytes_max)
+        quotas = GaugeMetricFamily("kvstore_quota_used_ratio", "Size of a keyspace by its quota.", labels=["keyspace"])
+        for name, (used_bytes, quota_bytes) in node.quota_meter.usage().items():
+            quotas.add_metric([name], used_bytes / quota_bytes)
+        yield quotas
         yield _gauge("kvstore_idle_cores", "Cores that the node could use and that are idle.", node.usage.idle_cores)
         yield _gauge("kvstore_ready", "1 if the node can serve.", int(node.is_ready))
         yield _gauge(

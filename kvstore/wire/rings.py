@@ -145,6 +145,8 @@ def _encode_settings(keyspace: Keyspace) -> pb.RingKeyspace:
         topology=settings.topology,
         hub=settings.hub,
         transactions=settings.transactions,
+        ttl_ms=settings.ttl_ms,
+        quota_bytes=settings.quota_bytes,
     )
 
 
@@ -181,6 +183,8 @@ def decode_keyspace(keyspace: pb.RingKeyspace) -> Keyspace:
             topology=keyspace.topology,
             hub=keyspace.hub,
             transactions=keyspace.transactions or STRATEGIES[0],
+            ttl_ms=keyspace.ttl_ms,
+            quota_bytes=keyspace.quota_bytes,
         ),
         partitions=tuple(
             Partition(GroupId(part.group), tuple(NodeId(node) for node in part.replicas))

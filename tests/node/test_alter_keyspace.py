@@ -1,5 +1,7 @@
 """Changes of a keyspace's settings, by the real client on simulated clusters."""
 
+from itertools import product
+
 import pytest
 
 from kvstore.core.errors import (
@@ -9,12 +11,13 @@ from kvstore.core.errors import (
     KvError,
     NotYetAvailable,
     QuorumUnreachable,
+    StorageFull,
     UnknownKeyspace,
     UnknownMergeFunction,
     ValueTooLarge,
 )
 from kvstore.core.ids import KeyspaceId
-from kvstore.node.requests import AlterKeyspaceRequest
+from kvstore.node.requests import AlterKeyspaceRequest, CreateKeyspaceRequest
 from kvstore.placement.alteration import check_alteration
 from kvstore.placement.keyspaces import Keyspace, Settings
 from kvstore.placement.nodes import OfflineLeader
@@ -67,6 +70,7 @@ def test_a_partition_with_a_group_of_its_own_is_altered_by_its_log():
     keyspace = cluster.nodes["n1"].ring.keyspace("default")
     request = AlterKeyspaceRequest(keyspace.id, 0, Settings("default", history_seconds=5))
     assert isinstance(cluster.answer("n1", request).error(), NotYetAvailable)
+    assert isinstance(cluster.answer("n1", CreateKeyspaceRequest(Settings("k", ttl_ms=5))).error(), NotYetAvailable)
     cluster.raise_level()
     while not hasattr(cluster.answer("n1", request), "json"):
         cluster.run(10)
@@ -170,3 +174,56 @@ def test_refusals(before, after, refusal):
     keyspace = Keyspace(KeyspaceId(1), Settings("k", **before), (), (OfflineLeader("laptop", session=1),))
     with pytest.raises(InvalidRequest, match=refusal):
         check_alteration(keyspace, Settings("k", **before | after), ["n1"])
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_puts_without_a_ttl_get_that_of_the_keyspace(mode):
+    with SimCluster(seed=6, mode=mode) as cluster:
+        db = cluster.client()
+        db.put("earlier", b"v")
+        assert db.alter_keyspace("default", ttl="2s").ttl_ms == 2_000
+        db.put("single", b"v")
+        db.put("own", b"v", ttl=60)
+        db.put_many({f"many{n}": b"v" for n in range(20)})
+        assert db.alter_keyspace("default", ttl=0).ttl_ms == 0
+        db.put("later", b"v")
+        assert len(list(db.scan(""))) == 24
+        cluster.sleep(3)
+        assert [key for key, _ in db.scan("")] == [b"earlier", b"later", b"own"]
+
+
+def test_writes_of_transactions_get_the_ttl_of_their_keyspace():
+    with SimCluster(seed=7, ttl=2) as cluster:
+        db = cluster.client()
+        for name in ("a", "b", "c"):  # the last one is in the group of `default`
+            db.create_keyspace(name)
+        for number, (strategy, other) in enumerate(product(("optimistic", "pessimistic"), (None, "a", "c"))):
+            with db.transaction(strategy=strategy) as tx:
+                for key in range(4):
+                    tx.put(f"{number}:{key}", b"v")
+                if other:
+                    tx.keyspace(other).put(f"{number}", b"v")
+        assert len(list(db.scan(""))) == 24
+        cluster.sleep(3)
+        assert [len(list(db.keyspace(name).scan(""))) for name in ("default", "a", "c")] == [0, 2, 2]
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_a_keyspace_at_its_quota_accepts_only_deletes(mode):
+    settings = {"storage": {"flush_interval_ms": 200}}
+    with SimCluster(seed=8, mode=mode, quota_bytes=10_000, settings=settings) as cluster:
+        db = cluster.client()
+        db.create_keyspace("other")
+        db.put_many({f"k{n}": b"x" * 1_000 for n in range(12)})
+        cluster.sleep(2)
+        with pytest.raises(StorageFull, match="quota of 10,000"):
+            db.put("more", b"v")
+        db.keyspace("other").put("more", b"v")
+        assert all(12_000 < report["quotas"]["default"][0] < 13_000 for report in db.status().nodes)
+        db.alter_keyspace("default", quota_bytes=20_000)
+        db.put("more", b"v")
+        db.alter_keyspace("default", quota_bytes=10_000)
+        for number in range(4):
+            db.delete(f"k{number}")
+        cluster.sleep(2)
+        db.put("again", b"v")

@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from kvstore.placement.cluster_plan import ClusterPlan
 
 FIXED = ("mode", "partitions")
+SECONDS = {"history_seconds": 1, "ttl_ms": 0.001}
+"""The settings that are times, and the seconds of their units."""
+TITLES = {"history_seconds": "history", "ttl_ms": "ttl", "quota_bytes": "quota", "value_bytes_max": "values up to"}
 HELP = {
     "mode": "cannot change",
     "partitions": "cannot change",
@@ -57,6 +60,8 @@ def _settings(context: Context, parsed: Parsed) -> dict[str, Any]:
         "value_bytes_max": parsed.number("value_bytes_max"),
         "history_versions": parsed.number("history_versions"),
         "history_seconds": keyspaces.whole_seconds(context, parsed.seconds("history")),
+        "ttl": parsed.seconds("ttl"),
+        "quota_bytes": parsed.number("quota"),
         "acks": parsed.text("wait_for"),
         "sloppy": True if parsed.flag("hints_count") else False if parsed.flag("strict") else None,
         **{name: keyspaces.quorum_of(parsed, name) or None for name in ("read_quorum", "write_quorum")},
@@ -69,11 +74,13 @@ def _differences(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
     def text(name: str, value: Any) -> str:
         if value is None or isinstance(value, bool):
             return "none" if value is None else "yes" if value else "no"
-        return size(value) if name == "value_bytes_max" else span(value) if name == "history_seconds" else str(value)
+        if name in SECONDS:
+            return span(value * SECONDS[name])
+        return size(value) if "bytes" in name else str(value)
 
     old, new = keyspaces.facts_of(before), keyspaces.facts_of(after)
     return [
-        f"{name.removesuffix('_seconds').replace('_', ' ')} {text(name, old[name])} → {text(name, new[name])}"
+        f"{TITLES.get(name, name.replace('_', ' '))} {text(name, old[name])} → {text(name, new[name])}"
         for name in new
         if old[name] != new[name]
     ]
@@ -87,6 +94,8 @@ def _notes(before: "KeyspaceInfo", after: "KeyspaceInfo") -> list[str]:
     notes = [each for each in keyspaces.warnings_of(after) if each not in keyspaces.warnings_of(before)]
     if after.history_seconds > before.history_seconds or after.history_versions > before.history_versions:
         notes.append("the longer history begins now")
+    if after.ttl_ms != before.ttl_ms:
+        notes.append("stored values keep their expiry, or lack of one")
     if quorums_overlap(settings_of(after)) and not quorums_overlap(settings_of(before)):
         notes.append(f"reads find all writes from now on, and earlier ones after: kvstore cluster repair {after.name}")
     return notes

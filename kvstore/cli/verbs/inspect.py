@@ -150,6 +150,7 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
         "hints": view.hints,
         "problems": [{"node": node, "problem": problem} for node, problem in view.problems],
         "warnings": view.warnings,
+        "quotas": [{"keyspace": name, "bytes": used, "quota_bytes": quota} for name, used, quota in view.quotas],
         "moves": list(view.moves),
         "nodes": [_node_document(node) for node in view.nodes],
         "offline_leaders": offline_leaders_document(view),

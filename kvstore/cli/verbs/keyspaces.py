@@ -50,6 +50,8 @@ COLUMNS = (
     Column("topology", is_optional=True),
     Column("hub", is_optional=True),
     Column("transactions", format_for_display=False),
+    Column("ttl_ms", Shape.MILLIS, format_for_display=False),
+    Column("quota_bytes", Shape.SIZE, title="quota", is_optional=True),
 )
 
 
@@ -71,6 +73,8 @@ def create(context: Context, parsed: Parsed) -> CliResult:
         topology=parsed.text("topology") or "",
         hub=parsed.text("hub") or "",
         transactions=parsed.text("transactions") or "",
+        ttl=parsed.seconds("ttl") or None,
+        quota_bytes=parsed.number("quota") or 0,
         if_absent=parsed.flag("if_absent"),
     )
     levels = f" r={made.read_quorum} w={made.write_quorum}" if made.is_leaderless else ""
@@ -124,7 +128,8 @@ def _row(info: Any) -> tuple[Any, ...]:
         led = (None, info.read_quorum, info.write_quorum, info.conflicts)
         history = (None, None, info.sloppy)
     sent = (info.topology or None, info.hub or None, None if info.is_leaderless else info.transactions)
-    return (info.name, info.mode, info.replicas, info.partitions, *led, info.value_bytes_max, *history, info.id, *sent)
+    last = (info.id, *sent, info.ttl_ms or None, info.quota_bytes or None)
+    return (info.name, info.mode, info.replicas, info.partitions, *led, info.value_bytes_max, *history, *last)
 
 
 def keyspace_table(context: Context) -> TableResult:
@@ -151,6 +156,8 @@ def describe(context: Context, parsed: Parsed) -> CliResult:
         "partitions": str(info.partitions),
         **(_leaderless_facts(info) if info.is_leaderless else _leader_mode_facts(info)),
         "values": f"up to {size(info.value_bytes_max)}",
+        **({"ttl": f"{span(info.ttl_ms / 1000)}   (of puts that have none)"} if info.ttl_ms else {}),
+        **({"quota": size(info.quota_bytes)} if info.quota_bytes else {}),
     }
     rows = [(f"p{p.number:02d}", p.leader, ReplicasCell(p.replicas, p.leader), p.group)
             for p in partitions]  # fmt: skip
@@ -340,6 +347,8 @@ COMMANDS = (
                 help="number of partitions, a power of two (default 8; without a leader 1 if every node has a replica)",
             ),
             Option("value_bytes_max", kind=ArgumentType.SIZE, help="maximum size of a value (default 1MiB)"),
+            Option("ttl", kind=ArgumentType.DURATION, help="time to live of puts that have none; 0: they never expire"),
+            Option("quota", kind=ArgumentType.SIZE, help="size at which only deletes are accepted; 0: none"),
             Option("history_versions", kind=ArgumentType.NUMBER, help="number of old versions kept of each key"),
             Option("history", kind=ArgumentType.DURATION, help="time for which old versions are kept, such as 10m"),
             Option(

@@ -20,14 +20,18 @@ from kvstore.client.options import (
     ReplicationMode,
     ReplicationTopology,
     TransactionStrategy,
+    Ttl,
     check_count,
+    ttl_ms_of,
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
-from kvstore.core.errors import InvalidRequest, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, NotYetAvailable, UnknownKeyspace
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 from kvstore.placement.nodes import NodeInfo
 from kvstore.v1 import admin_pb2
 
@@ -143,6 +147,8 @@ class AsyncClient(AsyncSpace[bytes]):
         topology: ReplicationTopology = "",
         hub: str = "",
         transactions: TransactionStrategy = "",
+        ttl: Ttl | None = None,
+        quota_bytes: int = 0,
         if_absent: bool = False,
         timeout: float | str | None = None,
     ) -> KeyspaceInfo:
@@ -152,7 +158,8 @@ class AsyncClient(AsyncSpace[bytes]):
             await db.create_keyspace("carts", mode="leaderless", read_quorum=2, write_quorum=2)
 
         `mode` is `leader`, `leaderless` or `multileader`. Each of the `partitions` (a power of two) is stored on
-        `replicas` nodes. With `if_absent` an existing keyspace of that name is returned unchanged.
+        `replicas` nodes. With `if_absent` an existing keyspace of that name is returned unchanged. Puts without
+        a ttl get `ttl`. Soon after the keyspace has reached `quota_bytes`, all writes but deletes raise StorageFull.
 
         Leader mode: `acks` is the default acknowledgement level of writes, `transactions` the default strategy of
         transactions (`optimistic` or `pessimistic`). Old versions of a key are kept while they are among the newest
@@ -186,7 +193,13 @@ class AsyncClient(AsyncSpace[bytes]):
             topology=topology,
             hub=hub,
             transactions=transactions,
+            ttl_ms=ttl_ms_of(ttl),
+            quota_bytes=check_count("quota_bytes", quota_bytes, 64),
         )
+        if request.ttl_ms or request.quota_bytes:  # an older node would ignore them
+            await fetch_ring(self._runtime, self._deadline(timeout))
+            if self._runtime.cluster_map.level < GROUPS_LEVEL:
+                raise NotYetAvailable(LIMITS_NEED_LEVEL)
         if history_versions is not None:
             request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:
@@ -210,6 +223,8 @@ class AsyncClient(AsyncSpace[bytes]):
         topology: ReplicationTopology | None = None,
         hub: str | None = None,
         transactions: TransactionStrategy | None = None,
+        ttl: Ttl | None = None,
+        quota_bytes: int | None = None,
         force: bool = False,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
     ) -> KeyspaceInfo:
@@ -219,7 +234,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
         The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
         history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
-        type to all.
+        type to all. A new `ttl` applies to later puts; 0 removes it, or the quota.
 
         Leaderless reads keep finding every acknowledged write if r + w > n before and after: a smaller quorum takes
         effect after all nodes have the larger ones, and a smaller read quorum after a repair. `force` skips that, and
@@ -243,6 +258,8 @@ class AsyncClient(AsyncSpace[bytes]):
             topology=topology,
             hub=hub,
             transactions=transactions,
+            ttl_ms=None if ttl is None else ttl_ms_of(ttl or None),
+            quota_bytes=None if quota_bytes is None else check_count("quota_bytes", quota_bytes, 64),
             force=force,
         )
         for field, count in counts.items():

@@ -163,7 +163,7 @@ class ClusterMap:
         """`client` is the client id; it determines the order of preference."""
         self._client = client
         self.epoch = -1
-        self._level = 0
+        self.level = 0
         self.cluster = ""
         self.timeline = TimelineId(0)
         self.nodes: dict[str, NodeInfo] = {}
@@ -243,7 +243,7 @@ class ClusterMap:
 
     def _update_keyspaces(self, ring: ring_pb2.Ring, change: ClusterMapChange) -> None:
         self.epoch, self.cluster, self.timeline = ring.epoch, ring.cluster, TimelineId(ring.timeline)
-        self._level = ring.level
+        self.level = ring.level
         self._next_keyspace = ring.next_keyspace
         self.nodes = {
             node.id: NodeInfo(NodeId(node.id), node.zone, node.client_address, node.http_address, node.peer_address)
@@ -282,7 +282,7 @@ class ClusterMap:
             group.leader = self._groups.get(number, group).leader
             self._groups[number] = group
         self._hinted.update(route.groups)
-        if self._level >= GROUPS_LEVEL and not route.is_causal:
+        if self.level >= GROUPS_LEVEL and not route.is_causal:
             route.find_shared_groups(keyspace)
         return route
 

@@ -9,6 +9,7 @@ from kvstore.client.options import (
     ReplicationMode,
     ReplicationTopology,
     TransactionStrategy,
+    Ttl,
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
@@ -55,6 +56,8 @@ class BaseClient(Space[bytes]):
         topology: ReplicationTopology = "",
         hub: str = "",
         transactions: TransactionStrategy = "",
+        ttl: Ttl | None = None,
+        quota_bytes: int = 0,
         if_absent: bool = False,
         timeout: float | str | None = None,
     ) -> KeyspaceInfo:
@@ -64,7 +67,8 @@ class BaseClient(Space[bytes]):
             db.create_keyspace("carts", mode="leaderless", read_quorum=2, write_quorum=2)
 
         `mode` is `leader`, `leaderless` or `multileader`. Each of the `partitions` (a power of two) is stored on
-        `replicas` nodes. With `if_absent` an existing keyspace of that name is returned unchanged.
+        `replicas` nodes. With `if_absent` an existing keyspace of that name is returned unchanged. Puts without
+        a ttl get `ttl`. Soon after the keyspace has reached `quota_bytes`, all writes but deletes raise StorageFull.
 
         Leader mode: `acks` is the default acknowledgement level of writes, `transactions` the default strategy of
         transactions (`optimistic` or `pessimistic`). Old versions of a key are kept while they are among the newest
@@ -100,6 +104,8 @@ class BaseClient(Space[bytes]):
                 topology=topology,
                 hub=hub,
                 transactions=transactions,
+                ttl=ttl,
+                quota_bytes=quota_bytes,
                 if_absent=if_absent,
                 timeout=timeout,
             )
@@ -120,6 +126,8 @@ class BaseClient(Space[bytes]):
         topology: ReplicationTopology | None = None,
         hub: str | None = None,
         transactions: TransactionStrategy | None = None,
+        ttl: Ttl | None = None,
+        quota_bytes: int | None = None,
         force: bool = False,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
     ) -> KeyspaceInfo:
@@ -129,7 +137,7 @@ class BaseClient(Space[bytes]):
 
         The mode and the partitions never change; `cluster.set_replicas` changes the number of replicas. A longer
         history begins with the change. `conflicts` can change between `siblings` and merge functions, and from one CRDT
-        type to all.
+        type to all. A new `ttl` applies to later puts; 0 removes it, or the quota.
 
         Leaderless reads keep finding every acknowledged write if r + w > n before and after: a smaller quorum takes
         effect after all nodes have the larger ones, and a smaller read quorum after a repair. `force` skips that, and
@@ -152,6 +160,8 @@ class BaseClient(Space[bytes]):
                 topology=topology,
                 hub=hub,
                 transactions=transactions,
+                ttl=ttl,
+                quota_bytes=quota_bytes,
                 force=force,
                 timeout=timeout,
             )

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from kvstore.core import format_levels
 from kvstore.core.checksummed import seal, unseal
-from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
+from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, NotYetAvailable, OutcomeUnknown, Unavailable
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition, has_commands
 from kvstore.node.config import LimitsConfig
@@ -74,7 +74,7 @@ from kvstore.node.requests import (
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
-from kvstore.placement.keyspaces import Keyspace, Partition, Settings
+from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL, Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.replication.raft.effects import Damaged, Effects, ProposalRequested, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
@@ -353,6 +353,8 @@ class MetadataGroup(RaftGroup):
         if isinstance(request, ChangeHomeRequest):
             return ChangeHome(request.keyspace, request.home)
         settings = with_defaults(request.settings, now.nodes)
+        if (settings.ttl_ms or settings.quota_bytes) and now.level < GROUPS_LEVEL and request.home is None:
+            raise NotYetAvailable(LIMITS_NEED_LEVEL)
         if request.home is None and now.keyspaces.get(settings.name) is None:
             check_partition_limits(settings, now, self._partition_limits)
         if now.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:

@@ -292,6 +292,8 @@ def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, .
         topology=request.topology or ALL_TO_ALL,
         hub=request.hub,
         transactions=request.transactions or STRATEGIES[0],
+        ttl_ms=request.ttl_ms,
+        quota_bytes=request.quota_bytes,
         **given,
     )
 
