@@ -6,31 +6,26 @@ shrunk by an eighth.
 """
 
 from collections.abc import Iterator
-from contextlib import suppress
 from heapq import nlargest
 from itertools import islice
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.errors import Corruption
 from kvstore.core.ids import KeyspaceId, Millis
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests import NodeReport
+from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
 from kvstore.node.storage.scrubber import data_of
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.spreading import NodeUsage
-from kvstore.storage.keys import HISTORY, VALUE, table_range
+from kvstore.storage.keys import HISTORY, VALUE
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node
 
 REPORT_INTERVAL_MS: Final = 1_000
-SLICE_ROWS: Final = 1_000
-SLICE_BYTES: Final = 1 << 20
-SCAN_ROWS: Final = 10
-"""What a heartbeat reads at most, and the number of rows that the start of a scan counts for."""
 SAMPLE_PARTITIONS: Final = 8
 SAMPLE_ROWS: Final = 1_000
 """A keyspace is measured when this many of its partitions are read, or whole partitions with this many rows."""
@@ -95,12 +90,8 @@ class NodeReporter:
             self._pass, self._slices = self._read_all(metadata), 0
             self._measured_for = present, metadata.plan.version
         self._slices += 1
-        rows = size = 0
-        for more_rows, more_bytes in self._pass:
-            rows, size = rows + more_rows, size + more_bytes
-            if rows >= SLICE_ROWS or size >= SLICE_BYTES:
-                return
-        self._pass, self._pause = None, PAUSE_FACTOR * self._slices
+        if continue_pass(self._pass):
+            self._pass, self._pause = None, PAUSE_FACTOR * self._slices
 
     def _read_all(self, metadata: Metadata) -> Iterator[tuple[int, int]]:
         """Measure all keyspaces. Yield the rows and bytes of each scan, between which no reader is open."""
@@ -125,20 +116,7 @@ class NodeReporter:
 
     def _read(self, data: int) -> Iterator[tuple[int, int]]:
         for table in (VALUE, HISTORY):
-            start, end = table_range(table, data)
-            while start < end:
-                rows, size, start = self._scan(start, end)
-                yield rows, size
-
-    def _scan(self, start: bytes, end: bytes) -> tuple[int, int, bytes]:
-        """Return the rows and bytes of a slice, and the key to continue at. The scrubber handles damage."""
-        rows = size = 0
-        with suppress(Corruption):
-            for key, row in self._node.engine.scan(start, end):
-                if rows >= SLICE_ROWS or size >= SLICE_BYTES:
-                    return rows, size, key
-                rows, size = rows + 1, size + len(key) + len(row)
-        return rows, size, end
+            yield from measure_rows(self._node.engine, table, data)
 
 
 def _is_changing(metadata: Metadata) -> bool:
