@@ -17,7 +17,8 @@ class DiskView:
 
     def __init__(self, machine: Machine, group: GroupId) -> None:
         self._machine, self._group = machine, group
-        self._wipes = machine.wipes
+        self._replica = (machine.wipes, 0)
+        """Tells the replicas apart that the machine had of this group: its lost disks, and the data id."""
         self._upto = Index(0)
         self._logged: dict[bytes, Versions] = {}
 
@@ -36,9 +37,13 @@ class DiskView:
 
     def _read_new_entries(self) -> None:
         machine = self._machine
-        if machine.wipes != self._wipes:
-            self._wipes, self._upto = machine.wipes, Index(0)
+        stored = group_metadata.load_metadata(machine.disk.engine, self._group)
+        replica = (machine.wipes, stored.data if stored is not None else 0)
+        if replica != self._replica:
+            self._replica, self._upto = replica, Index(0)
             self._logged.clear()
+        if stored is not None and stored.voter_status == HINTS_ONLY:
+            return
         end = log_range(self._group)[1]
         for key, row in machine.disk.engine.scan(log_key(self._group, Index(self._upto + 1)), end):
             entry = entry_log.decode_row(key, row)

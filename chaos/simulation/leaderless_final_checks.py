@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from msgspec import json
+from msgspec.structs import replace
 
 from chaos.checkers import convergence
 from chaos.models.crdt import Value, key_histories
@@ -36,7 +37,9 @@ class LeaderlessConvergence(FinalChecks):
 
     def _max_nodes_down(self) -> int:
         keyspace = self._config.keyspace
-        return min((len(self._cluster.names) - 1) // 2, keyspace.replicas - max(keyspace.r, keyspace.w))
+        fewest = min(len(replicas_of(self._cluster, group)) or keyspace.replicas for group in self._traffic.groups)
+        keyspace = replace(keyspace, replicas=fewest)
+        return min((len(self._cluster.names) - 1) // 2, max(0, fewest - max(keyspace.r, keyspace.w)))
 
     def _replace_bad_disks(self) -> None:
         """Keep the disks: the other replicas must repair what is damaged."""

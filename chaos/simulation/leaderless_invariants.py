@@ -9,7 +9,7 @@ All other guarantees are checked from the clients' history (`chaos.checkers.sibl
 import msgspec
 
 from chaos.simulation.invariants import Invariants
-from chaos.simulation.leaderless_disk_state import DiskView, is_leaderless, replicas_of
+from chaos.simulation.leaderless_disk_state import DiskView, is_leaderless
 from chaos.simulation.oracle import Violation
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode
 from kvstore.core.commands import Status, decode_batch, decode_results
@@ -18,6 +18,8 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.requests import Acks, Answer, Found, ReadRequest, Receipt, Request, Sloppy, WriteRequest, Written
+from kvstore.placement.keyspaces import REPLICAS_MAX
+from kvstore.placement.replica_change import ReplicaSet
 from kvstore.replication.quorum import majority
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
@@ -44,9 +46,10 @@ class LeaderlessInvariants(Invariants):
             return
         self.replies += 1
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
-            self._check_stored(request, answer)
+            self._check_stored(machine, request, answer, asked_at)
         elif isinstance(answer, Found) and isinstance(request, ReadRequest):
-            self._check_quorum(request.read_quorum or self._quorums_of(request.group)[0], answer.receipt)
+            history = self.placement.sets_since(request.group, asked_at)
+            self._check_quorum(request.read_quorum or self._quorums_of(request.group)[0], answer.receipt, history)
             found = _FOUND.decode(answer.versions)
             if len(found) != len(request.keys):
                 raise Violation("responses match requests", f"{machine.name} answers {request} with {answer}")
@@ -78,37 +81,45 @@ class LeaderlessInvariants(Invariants):
                 raise Violation("no early expiry", f"{machine.name} hides {key!r} at {wall}: {really}")
 
     def _quorums_of(self, group: GroupId) -> tuple[int, int]:
-        """Return (R, W) of the group's keyspace."""
+        """Return (R, W) of the group's keyspace; 0: a majority."""
         place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
         assert place is not None, "the group is in the ring"
-        return place.keyspace.settings.r, place.keyspace.settings.w
+        return place.keyspace.settings.read_quorum, place.keyspace.settings.write_quorum
 
     def _is_sloppy(self, group: GroupId) -> bool:
         place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
         return place is not None and place.keyspace.settings.sloppy
 
-    def _check_quorum(self, needed: int, receipt: Receipt) -> None:
+    @staticmethod
+    def _check_quorum(requested: int, receipt: Receipt, history: list[ReplicaSet]) -> None:
+        """Check a receipt against the fewest replicas that the partition had during the request."""
+        sets = [each.replicas for each in history]
+        sets += [nodes for each in history if each.change for nodes in (each.change.before, each.change.after)]
+        fewest = min(map(len, sets), default=1)
+        needed = min(requested, fewest) or majority(fewest)
         if receipt.acknowledged < needed:
             raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
 
-    def _check_stored(self, request: WriteRequest, answer: Written) -> None:
+    def _check_stored(self, machine: Machine, request: WriteRequest, answer: Written, asked_at: Micros) -> None:
         """Check that each acknowledged write is on the disks of as many replicas as the request required."""
         receipt = answer.receipt
-        replicas = replicas_of(self.cluster, request.group)
-        own = {Acks.MAJORITY: majority(len(replicas)), Acks.ALL: len(replicas)}.get(Acks(request.acks), 0)
-        needed = request.write_quorum or own or self._quorums_of(request.group)[1]
         allowed = self._is_sloppy(request.group) if request.sloppy == Sloppy.DEFAULT else request.sloppy == Sloppy.YES
         if receipt.sloppy and not allowed:
             raise Violation("strict quorums count no hints", f"{receipt} answers a request that is not sloppy")
-        machines = [self.machines[name] for name in replicas]
-        if receipt.sloppy or any(machine.wipes or machine.has_bit_rot for machine in machines):
+        history = self.placement.sets_since(request.group, asked_at)
+        if receipt.sloppy or not history or (len(history) > 1 and receipt.node != machine.name):
+            return  # a forwarded answer may be from an earlier step of a change
+        if any(self.machines[name].wipes or self.machines[name].has_bit_rot for name in history[-1].nodes):
             return
+        own = {Acks.MAJORITY: 0, Acks.ALL: REPLICAS_MAX}.get(Acks(request.acks), self._quorums_of(request.group)[1])
         batch = decode_batch(request.commands)
         for command, result in zip(batch.commands, decode_results(answer.results), strict=True):
             if result.status == Status.WRITTEN:
-                self._check_quorum(needed, receipt)
+                self._check_quorum(request.write_quorum or own, receipt, history)
                 operation = (batch.client, command.sequence, result.stamp)
-                self._check_on_disks(request.group, replicas, operation, command.key, receipt.node, needed)
+                for replicas in _read_later(history[-1]):
+                    needed = min(request.write_quorum or own, len(replicas)) or majority(len(replicas))
+                    self._check_on_disks(request.group, replicas, operation, command.key, receipt.node, needed)
 
     def _check_on_disks(
         self,
@@ -152,3 +163,11 @@ class LeaderlessInvariants(Invariants):
         if view is None:
             view = self._views[name, group] = DiskView(self.machines[name], group)
         return view
+
+
+def _read_later(replicas: ReplicaSet) -> list[tuple[NodeId, ...]]:
+    """Return the sets of replicas that reads may query from now on, and that get no other copy of a new write."""
+    change = replicas.change
+    if change is not None and change.present_step.name in ("copying", "switching"):
+        return [change.before, change.after]
+    return [replicas.replicas]

@@ -182,7 +182,7 @@ class ReplicaFactory:
         """Return the settings for replicas and hint stores of a partition."""
         config, settings = self._config.leaderless, where.keyspace.settings
         return LeaderlessSettings(
-            settings.w,
+            settings.write_quorum,
             lww=settings.conflicts == "lww",
             merges=settings.merges,
             value_bytes_max=settings.value_bytes_max,

@@ -151,9 +151,9 @@ class HintStores:
 
     def follow_ring(self, host: HintStoreHost, ring: Ring) -> None:
         """Pass the present replicas to a store. It accepts no more hints if this node is to become one of them."""
-        where, replicas = ring.place_of(host.group), ring.replica_set(host.group)
-        assert where is not None and replicas is not None, "the stores of dropped keyspaces are removed"
-        written = configuration_of(replicas, where.keyspace.settings).written
+        replicas = ring.replica_set(host.group)
+        assert replicas is not None, "the stores of dropped keyspaces are removed"
+        written = configuration_of(replicas).written
         heirs = tuple(node for node in written if node != self._me and node not in replicas.dead)
         up = {node for node in heirs if self._is_up(node)}
         host.hint_store.set_replicas(() if self._me in replicas.nodes else written, heirs, up)

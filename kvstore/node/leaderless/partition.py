@@ -52,12 +52,12 @@ from kvstore.node.requests import (
 from kvstore.node.requests import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import majority_of
+from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
-from kvstore.replication.leaderless.configuration import ChangeStep, default_quorum
+from kvstore.replication.leaderless.configuration import ChangeStep
 from kvstore.replication.leaderless.effects import (
     Answer,
     Compared,
@@ -119,7 +119,7 @@ class LeaderlessPartition(CausalPartition):
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
         self._engine, self._is_down = engine, is_down
         recovering = int(group_metadata.voter_status) == RECOVERING
-        configuration, fallback_nodes, down = self._read_ring(ring, is_current=not recovering)
+        configuration, fallback_nodes, down, _ = self._read_ring(ring, is_current=not recovering)
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
         self.state = CausalState(engine, group_metadata.data, lww=settings.lww)
@@ -133,9 +133,7 @@ class LeaderlessPartition(CausalPartition):
         self.replica: LeaderlessReplica = LeaderlessReplica(
             me=me,
             configuration=configuration,
-            settings=settings._replace(
-                write_quorum=default_quorum(configuration.write_quorum, len(configuration.replicas))
-            ),
+            settings=settings,
             table=self.state,
             last=self.state.applied.index,
             clock=clock,
@@ -166,10 +164,10 @@ class LeaderlessPartition(CausalPartition):
         where, replicas = ring.place_of(self.group), ring.replica_set(self.group)
         assert where is not None and replicas is not None, "the ring names the partition"
         self._partition_place, self.replica_set, self.voters = where, replicas, replicas.nodes
-        configuration = configuration_of(replicas, where.keyspace.settings)._replace(is_current=is_current)
+        configuration = configuration_of(replicas)._replace(is_current=is_current)
         fallback_nodes = fallback_nodes_in(ring, replicas)
         down = {node for node in replicas.nodes + fallback_nodes if node != self._me and self._is_down(node)}
-        return Reconfigured(configuration, fallback_nodes, down)
+        return Reconfigured(configuration, fallback_nodes, down, where.keyspace.settings.write_quorum)
 
     def follow_ring(self, out: StepOutput, ring: Ring, *, is_current: bool = False) -> None:
         """Handle that the replicas, the step of their change, or the nodes of the cluster may be others.
@@ -178,8 +176,8 @@ class LeaderlessPartition(CausalPartition):
         """
         replica = self.replica
         event = self._read_ring(ring, is_current=is_current or replica.configuration.is_current)
-        if (event.configuration, event.fallback_nodes) != (replica.configuration, replica.fallback_nodes):
-            self.finish(out, may_propose=True)  # their quorums were computed for the former replicas
+        if event != (replica.configuration, replica.fallback_nodes, event.down, replica.settings.write_quorum):
+            self.finish(out, may_propose=True)  # while this replica still coordinates
             self.step_replica(out, event)
 
     def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress:
@@ -259,30 +257,28 @@ class LeaderlessPartition(CausalPartition):
         return request.sloppy == Sloppy.YES
 
     def _write_quorum(self, request: WriteRequest) -> int:
-        count = len(self.replica.replicas)
+        """Return the quorum of a write, as `WriteRequested` has it."""
         if request.write_quorum:
-            return self._quorum(request.write_quorum, "write")
+            return self._check_quorum(request.write_quorum, "write")
         match request.acks:
             case Acks.DEFAULT:
-                return self.replica.settings.write_quorum
+                return self._partition_place.keyspace.settings.write_quorum
             case Acks.MAJORITY:
-                return majority_of(count)
+                return 0
             case Acks.ALL:
-                return count
+                return REPLICAS_MAX
         raise ConsistencyNotSupported(
             "a leaderless keyspace has no leader: ask for a number of replicas, quorum or all"
         )
 
-    def _quorum(self, requested: int, what: str) -> int:
-        """Return the quorum for a request. While their number changes, the client may count with more replicas."""
-        count = len(self.replica.replicas)
+    def _check_quorum(self, requested: int, what: str) -> int:
+        """Return the quorum of a request. While their number changes, it may exceed the replicas of this partition."""
+        count = max(len(self.voters), self._partition_place.keyspace.settings.replicas)
         if not 1 <= requested <= count:
-            most = max(len(self.voters), self._partition_place.keyspace.settings.replicas)
-            if not 1 <= requested <= most:
-                raise InvalidRequest(
-                    f"a {what} quorum of {requested}: the keyspace has {most} replicas, ask for 1 to {most}"
-                )
-        return min(requested, count)
+            raise InvalidRequest(
+                f"a {what} quorum of {requested}: the keyspace has {count} replicas, ask for 1 to {count}"
+            )
+        return requested
 
     def read(self, out: StepOutput, handle: int, request: PlainRead, deadline: Millis) -> None:
         """Serve a checked read. Raises InvalidRequest, ConsistencyNotSupported or MergeFunctionMissing."""
@@ -294,8 +290,8 @@ class LeaderlessPartition(CausalPartition):
             raise ConsistencyNotSupported(
                 "a leaderless keyspace has no leader: ask for a number of replicas, one, quorum or all"
             )
-        default = default_quorum(self.replica.configuration.read_quorum, len(self.replica.replicas))
-        needed = self._quorum(request.read_quorum, "read") if request.read_quorum else default
+        default = self._partition_place.keyspace.settings.read_quorum
+        needed = self._check_quorum(request.read_quorum, "read") if request.read_quorum else default
         if isinstance(request, ReadRequest):
             self.step_replica(out, ReadRequested(handle, request.keys, needed, deadline))
         else:

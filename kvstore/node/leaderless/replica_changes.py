@@ -6,17 +6,15 @@ from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
-from kvstore.replication.leaderless.configuration import ChangeStep, Configuration, default_quorum
+from kvstore.replication.leaderless.configuration import ChangeStep, Configuration, quorum_of
 from kvstore.replication.leaderless.handoff import fallback_nodes_of
 
 _ROUND_BYTES = 8
 
 
-def configuration_of(replicas: ReplicaSet, settings: Settings) -> Configuration:
+def configuration_of(replicas: ReplicaSet) -> Configuration:
     """Return the configuration of a partition with these replicas."""
-    settled = Configuration(
-        replicas.replicas, dead=replicas.dead, read_quorum=settings.read_quorum, write_quorum=settings.write_quorum
-    )
+    settled = Configuration(replicas.replicas, dead=replicas.dead)
     change = replicas.change
     if change is None:
         return settled
@@ -37,8 +35,8 @@ def fallback_nodes_in(ring: Ring, replicas: ReplicaSet) -> tuple[NodeId, ...]:
 
 def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
     """Raise InvalidRequest if reads find every acknowledged write among `before` replicas, but not among `after`."""
-    r, w = (default_quorum(each, after) for each in (settings.read_quorum, settings.write_quorum))
-    overlapped = default_quorum(settings.read_quorum, before) + default_quorum(settings.write_quorum, before) > before
+    r, w = (quorum_of(each, after) for each in (settings.read_quorum, settings.write_quorum))
+    overlapped = quorum_of(settings.read_quorum, before) + quorum_of(settings.write_quorum, before) > before
     if overlapped and r + w <= after:
         raise InvalidRequest(
             f"{settings.name} has read quorum {r} and write quorum {w}: with {after} replicas, reads could miss "
@@ -48,7 +46,7 @@ def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
 
 def check_no_loss(settings: Settings, replicas: ReplicaSet) -> None:
     """Raise InvalidRequest if acknowledged writes may be on dead replicas alone."""
-    if len(replicas.dead) >= default_quorum(settings.write_quorum, len(replicas.replicas)):
+    if len(replicas.dead) >= quorum_of(settings.write_quorum, len(replicas.replicas)):
         names = format_names(sorted(replicas.dead))
         raise InvalidRequest(
             f"acknowledged writes of {settings.name} may be only on dead replicas ({names}): "

@@ -48,9 +48,6 @@ class Configuration(NamedTuple):
     """From the joint step on: the last GC round that an old replica has completed (`tombstone_gc.py`)."""
     dead: frozenset[NodeId] = frozenset()
     """Replicas that the operator has declared lost. They count as down for ever."""
-    read_quorum: int = 0
-    write_quorum: int = 0
-    """R and W in the settings of the keyspace; 0: a majority."""
     is_current: bool = True
     """False while a node that has lost its disk recovers the metadata. It may have confirmed later steps than this, so
     its replica takes part in nothing.
@@ -92,28 +89,13 @@ class Configuration(NamedTuple):
         return tuple(dict.fromkeys(self.before + self.after))
 
 
-def default_quorum(configured: int, replicas: int) -> int:
-    """Return R or W for this many replicas, given the setting of the keyspace (0: a majority).
+def quorum_of(requested: int, replicas: int) -> int:
+    """Return how many of this many replicas a request or a keyspace needs that asks for `requested`; 0: a majority.
 
-    >>> default_quorum(0, 3), default_quorum(3, 5), default_quorum(3, 1)
+    >>> quorum_of(0, 3), quorum_of(3, 5), quorum_of(3, 1)
     (2, 3, 1)
     """
-    return min(configured, replicas) or majority(replicas)
-
-
-def equivalent_quorum(needed: int, replicas: int, other: int, configured: int) -> int:
-    """Return the quorum among `other` replicas that gives the guarantees of `needed` among `replicas`.
-
-    The keyspace's default stays the default, all stays all, and a majority stays one.
-
-    >>> [equivalent_quorum(needed, 3, 5, configured=0) for needed in (1, 2, 3)]
-    [1, 3, 5]
-    """
-    if needed == default_quorum(configured, replicas):
-        return default_quorum(configured, other)
-    if needed == replicas:
-        return other
-    return min(other, max(needed, majority(other) if needed >= majority(replicas) else 0))
+    return min(requested, replicas) or majority(replicas)
 
 
 def count_among(holders: Collection[NodeId], replicas: tuple[NodeId, ...]) -> int:
@@ -121,11 +103,10 @@ def count_among(holders: Collection[NodeId], replicas: tuple[NodeId, ...]) -> in
     return sum(node in holders for node in replicas)
 
 
-def second_quorum(configuration: Configuration, needed: int, *, is_write: bool) -> int:
-    """Return how many of the second set a request needs that needs `needed` of the replicas; 0 if there is none."""
+def second_quorum(configuration: Configuration, requested: int) -> int:
+    """Return how many of the second set a request needs; 0 if there is none."""
     second = configuration.second_set
-    configured = configuration.write_quorum if is_write else configuration.read_quorum
-    return equivalent_quorum(needed, len(configuration.replicas), len(second), configured) if second else 0
+    return quorum_of(requested, len(second)) if second else 0
 
 
 def copies_in_both(configuration: Configuration, copies: int, holders: Collection[NodeId]) -> int:

@@ -20,7 +20,10 @@ from kvstore.replication.leaderless.messages import Message, Record
 
 
 class WriteRequested(NamedTuple):
-    """Execute a client's commands in order; answered when `needed` replicas have all of them on disk."""
+    """Execute a client's commands in order; answered when `needed` replicas have all of them on disk.
+
+    In all requests, `needed` is capped at the number of replicas, which may change; 0 stands for a majority.
+    """
 
     handle: int
     client: int
@@ -90,6 +93,8 @@ class Reconfigured(NamedTuple):
     configuration: Configuration
     fallback_nodes: tuple[NodeId, ...]
     down: set[NodeId]
+    write_quorum: int
+    """See `LeaderlessSettings`."""
 
 
 Request = WriteRequested | WritesRequested | ReadRequested | PageRequested | RepairRequested | WhyNotGcRequested

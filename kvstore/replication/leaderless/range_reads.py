@@ -16,10 +16,10 @@ if TYPE_CHECKING:
 class PageRead:
     """One page request in progress."""
 
-    __slots__ = ("counts_self", "request", "requested", "responses", "sent_at")
+    __slots__ = ("counts_self", "needed", "request", "requested", "responses", "sent_at")
 
-    def __init__(self, request: PageRequested, now: Millis, *, counts_self: bool) -> None:
-        self.request, self.sent_at, self.counts_self = request, now, counts_self
+    def __init__(self, request: PageRequested, needed: int, now: Millis, *, counts_self: bool) -> None:
+        self.request, self.needed, self.sent_at, self.counts_self = request, needed, now, counts_self
         self.requested: set[NodeId] = set()
         self.responses: dict[NodeId, PageFetched] = {}
 
@@ -46,13 +46,13 @@ class Pages:
         self, replica: "LeaderlessReplica", now: Instant, request: PageRequested, out: Effects
     ) -> None:
         """Answer from the coordinator's own records if that is enough; otherwise query other replicas, too."""
-        counts_self = not replica.is_recovering
+        needed, counts_self = replica.quorum(request.needed), not replica.is_recovering
         try:
-            replica.check_reachable(request.needed, counts_self=counts_self)
+            replica.check_reachable(needed, counts_self=counts_self)
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
             return
-        page = PageRead(request, now.monotonic, counts_self=counts_self)
+        page = PageRead(request, needed, now.monotonic, counts_self=counts_self)
         number = replica.next_number()
         self._open[number] = page
         self._send_requests(replica, now, number, page, out)
@@ -65,7 +65,7 @@ class Pages:
         request = page.request
         page.sent_at = now.monotonic
         waiting = [p for p in sorted(page.requested) if p not in page.responses and p not in replica.down]
-        missing = request.needed - page.counts_self - len(page.responses)
+        missing = page.needed - page.counts_self - len(page.responses)
         for peer in replica.available_peers(now, page.requested)[: max(0, missing)]:
             page.requested.add(peer)
             waiting.append(peer)
@@ -82,7 +82,7 @@ class Pages:
     def _finish_if_complete(self, replica: "LeaderlessReplica", number: int, page: PageRead, out: Effects) -> None:
         request = page.request
         answered = page.counts_self + len(page.responses)
-        if answered < request.needed:
+        if answered < page.needed:
             return
         del self._open[number]
         parts = [(reply.records, reply.upto) for reply in page.responses.values()]
@@ -106,10 +106,10 @@ class Pages:
             request = page.request
             if now.monotonic >= request.deadline:
                 del self._open[number]
-            elif len(replica.up) + page.counts_self < request.needed:
+            elif len(replica.up) + page.counts_self < page.needed:
                 del self._open[number]
                 got = page.counts_self + len(page.responses)
-                error = QuorumNotMet(needed=request.needed, got=got, replicas=" ".join(page.responses))
+                error = QuorumNotMet(needed=page.needed, got=got, replicas=" ".join(page.responses))
                 out.replies.append((request.handle, Refused(error)))
             elif now.monotonic - page.sent_at >= replica.settings.retry_ms:
                 self._send_requests(replica, now, number, page, out)

@@ -19,7 +19,7 @@ from kvstore.core.errors import Corruption, KvError, QuorumNotMet, RequestTooLar
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.replication.leaderless.configuration import Configuration, copies_in_both, count_among, second_quorum
+from kvstore.replication.leaderless.configuration import copies_in_both, count_among, second_quorum
 from kvstore.replication.leaderless.effects import Effects, ReadDone, ReadRequested, Refused
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Record
 from kvstore.replication.leaderless.record_store import new_writes_in
@@ -55,6 +55,7 @@ class Read:
         "number",
         "records",
         "repaired",
+        "request",
         "requested",
         "second_quorum",
         "sent_at",
@@ -63,6 +64,8 @@ class Read:
 
     def __init__(self, number: int, handle: int, keys: list[bytes], needed: int, deadline: Millis) -> None:
         self.number, self.handle, self.keys, self.needed, self.deadline = number, handle, keys, needed, deadline
+        self.request: ReadRequested | None = None
+        """The request of a client; None for the repair of a row."""
         self.counts_self = True
         """Whether the coordinator's own records count."""
         self.requested: dict[NodeId, bool] = {}
@@ -140,9 +143,6 @@ class Read:
         """Return all replicas with the result. The coordinator does not store it unless its own records count."""
         return {*self.holders, *(node for node in stored if self.counts_self or node != replica.me)}
 
-    def on_reconfigured(self, old: Configuration, new: Configuration) -> None:
-        """Do nothing: a read begins again if its quorums change (`QuorumReads.take_requests`)."""
-
 
 class QuorumReads:
     """All reads that one coordinator has in progress."""
@@ -170,7 +170,7 @@ class QuorumReads:
     def take_requests(self) -> list[ReadRequested]:
         """End all reads without an answer, and return the requests of clients. Repairs of rows begin again later."""
         reads, self._open = self._open.values(), {}
-        return [ReadRequested(r.handle, r.keys, r.needed, r.deadline) for r in reads if r.handle != REPAIR_HANDLE]
+        return [read.request for read in reads if read.request is not None]
 
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -178,22 +178,23 @@ class QuorumReads:
         self, replica: "LeaderlessReplica", now: Instant, request: ReadRequested, out: Effects
     ) -> None:
         """Answer from the coordinator's own records if that is enough; otherwise query other replicas."""
-        stores_twice = bool(replica.second_set) and (request.needed > 1 or not replica.peers)
-        if request.needed == 1 and not stores_twice and _answer_locally(replica, request, out):
+        needed = replica.quorum(request.needed)
+        stores_twice = bool(replica.second_set) and (request.needed != 1 or not replica.peers)
+        if needed == 1 and not stores_twice and _answer_locally(replica, request, out):
             return
-        read = Read(replica.next_number(), request.handle, request.keys, request.needed, request.deadline)
+        read = Read(replica.next_number(), request.handle, request.keys, needed, request.deadline)
         try:
-            replica.check_reachable(request.needed, counts_self=not replica.is_recovering)
+            replica.check_reachable(needed, counts_self=not replica.is_recovering)
             ours = None if replica.is_recovering else self._own_records(replica, request.keys)
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
             return
-        read.counts_self = ours is not None
+        read.request, read.counts_self = request, ours is not None
         self._open[read.number] = read
         replica.hedging.begin()
         self._send_requests(replica, now, read, out)
         if stores_twice:
-            read.second_quorum = second_quorum(replica.configuration, request.needed, is_write=False)
+            read.second_quorum = second_quorum(replica.configuration, request.needed)
             self._finish_if_complete(replica, now, read, out)
 
     def repair_row(self, replica: "LeaderlessReplica", now: Instant, key: bytes, needed: int, out: Effects) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import Instant
 from kvstore.replication.leaderless.catch_up import CatchUp
-from kvstore.replication.leaderless.configuration import ChangeStep, Configuration, default_quorum, equivalent_quorum
+from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
 from kvstore.replication.leaderless.effects import Effects, PageRequested, ReadRequested, Reconfigured, Refused
 from kvstore.replication.leaderless.range_reads import ReplicaRebuild
 
@@ -24,7 +24,7 @@ def reconfigure(replica: "LeaderlessReplica", now: Instant, event: Reconfigured,
     for node in sorted(({*old.nodes, *replica.fallback_nodes} - related - {replica.me}) | (new.dead - old.dead)):
         replica.hints.discard(node)
     replica.set_configuration(new, event.fallback_nodes)
-    replica.settings = replica.settings._replace(write_quorum=default_quorum(new.write_quorum, len(new.replicas)))
+    replica.settings = replica.settings._replace(write_quorum=event.write_quorum)
     replica.down = (event.down | new.dead) & related
     replica.tombstone_collector.on_reconfigured(replica, now, out)
     if replica.anti_entropy is not None:
@@ -36,21 +36,12 @@ def reconfigure(replica: "LeaderlessReplica", now: Instant, event: Reconfigured,
         reads = [*replica.reads.take_requests(), *replica.pages.take_requests()]
     replica.write_replicator.on_reconfigured(replica, now, old, out)
     for request in reads:
-        _read_again(replica, now, request, len(old.replicas), out)
-
-
-def _read_again(
-    replica: "LeaderlessReplica", now: Instant, request: ReadRequested | PageRequested, replicas: int, out: Effects
-) -> None:
-    """Begin a read again that was open while the partition had this many replicas."""
-    if not replica.is_coordinator:
-        out.replies.append((request.handle, Refused(NotReady(f"the partition has moved away from {replica.me}"))))
-        return
-    needed = equivalent_quorum(request.needed, replicas, len(replica.replicas), replica.configuration.read_quorum)
-    if isinstance(request, ReadRequested):
-        replica.reads.on_read_requested(replica, now, request._replace(needed=needed), out)
-    else:
-        replica.pages.on_page_requested(replica, now, request._replace(needed=needed), out)
+        if not replica.is_coordinator:
+            out.replies.append((request.handle, Refused(NotReady(f"the partition has moved away from {replica.me}"))))
+        elif isinstance(request, ReadRequested):
+            replica.reads.on_read_requested(replica, now, request, out)
+        else:
+            replica.pages.on_page_requested(replica, now, request, out)
 
 
 def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> None:

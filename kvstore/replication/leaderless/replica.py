@@ -14,7 +14,7 @@ from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, Ro
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.responder import RowRepair
 from kvstore.replication.leaderless.catch_up import CatchUp
-from kvstore.replication.leaderless.configuration import Configuration, count_among, second_quorum
+from kvstore.replication.leaderless.configuration import Configuration, count_among, quorum_of, second_quorum
 from kvstore.replication.leaderless.effects import (
     Compared,
     Effects,
@@ -148,7 +148,7 @@ class LeaderlessReplica:
     def others_needed(self, replicas: tuple[NodeId, ...]) -> int:
         """Return how many of these replicas together have every write that this one has acknowledged and lost."""
         living = sum(node in self.senders for node in replicas)
-        needed = other_replicas_needed(len(replicas), self.settings.write_quorum)
+        needed = other_replicas_needed(len(replicas), quorum_of(self.settings.write_quorum, len(replicas)))
         return min(living, needed if self.me in replicas else needed + 1)
 
     @property
@@ -179,6 +179,10 @@ class LeaderlessReplica:
             *collector_handles,
         ]
 
+    def quorum(self, requested: int) -> int:
+        """Return how many of the present replicas a request needs."""
+        return quorum_of(requested, len(self.replicas))
+
     def check_reachable(self, needed: int, *, counts_self: bool = True, sloppy: bool = False) -> None:
         """Raise QuorumUnreachable if fewer than `needed` replicas are up. `sloppy`: fallback nodes may replace
         missing ones.
@@ -192,12 +196,12 @@ class LeaderlessReplica:
 
     def check_writable(self, needed: int, *, sloppy: bool) -> None:
         """Raise QuorumUnreachable if too few replicas are up for a write. During a change it may need two quorums."""
-        self.check_reachable(needed, sloppy=sloppy)
+        self.check_reachable(self.quorum(needed), sloppy=sloppy)
         if not self.second_set:
             return
         up = [node for node in self.second_set if node not in self.down]
         spare = len(self.fallback_nodes) - count_among(self.down, self.fallback_nodes) if sloppy else 0
-        needed = second_quorum(self.configuration, needed, is_write=True)
+        needed = second_quorum(self.configuration, needed)
         if len(up) + spare < needed:
             why = f"the partition is moving, so a write also needs {needed} of {' '.join(self.second_set)}"
             raise QuorumUnreachable(f"{why}; nothing was written", needed=needed, got=len(up), replicas=" ".join(up))

@@ -16,7 +16,9 @@ RECORD_BYTES_MAX: Final = 8 << 20
 
 
 class LeaderlessSettings(NamedTuple):
-    """`write_quorum` is the keyspace's W, which a replica that lost its disk assumes for every acknowledged write."""
+    """`write_quorum` is the keyspace's W (0: a majority), which a replica that lost its disk assumes for every
+    acknowledged write.
+    """
 
     write_quorum: int
     lww: bool = False

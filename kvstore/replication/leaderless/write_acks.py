@@ -33,10 +33,6 @@ class Waiter(Protocol):
         """Handle an acknowledgement, or the loss of one that was expected. Return True when the request is complete."""
         ...
 
-    def on_reconfigured(self, old: Configuration, new: Configuration) -> None:
-        """Handle that the partition has other replicas."""
-        ...
-
 
 class ReplicatedRecords:
     """Records that are being replicated, and the replicas that have acknowledged them."""
@@ -258,7 +254,6 @@ class WriteReplicator:
             if replicated.fallback_nodes is not None:
                 orphans = replicated.fallback_nodes.keep_only(written, set(replica.fallback_nodes) - replica.down)
             if replicated.waiter is not None:
-                replicated.waiter.on_reconfigured(old, replica.configuration)
                 replicated.renew(replica)
                 replicated.unacknowledged.update(added)
                 message = Store(replicated.number, replicated.records, tag=replicated.tag)

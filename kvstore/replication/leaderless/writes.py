@@ -39,10 +39,8 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.placement.hashing import digests_of_change
 from kvstore.replication.leaderless.configuration import (
-    Configuration,
     copies_in_both,
     count_among,
-    equivalent_quorum,
     second_quorum,
 )
 from kvstore.replication.leaderless.crdt_updates import check_contexts, replacement_for
@@ -202,14 +200,14 @@ class Write:
         """Answer the client if possible. Return whether the request is complete, by an answer or its deadline."""
         if replica.is_changing:
             return self._is_complete_during_change(replica, replicated, out) or now.monotonic >= self.deadline
-        on_disk = replicated.count(sloppy=self.sloppy)
-        if on_disk >= self.needed:
-            sloppy = len(replicated.stored) < self.needed
+        on_disk, needed = replicated.count(sloppy=self.sloppy), replica.quorum(self.needed)
+        if on_disk >= needed:
+            sloppy = len(replicated.stored) < needed
             out.replies.append((self.handle, WriteDone(self.results, on_disk, self.siblings, sloppy)))
             return True
-        if replicated.count_possible(replica.down, sloppy=self.sloppy) < self.needed:
+        if replicated.count_possible(replica.down, sloppy=self.sloppy) < needed:
             names = ", ".join(replicated.names(sloppy=self.sloppy))
-            out.replies.append((self.handle, Refused(QuorumNotMet(needed=self.needed, got=on_disk, replicas=names))))
+            out.replies.append((self.handle, Refused(QuorumNotMet(needed=needed, got=on_disk, replicas=names))))
             return True
         return now.monotonic >= self.deadline
 
@@ -218,8 +216,8 @@ class Write:
     ) -> bool:
         """Answer the client if the old and the new replicas each have their quorum, or one of them cannot get it."""
         configuration, holders = replica.configuration, replicated.holders(sloppy=self.sloppy)
-        second = second_quorum(configuration, self.needed, is_write=True)
-        quorums = ((replica.replicas, self.needed), (replica.second_set, second))
+        second = second_quorum(configuration, self.needed)
+        quorums = ((replica.replicas, replica.quorum(self.needed)), (replica.second_set, second))
         if all(count_among(holders, nodes) >= needed for nodes, needed in quorums):
             sloppy = any(count_among(replicated.stored, nodes) < needed for nodes, needed in quorums)
             on_disk = copies_in_both(configuration, count_among(holders, replica.replicas), holders)
@@ -254,11 +252,6 @@ class WriteGroup:
         """See `write_acks.Waiter`."""
         self._waiting = [write for write in self._waiting if not write.is_complete(replica, now, replicated, out)]
         return not self._waiting
-
-    def on_reconfigured(self, old: Configuration, new: Configuration) -> None:
-        """See `write_acks.Waiter`."""
-        for write in self._waiting:
-            write.needed = equivalent_quorum(write.needed, len(old.replicas), len(new.replicas), new.write_quorum)
 
 
 def on_writes_requested(
