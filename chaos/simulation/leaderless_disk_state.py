@@ -17,8 +17,8 @@ class DiskView:
 
     def __init__(self, machine: Machine, group: GroupId) -> None:
         self._machine, self._group = machine, group
-        self._replica = (machine.wipes, 0)
-        """Tells the replicas apart that the machine had of this group: its lost disks, and the data id."""
+        self._replica = (machine.wipes, 0, 0)
+        """Tells the replicas apart that the machine had of this group: lost disks, data id, and change."""
         self._upto = Index(0)
         self._logged: dict[bytes, Versions] = {}
 
@@ -38,7 +38,7 @@ class DiskView:
     def _read_new_entries(self) -> None:
         machine = self._machine
         stored = group_metadata.load_metadata(machine.disk.engine, self._group)
-        replica = (machine.wipes, stored.data if stored is not None else 0)
+        replica = (machine.wipes, stored.data if stored else 0, stored.joined if stored else 0)
         if replica != self._replica:
             self._replica, self._upto = replica, Index(0)
             self._logged.clear()

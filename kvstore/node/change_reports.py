@@ -26,7 +26,11 @@ def change_reports(node: "Node", out: StepOutput) -> Iterator[ChangeReport]:
         if (change.number, change.step) not in on_disk:
             node.groups.touch(METADATA_GROUP)
             node.flush_scheduler.flush_now(group)
-        elif node.me in change.confirmers([node.me]) and (progress := _progress(node, out, change)) is not None:
+            continue
+        source = node.groups.leaderless_partition(change.group)
+        if source is not None and source.state.flushed.index < source.replica.awaited_flush:
+            node.flush_scheduler.flush_now(source)
+        if node.me in change.confirmers([node.me]) and (progress := _progress(node, out, change)) is not None:
             yield ChangeReport(node.me, change.number, change.step, progress)
 
 

@@ -15,6 +15,7 @@ from kvstore.replication.leaderless.messages import (
     Fetch,
     Fetched,
     FetchHashes,
+    FetchOperations,
     FetchPage,
     GcFloorReply,
     GcFloorRequest,
@@ -23,6 +24,7 @@ from kvstore.replication.leaderless.messages import (
     ListLeaves,
     Message,
     NotStored,
+    OperationsFetched,
     PageFetched,
     Propose,
     Pull,
@@ -30,6 +32,7 @@ from kvstore.replication.leaderless.messages import (
     Record,
     Repair,
     Repaired,
+    Run,
     Store,
     Stored,
     Superseded,
@@ -66,10 +69,13 @@ def _put_replaced(to: pb.Superseded, replaced: Superseded) -> None:
 
 
 def _replaced_of(it: pb.Superseded) -> Superseded:
-    numbers = list(it.runs)
+    return Superseded(list(it.digests), _runs_of(list(it.runs)), it.has_siblings)
+
+
+def _runs_of(numbers: list[int]) -> list[Run]:
     if len(numbers) % 4:
         raise MalformedFrame(f"{len(numbers)} numbers do not encode runs of operations")
-    return Superseded(list(it.digests), list(zip(*[iter(numbers)] * 4, strict=True)), it.has_siblings)
+    return list(zip(*[iter(numbers)] * 4, strict=True))
 
 
 def _put_stored(addressed: pb.Addressed, message: Stored) -> None:
@@ -127,6 +133,30 @@ def _put_page_fetched(addressed: pb.Addressed, message: PageFetched) -> None:
 
 def _page_fetched_of(it: pb.PageFetched) -> PageFetched:
     return PageFetched(it.id, _records_of(it.keys, it.versions), it.upto, it.recovering, it.tag)
+
+
+def _put_fetch_operations(addressed: pb.Addressed, message: FetchOperations) -> None:
+    to = addressed.fetch_operations
+    to.id, to.bound, to.start = message.id, message.bound, message.start
+
+
+def _fetch_operations_of(it: pb.FetchOperations) -> FetchOperations:
+    return FetchOperations(it.id, it.bound, it.start)
+
+
+def _put_operations_fetched(addressed: pb.Addressed, message: OperationsFetched) -> None:
+    to = addressed.operations_fetched
+    to.id, to.upto, to.stamp, to.actor = message.id, message.upto, message.stamp, message.actor
+    numbers = [number for run in message.runs for number in run]
+    differences = (number - before for number, before in zip(numbers, [0, 0, 0, 0, *numbers], strict=False))
+    to.runs.extend([(each + (1 << 63)) % (1 << 64) - (1 << 63) for each in differences])
+
+
+def _operations_fetched_of(it: pb.OperationsFetched) -> OperationsFetched:
+    numbers = [0, 0, 0, 0]
+    for difference in it.runs:
+        numbers.append((numbers[-4] + difference) % (1 << 64))
+    return OperationsFetched(it.id, _runs_of(numbers[4:]), it.upto, it.stamp, it.actor)
 
 
 # ── anti-entropy ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -314,6 +344,8 @@ ENCODERS: dict[type, Callable[[pb.Addressed, Any], None]] = {
     Fetched: _put_fetched,
     FetchPage: _put_fetch_page,
     PageFetched: _put_page_fetched,
+    FetchOperations: _put_fetch_operations,
+    OperationsFetched: _put_operations_fetched,
     CompareTrees: _put_compare_trees,
     TreesCompared: _put_trees_compared,
     FetchHashes: _put_fetch_hashes,
@@ -340,6 +372,8 @@ DECODERS: dict[str, Callable[[Any], Message]] = {
     "fetched": _fetched_of,
     "fetch_page": _fetch_page_of,
     "page_fetched": _page_fetched_of,
+    "fetch_operations": _fetch_operations_of,
+    "operations_fetched": _operations_fetched_of,
     "compare_trees": _compare_trees_of,
     "trees_compared": _trees_compared_of,
     "fetch_hashes": _fetch_hashes_of,

@@ -122,7 +122,8 @@ ANSWERS = DATA_ANSWERS | drawn(requests.AdminResult)
 
 RECORDS = st.lists(st.tuples(BLOBS, BLOBS), max_size=3)
 NODES = st.lists(U32, max_size=3)
-REPLACED = drawn(leaderless.Superseded, runs=st.lists(st.tuples(U64, U64, U64, U64), max_size=2))
+RUNS = st.lists(st.tuples(U64, U64, U64, U64), max_size=2)
+REPLACED = drawn(leaderless.Superseded, runs=RUNS)
 
 
 @st.composite
@@ -136,6 +137,7 @@ def with_digests(draw: st.DrawFn, kind: type, digest: st.SearchStrategy[Any] = U
 LEADERLESS: dict[type, st.SearchStrategy[Any]] = {kind: drawn(kind) for kind in get_args(leaderless.Message)} | {
     leaderless.Store: drawn(leaderless.Store, records=RECORDS, replaced=st.none() | REPLACED),
     leaderless.PageFetched: drawn(leaderless.PageFetched, records=RECORDS),
+    leaderless.OperationsFetched: drawn(leaderless.OperationsFetched, runs=RUNS),
     leaderless.Repair: drawn(leaderless.Repair, records=RECORDS),
     leaderless.FetchHashes: drawn(leaderless.FetchHashes, nodes=NODES),
     leaderless.ListLeaves: drawn(leaderless.ListLeaves, leaves=NODES),

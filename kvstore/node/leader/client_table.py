@@ -305,6 +305,25 @@ class ClientTable:
                 if sequence <= max(forgotten):
                     raise expired(client, sequence)
 
+    def written_runs(
+        self, start: bytes, oldest: int, bound: int, limit: int
+    ) -> tuple[list[tuple[int, int, int, int]], bytes]:
+        """Return the writes in table `o` that were decided from `oldest` to before `bound`, as (client, first sequence,
+        count, first stamp), and the next `start` (b"": the end). About `limit` operations are examined.
+        """
+        runs: list[tuple[int, int, int, int]] = []
+        first_key, end = table_range(OUTCOME, self._data)
+        for key, record in self._engine.scan(first_key + start, end):
+            if limit <= 0:
+                return runs, key[len(first_key) :]
+            client = int.from_bytes(key[-16:-8], "big")
+            for first, more, status, stamp, decided in _parts_in(key, record) if _is_undamaged(record) else ():
+                limit -= more + 1
+                count = min(more + 1, bound - decided + more)
+                if status == _WRITTEN and decided >= oldest and count > 0:
+                    runs.append((client, first, count, stamp - more))
+        return runs, b""
+
     def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:
         return outcome_key(self._data, client, start, table), outcome_key(
             self._data, client, SEQUENCE_MAX, table

@@ -183,7 +183,7 @@ class LeaderlessPartition(CausalPartition):
     def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress:
         """Return how far this replica is with the present step of a change."""
         replica = self.replica
-        copied = replica.copied_bytes + (replica.catch_up.copied_bytes if replica.catch_up is not None else 0)
+        copied = replica.copied_bytes if self._me in change.arriving else 0
         waits_for = unfinished_work(replica)
         if not waits_for and change.step == ChangeStep.COPYING:
             row = load_metadata(self._engine, self.group)

@@ -40,7 +40,7 @@ from kvstore.node.leader.flush import PartitionMeta, load_meta
 from kvstore.node.leaderless.log import LoggedStep, load_rounds, log_payload, put_rounds, read_step
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.placement.hashing import key_hash, record_digest
-from kvstore.replication.leaderless.messages import Operation, Record
+from kvstore.replication.leaderless.messages import Operation, Record, Run
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import VALUE, table_range, value_prefix
 
@@ -386,6 +386,11 @@ class CausalState:
             return None  # the usual case
         answer = self._client_table.recorded(client, sequence)
         return answer[:2] if answer is not None and answer[1] >= self.stamp - WINDOW_STAMPS else None
+
+    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[Run], bytes] | None:
+        """Return a page of the operations recorded below the stamp `bound`; None until all of them are flushed."""
+        is_flushed = self._meta.stamp >= bound
+        return self._client_table.written_runs(start, bound - WINDOW_STAMPS, bound, limit) if is_flushed else None
 
     def known_outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the same for a client; None if it was not executed. Raises OperationExpired if that is unknown."""

@@ -43,7 +43,7 @@ replicas may still have what it sent before that, so each incarnation writes as 
     effects.py         client requests, results and effects       settings.py       limits, times and throttle
     replica.py         dispatches events                          record_store.py   table of records, merging, step log
     writes.py          client writes                              write_acks.py     acknowledgements of replicas
-    crdt_updates.py    updates of CRDTs
+    crdt_updates.py    updates of CRDTs                           operation_copy.py outcomes of writes for a new replica
     reads.py           reads by key, read repair                  hedging.py        when to query one more replica
     range_reads.py     reads by range, rebuild of a lost disk     staleness.py      stale replicas, many siblings
     tombstone_gc.py    removal of tombstones, by vote             configuration.py  replicas and quorums in a change

@@ -1,110 +1,162 @@
 """Catch-up: brings a replica everything that the old replicas of its partition had when the copying step began.
 
-    copy      a new replica reads all records of one old replica, page by page, within the limits of the throttle
-    compare   it compares Merkle trees with every old replica that is not dead, and pulls the records that differ
+    bound        a new replica asks one old replica, its *source*, up to where it will copy the operations
+    records      it reads all records of the source, page by page
+    compare      it compares Merkle trees with every old replica that is not dead, and pulls the records that differ
+    operations   it copies the operations that the source remembers (`operation_copy.py`)
 
-Only the comparisons are needed for safety; the copy makes them cheap. So each record crosses the network about once,
-and the copy may change its source, or continue after a restart from a position that is out of date.
+The comparisons make the records complete; the copy only makes them cheap. So each record crosses the network about
+once, and the copy may continue after a restart from a position that is out of date. All of it is throttled.
 
 If the number of replicas falls, those that stay compare too: the only copies of a write may be on those that leave.
 """
 
+from enum import Enum
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import FetchPage, PageFetched
-from kvstore.replication.leaderless.settings import Throttle
+from kvstore.replication.leaderless.messages import FetchOperations, FetchPage, Message, OperationsFetched, PageFetched
+from kvstore.replication.leaderless.operation_copy import RUN_BYTES, remember_runs
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
 
+class Phase(Enum):
+    """The phases in their order, with their descriptions for operators."""
+
+    BOUND = "begins to copy from"
+    RECORDS = "copies the records of"
+    COMPARE = "compares its records with"
+    OPERATIONS = "copies the outcomes of recent writes from"
+    DISK = "writes the records to its disk"
+
+
 class CatchUp:
     """The catch-up of one replica."""
 
-    def __init__(self, sources: list[NodeId], cursor: bytes | None, throttle: Throttle) -> None:
-        """`cursor` is the key at which the copy begins; None: the replica only compares."""
-        self.cursor, self._is_copying = cursor or b"", cursor is not None
-        self.copied_bytes = 0
-        self._sources = sources
-        """The old replicas that are not compared yet, the preferred source of the copy first."""
-        self._throttle = throttle
-        self._page_id = 0
-        """The request for a page that is not answered yet; 0: none."""
+    def __init__(self, sources: list[NodeId], cursor: bytes | None) -> None:
+        """`sources`: the old replicas, the source of the copies first. `cursor`: the key at which the copy of the
+        records begins; None: the replica only compares.
+        """
+        self.phase = Phase.COMPARE if cursor is None else Phase.BOUND
+        self.cursor = cursor or b""
+        self._is_new = cursor is not None
+        self._sources, self._uncompared = sources, list(sources)
+        self._bound = self._actor = 0
+        self._operations_cursor = b""
+        self._request_id = 0
+        """The request that is not answered yet; 0: none."""
         self._next_at = Millis(0)
         self._compares_with: NodeId | None = None
-        self._ends_at: Index | None = None
-        """The log entry with the last of the records."""
+        self._ends_at = Index(0)
+        """The log entry with the last of the records and operations."""
         self._problem = ""
 
     def is_complete(self, replica: "LeaderlessReplica") -> bool:
-        """Return whether all records are on disk."""
-        return self._ends_at is not None and replica.persisted >= self._ends_at and not replica.row_repair
+        """Return whether everything is on disk."""
+        return self.phase is Phase.DISK and replica.persisted >= self._ends_at and not replica.row_repair
+
+    @property
+    def _needed(self) -> list[NodeId]:
+        """The replicas that the present phase needs."""
+        return (
+            [] if self.phase is Phase.DISK else self._uncompared if self.phase is Phase.COMPARE else self._sources[:1]
+        )
 
     def waits_for(self, replica: "LeaderlessReplica") -> str:
         """Return what the catch-up is doing, for operators."""
-        if not self._sources:
-            return "writes the copied records to its disk"
-        if replica.down.issuperset(self._sources):
-            return f"waits for {', '.join(self._sources)} to be up, or to be declared dead"
-        if self._is_copying:
-            return "copies the records"
-        return f"compares its records with {', '.join(self._sources)}{self._problem}"
+        names = ", ".join(self._needed)
+        if names and replica.down.issuperset(self._needed):
+            return f"waits for {names} to be up, or to be declared dead"
+        return f"{self.phase.value} {names}{self._problem}".rstrip()
 
     def wake_at(self, replica: "LeaderlessReplica") -> Millis | None:
         """Return when to call `advance`; None: after another event."""
-        is_idle = self._compares_with is not None or replica.down.issuperset(self._sources)
-        return None if is_idle else self._next_at
+        return None if self._compares_with is not None or replica.down.issuperset(self._needed) else self._next_at
+
+    # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def advance(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
-        """Request the next page, or begin the next comparison, if it is due."""
-        dead = replica.configuration.dead
-        self._sources = [node for node in self._sources if node not in dead]
-        if not self._sources:
-            self._ends_at = replica.log_index if self._ends_at is None else self._ends_at
-        source = next((node for node in self._sources if node not in replica.down), None)
-        if source is None or self._compares_with is not None or now.monotonic < self._next_at:
+        """Send the next request, or begin the next comparison, if it is due."""
+        self._leave_out_dead(replica)
+        if self.phase is Phase.COMPARE and not self._uncompared:
+            self._enter(replica, Phase.OPERATIONS if self._bound else Phase.DISK)
+        peer = next((node for node in self._needed if node not in replica.down), None)
+        if peer is None or self._compares_with is not None or now.monotonic < self._next_at:
             return
-        if not self._is_copying:
+        if self.phase is Phase.COMPARE:
             assert replica.anti_entropy is not None, "a replica that catches up has a Merkle tree"
-            self._compares_with = source
-            replica.anti_entropy.catch_up_with(replica, now, source, out)
-        elif self._throttle.free_at > now.monotonic:
-            self._next_at = self._throttle.free_at
-        else:
-            self._request_page(replica, now, source, self.cursor, out)
+            self._compares_with = peer
+            replica.anti_entropy.catch_up_with(replica, now, peer, out)
+        elif replica.throttle.free_at > now.monotonic:
+            self._next_at = replica.throttle.free_at
+        else:  # a repeated request keeps its id, so that the response of a slow source still counts
+            self._request_id = self._request_id or replica.next_number()
+            self._next_at = Millis(now.monotonic + replica.settings.store_timeout_ms)
+            out.send.append((peer, self._request(replica)))
 
-    def _request_page(
-        self, replica: "LeaderlessReplica", now: Instant, source: NodeId, start: bytes, out: Effects
-    ) -> None:
+    def _request(self, replica: "LeaderlessReplica") -> Message:
+        if self.phase is not Phase.RECORDS:
+            return FetchOperations(self._request_id, self._bound, self._operations_cursor)
         settings = replica.settings
-        if self._page_id:  # a repeated request keeps its id, so that the response of a slow source still counts
-            self._prefer_others_to(source)
-        self._page_id = self._page_id or replica.next_number()
-        self._next_at = Millis(now.monotonic + settings.store_timeout_ms)
-        fetch = FetchPage(self._page_id, start, b"", settings.batch_records_max, settings.batch_bytes_max, True)
-        out.send.append((source, fetch))
+        return FetchPage(self._request_id, self.cursor, b"", settings.batch_records_max, settings.batch_bytes_max, True)
 
-    def _prefer_others_to(self, source: NodeId) -> None:
-        self._sources.sort(key=lambda node: node == source)
+    def _enter(self, replica: "LeaderlessReplica", phase: Phase) -> None:
+        self.phase, self._request_id, self._next_at, self._ends_at = phase, 0, Millis(0), replica.log_index
 
-    def on_page_fetched(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: PageFetched) -> bool:
-        """Store the next page. Return False if it is no response to this catch-up."""
-        if reply.id != self._page_id:
+    def _leave_out_dead(self, replica: "LeaderlessReplica") -> None:
+        dead = replica.configuration.dead
+        if self.phase is Phase.DISK or (self._sources and dead.isdisjoint(self._sources)):
+            return
+        has_lost_source = not self._sources or self._sources[0] in dead
+        self._sources = [node for node in self._sources if node not in dead]
+        self._uncompared = [node for node in self._uncompared if node not in dead]
+        if not self._sources:
+            self._enter(replica, Phase.DISK)
+        elif has_lost_source and self._is_new:
+            self._begin_again(replica)
+
+    def _begin_again(self, replica: "LeaderlessReplica") -> None:
+        """Get a new bound, and compare with the source after that. The records continue at their cursor."""
+        self._bound, self._operations_cursor = 0, b""
+        self._uncompared = list(dict.fromkeys([*self._uncompared, self._sources[0]]))
+        self._enter(replica, Phase.BOUND)
+
+    # ── responses ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def on_operations_fetched(self, replica: "LeaderlessReplica", now: Instant, reply: OperationsFetched) -> None:
+        """Handle the bound, or remember the next page of operations."""
+        if reply.id != self._request_id:
+            return
+        if self.phase is Phase.BOUND:
+            self._bound, self._actor = reply.stamp, reply.actor
+            self._enter(replica, Phase.RECORDS)
+        elif reply.actor != self._actor:
+            self._begin_again(replica)
+        else:
+            remember_runs(replica, reply.runs)
+            self._charge(replica, now, sum(count for _, _, count, _ in reply.runs) / 10, RUN_BYTES * len(reply.runs))
+            self._operations_cursor = reply.upto
+            self._enter(replica, Phase.OPERATIONS if reply.upto else Phase.DISK)
+
+    def on_page_fetched(self, replica: "LeaderlessReplica", now: Instant, reply: PageFetched) -> bool:
+        """Store the next page of records. Return False if it is no response to this catch-up."""
+        if reply.id != self._request_id:
             return False
-        self._page_id, self._next_at = 0, now.monotonic
-        if reply.recovering:
-            self._prefer_others_to(peer)
-            self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
-            return True
-        replica.merge_each(reply.records)
-        size = sum(len(key) + len(record) for key, record in reply.records)
-        self.copied_bytes += size
-        self._throttle.charge(now.monotonic, len(reply.records), size)
-        self.cursor, self._is_copying = reply.upto or self.cursor, bool(reply.upto)
+        if not reply.recovering:
+            replica.merge_each(reply.records)
+            self._charge(replica, now, len(reply.records), sum(len(key) + len(each) for key, each in reply.records))
+            self.cursor = reply.upto or self.cursor
+            self._enter(replica, Phase.RECORDS if reply.upto else Phase.COMPARE)
         return True
+
+    @staticmethod
+    def _charge(replica: "LeaderlessReplica", now: Instant, keys: float, size: int) -> None:
+        replica.copied_bytes += size
+        replica.throttle.charge(now.monotonic, keys, size)
 
     def on_compared(self, replica: "LeaderlessReplica", outcome: ExchangeResult) -> None:
         """Handle the end of a comparison. One with a replica that has lost its disk is repeated later."""
@@ -112,10 +164,11 @@ class CatchUp:
         if peer != self._compares_with:
             return
         self._compares_with, self._problem = None, ""
-        self.copied_bytes += outcome.bytes
+        replica.copied_bytes += outcome.bytes
+        if self.phase is not Phase.COMPARE or peer not in self._uncompared:
+            return  # the source was declared dead meanwhile
+        self._uncompared.remove(peer)
         if outcome.failed or outcome.peer_recovering:
             self._problem = f" ({outcome.failed or f'{peer} has lost its disk and is being rebuilt'})"
             self._next_at = Millis(outcome.began + outcome.ms + replica.settings.retry_ms)
-            self._prefer_others_to(peer)
-        elif peer in self._sources:
-            self._sources.remove(peer)
+            self._uncompared.append(peer)

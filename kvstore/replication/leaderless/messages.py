@@ -110,6 +110,29 @@ class PageFetched(msgspec.Struct, frozen=True, gc=False):
     tag: int = 0
 
 
+class FetchOperations(msgspec.Struct, frozen=True, gc=False):
+    """Request of a new replica for the operations that the receiver recorded below the stamp `bound`, from `start` on.
+
+    With `bound` 0 it asks only for the receiver's stamp (`operation_copy.py`).
+    """
+
+    id: int
+    bound: int
+    start: bytes
+
+
+class OperationsFetched(msgspec.Struct, frozen=True, gc=False):
+    """Operations, and where the next request starts (empty: there are no more). `stamp` is the largest that the sender
+    has recorded; its `actor` changes when it restarts.
+    """
+
+    id: int
+    runs: list[Run]
+    upto: bytes
+    stamp: int
+    actor: int
+
+
 # ── anti-entropy: anti_entropy/merkle_exchange.py sends the requests, anti_entropy/responder.py the responses ─────────
 
 
@@ -275,4 +298,5 @@ class GcFloorReply(msgspec.Struct, frozen=True, gc=False):
 
 Collection = Propose | Voted | Collect | Collected | GcFloorRequest | GcFloorReply
 
-Message = Store | Stored | NotStored | Fetch | Fetched | FetchPage | PageFetched | Exchange | Collection
+Copying = FetchPage | PageFetched | FetchOperations | OperationsFetched
+Message = Store | Stored | NotStored | Fetch | Fetched | Copying | Exchange | Collection

@@ -54,7 +54,7 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
     if new.step != ChangeStep.COPYING:
         replica.catch_up = None
     elif old is None or old.step != ChangeStep.COPYING:
-        replica.catch_up = _catch_up_of(replica)
+        replica.catch_up, replica.copied_bytes = _catch_up_of(replica), 0
     if not replica.lacks_records:
         return
     if not replica.is_coordinator:
@@ -69,7 +69,7 @@ def _catch_up_of(replica: "LeaderlessReplica") -> CatchUp | None:
     if not (replica.lacks_records if is_new else _must_compare(configuration) and me in configuration.after):
         return None
     sources = sorted(set(configuration.before) - {me}, key=lambda node: (node in configuration.after, node))
-    return CatchUp(sources, replica.copy_from if is_new else None, replica.throttle)
+    return CatchUp(sources, replica.copy_from if is_new else None)
 
 
 def _must_compare(configuration: Configuration) -> bool:

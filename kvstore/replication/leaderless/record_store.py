@@ -20,7 +20,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import Operation, Record
+from kvstore.replication.leaderless.messages import Operation, Record, Run
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
@@ -93,6 +93,12 @@ class RecordTable(Protocol):
         """Return (status, stamp) of a remembered operation. Raise Corruption."""
         ...
 
+    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[Run], bytes] | None:
+        """Return about `limit` operations that were recorded below the stamp `bound`, and the next `start` (b"": the
+        end). Return None if they cannot be read yet.
+        """
+        ...
+
     def log_payload(
         self,
         records: list[Record],
@@ -151,6 +157,7 @@ class StepLog:
     def __init__(self) -> None:
         self._records: list[Record] = []
         self._operations: list[Operation] = []
+        self._has_copied = False
         self._removed: list[bytes] = []
         """Keys whose tombstones were removed in this step."""
         self.lost: list[DroppedValue] = []
@@ -159,7 +166,7 @@ class StepLog:
         """The last log entry with such values."""
 
     def __bool__(self) -> bool:
-        return bool(self._records or self._removed)
+        return bool(self._records or self._removed or self._has_copied)
 
     def log(self, records: list[Record]) -> None:
         """Add changed records to the log entry; they are in the table already."""
@@ -168,6 +175,11 @@ class StepLog:
     def log_operation(self, sibling: Sibling) -> None:
         """Add an operation that the records of this step do not show."""
         self._operations.append((sibling.client, sibling.sequence, sibling.stamp))
+
+    def log_copied(self, operation: Operation) -> None:
+        """Add an operation that was copied from another replica."""
+        self._operations.append(operation)
+        self._has_copied = True
 
     def remove(self, key: bytes) -> None:
         """Log that the table has no record of the key any more."""
@@ -178,7 +190,7 @@ class StepLog:
         """Append everything that this step changed as one log entry."""
         if self or replica.gc_epochs.changed:
             records, self._records = self._records, []
-            operations, self._operations = self._operations, []
+            operations, self._operations, self._has_copied = self._operations, [], False
             removed_keys, self._removed = self._removed, []
             replica.last = LogPosition(LOG_TERM, Index(replica.last.index + 1))
             rounds = None

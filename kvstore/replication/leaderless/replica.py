@@ -33,15 +33,18 @@ from kvstore.replication.leaderless.messages import (
     Collection,
     Fetch,
     Fetched,
+    FetchOperations,
     FetchPage,
     Message,
     NotStored,
+    OperationsFetched,
     PageFetched,
     Record,
     Store,
     Stored,
     Voted,
 )
+from kvstore.replication.leaderless.operation_copy import on_fetch_operations
 from kvstore.replication.leaderless.range_reads import Pages, ReplicaRebuild, other_replicas_needed
 from kvstore.replication.leaderless.reads import QuorumReads
 from kvstore.replication.leaderless.reconfiguration import plan_recovery, reconfigure
@@ -110,7 +113,9 @@ class LeaderlessReplica:
         self.rebuild: ReplicaRebuild | None = None
         self.catch_up: CatchUp | None = None
         self.copied_bytes = 0
-        """Bytes that the catch-ups of this replica have received, without the present one."""
+        """Bytes that the latest catch-up has received since the start."""
+        self.awaited_flush = Index(0)
+        """A new replica waits until the rows of this one include this log entry."""
         self.anti_entropy = anti_entropy
         self.wake_at: Millis | None = None
         self._rng = rng
@@ -250,7 +255,6 @@ class LeaderlessReplica:
         if self.rebuild is not None and self.rebuild.is_complete(self.persisted):
             self.rebuild, self.lacks_records = None, False
         if self.catch_up is not None and self.catch_up.is_complete(self):
-            self.copied_bytes += self.catch_up.copied_bytes
             self.catch_up, self.lacks_records = None, self.rebuild is not None
         self._set_alarm(now)
         out.wake_at, hedge_at = self.wake_at, self.reads.wake_at
@@ -277,6 +281,11 @@ class LeaderlessReplica:
                 self._on_fetch_page(sender, message, out)
             case PageFetched():
                 self._on_page_fetched(now, sender, message, out)
+            case FetchOperations():
+                on_fetch_operations(self, sender, message, out)
+            case OperationsFetched():
+                if self.catch_up is not None:
+                    self.catch_up.on_operations_fetched(self, now, message)
             case _ if isinstance(message, Collection):
                 self.tombstone_collector.on_message(self, now, sender, message, out)
             case _:
@@ -284,7 +293,7 @@ class LeaderlessReplica:
                     self.anti_entropy.on_message(self, now, sender, message, out)
 
     def _on_page_fetched(self, now: Instant, sender: NodeId, message: PageFetched, out: Effects) -> None:
-        if self.catch_up is not None and self.catch_up.on_page_fetched(self, now, sender, message):
+        if self.catch_up is not None and self.catch_up.on_page_fetched(self, now, message):
             return
         if self.rebuild is None or not self.rebuild.on_page_fetched(self, now, sender, message, out):
             self.pages.on_page_fetched(self, sender, message, out)

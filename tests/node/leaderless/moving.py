@@ -10,8 +10,10 @@ FAST = {"raft": {"heartbeat_ms": 50}}
 class Moving:
     """The partition is first on the nodes `old`; `spare` are the others."""
 
-    def __init__(self, nodes=5, replicas=3, seed=1, leaderless=None, **keyspace):
-        self.cluster = SimCluster(nodes, seed=seed, settings={**FAST, "leaderless": leaderless or {}})
+    def __init__(self, nodes=5, replicas=3, seed=1, leaderless=None, storage=None, **keyspace):
+        self.cluster = SimCluster(
+            nodes, seed=seed, settings={**FAST, "leaderless": leaderless or {}, "storage": storage or {}}
+        )
         self.simulator = self.cluster._cluster
         self.client = self.cluster.client()
         self.client.create_keyspace("moving", mode="leaderless", replicas=replicas, partitions=1, **keyspace)

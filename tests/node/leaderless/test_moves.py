@@ -3,6 +3,8 @@
 import pytest
 
 from kvstore.core.errors import InvalidRequest
+from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
+from kvstore.storage.group_metadata import load_metadata
 from tests.node.leaderless.moving import Moving
 
 
@@ -31,3 +33,105 @@ def test_more_replicas_than_the_quorums_cover_are_refused():
         with pytest.raises(InvalidRequest, match="at most 3 replicas"):
             moving.begin(*moving.old, *moving.spare)
         assert moving.step is None
+
+
+def test_a_move_copies_each_row_about_once_also_across_a_restart():
+    with Moving(nodes=4, leaderless={"exchange_keys_per_s": 1_000}, storage={"flush_interval_ms": 100}) as moving:
+        moving.db.put_many({f"key-{n:08}": bytes(100) for n in range(4_000)})
+        (new,) = moving.spare
+        moving.begin(new, *moving.old[1:])
+        moving.wait(lambda: moving.host(new) and moving.host(new).replica.copied_bytes)
+        moving.cluster.sleep(1.3)
+        assert moving.waits_for() == [f"{new}: copies the records of {moving.old[0]}"]
+        copied = moving.host(new).replica.copied_bytes
+        moving.cluster.kill(new)
+        moving.cluster.start(new)
+        moving.finish()
+        state = moving.host(new).state
+        least = sum(len(key) + len(state.record(key)) for key in (b"key-%08d" % n for n in range(4_000)))
+        assert least / 4 < copied < least / 2, "the throttle lets 1,000 keys a second pass"
+        assert least <= copied + moving.host(new).replica.copied_bytes <= 1.1 * least
+
+
+def test_a_retried_increment_counts_once_after_the_move():
+    with Moving(nodes=3, replicas=1, conflicts="crdt") as moving:
+        sent = []
+        machine = moving.simulator.machines[moving.old[0]]
+        host = moving.host(machine.name)
+        write = host.write
+        host.write = lambda out, handle, request, *rest: (sent.append(request), write(out, handle, request, *rest))
+        for _ in range(3):
+            moving.db.counter("hits").add(1)
+        moving.move(moving.spare[0])
+        moving.request(sent[0])
+        assert moving.db.counter("hits").value() == 3
+
+
+def test_a_node_with_hints_returns_them_before_it_becomes_a_replica():
+    with Moving(nodes=4, write_quorum=3, read_quorum=1, sloppy=True) as moving:
+        (new,), away = moving.spare, moving.old[1]
+        moving.cluster.kill(away)
+        moving.cluster.sleep(2)
+        moving.db.put("k", b"v")
+        moving.begin(new, *moving.old[1:])
+        moving.cluster.sleep(1)
+        assert moving.host(new) is None and f"{away} is down" in moving.waits_for()
+        moving.cluster.start(away)
+        moving.finish()
+        assert moving.node(new).groups.hint_stores.budget.returned == 1
+        assert moving.values_on(new, "k") == moving.values_on(away, "k") == [b"v"]
+
+
+def test_hints_for_a_replica_that_has_left_go_to_the_present_ones():
+    with Moving(write_quorum=3, read_quorum=1, sloppy=True) as moving:
+        leaving = moving.old[1]
+        moving.cluster.kill(leaving)
+        moving.cluster.sleep(2)
+        moving.db.put("k", b"v")
+        (holder,) = (name for name in moving.spare if moving.node(name).groups.hint_stores.hints())
+        moving.cluster.kill(holder)
+        moving.cluster.start(leaving)
+        moving.move(*(name for name in moving.cluster.nodes if name not in (leaving, holder)))
+        moving.cluster.start(holder)
+        stores = moving.node(holder).groups.hint_stores
+        moving.wait(lambda: stores.budget.returned == 3 and not stores.hints())
+
+
+def test_a_cancelled_change_waits_for_no_new_replica_and_leaves_no_rows():
+    with Moving(nodes=4) as moving:
+        (new,) = moving.spare
+        moving.db.put("k", b"v")
+        moving.begin(new, *moving.old[1:])
+        moving.wait(lambda: moving.step == "copying")
+        moving.cluster.kill(new)
+        moving.cancel()
+        moving.finish()
+        assert (moving.replicas, moving.db.get("k")) == (moving.old, b"v")
+        moving.cluster.start(new)
+        moving.wait(lambda: load_metadata(moving.simulator.machines[new].disk.engine, moving.group) is None)
+
+
+def test_a_replica_on_an_older_disk_takes_no_part_until_it_has_the_present_metadata():
+    with Moving(replicas=1) as moving:
+        (first,), cluster = moving.old, moving.cluster
+        moving.db.put("k", b"v")
+        cluster.sleep(6)
+        cluster.inject(CopyDisk(first))
+        moving.move(first, *moving.spare[:2])
+        cluster.inject(RestoreDisk(first))
+        cluster.inject(Restart((first,)))
+        moving.wait(lambda: moving.node(first) and moving.host(first) and moving.host(first).replica.is_recovering)
+        moving.wait(lambda: not moving.host(first).replica.is_recovering)
+        assert moving.values_on(first, "k") == [b"v"]
+
+
+def test_a_session_finds_its_writes_at_every_step():
+    with Moving(read_quorum=1, write_quorum=1) as moving, moving.db.session() as session:
+        moving.begin(moving.old[2], *moving.spare)
+        count = 0
+        while moving.step is not None:
+            count += 1
+            session.put("k", b"%d" % count)
+            moving.cluster.sleep(0.05)
+            assert session.get("k") == b"%d" % count
+        assert count > 10

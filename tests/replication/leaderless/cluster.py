@@ -29,7 +29,7 @@ from kvstore.replication.leaderless.effects import (
     WriteRequested,
 )
 from kvstore.replication.leaderless.hint_store import HintBudget, HintStore
-from kvstore.replication.leaderless.messages import Message, Operation, Record, Store
+from kvstore.replication.leaderless.messages import Message, Operation, Record, Run, Store
 from kvstore.replication.leaderless.record_store import LOG_TERM
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
@@ -109,6 +109,9 @@ class DictTable:
     def outcome(self, client: int, sequence: int) -> Sequence[int] | None:
         return self.operations.get((client, sequence))
 
+    def operation_runs(self, start: bytes, bound: int, limit: int) -> tuple[list[Run], bytes]:
+        return [(*operation, 1, stamp) for operation, (_, stamp) in self.operations.items() if stamp < bound], b""
+
     def log_payload(
         self, records: list[Record], operations: list[Operation], removed: Sequence[bytes] = (),
         rounds: tuple[int, int] | None = None,
@@ -187,12 +190,14 @@ class LeaderlessCluster:
                 self._replay(table, key, record)
             for client, sequence, stamp in operations:
                 table.remember(client, sequence, stamp)
+        options = {"configuration": Configuration(self.names), "recovering": recovering} | self.replica_options(name)
         self.replicas[name] = LeaderlessReplica(
-            me=name, configuration=Configuration(self.names), settings=self.settings, table=table,
-            last=Index(len(self.logs[name])),
-            clock=HybridClock(), actor=1000 + self.starts, rng=Random(f"{name}{self.starts}"), recovering=recovering,
-            fallback_nodes=self.others,
+            me=name, settings=self.settings, table=table, last=Index(len(self.logs[name])), clock=HybridClock(),
+            actor=1000 + self.starts, rng=Random(f"{name}{self.starts}"), fallback_nodes=self.others, **options,
         )  # fmt: skip
+
+    def replica_options(self, name: NodeId) -> dict[str, object]:
+        return {}
 
     def _replay(self, table: DictTable, key: bytes, record: bytes) -> None:
         known = merged(table.known(key), decode(record)) if record else table.known(key)

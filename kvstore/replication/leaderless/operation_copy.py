@@ -1,0 +1,55 @@
+"""Copies the operations that an old replica remembers to a new one, which then recognises the same retries.
+
+Records show only the operations of their present siblings. Without the others, the retry of a replaced put would write
+again, and that of an increment would count twice.
+
+A remembered operation that is no sibling counts as replaced (`record_store.py`), so a replica must not remember one
+before it has merged its record. Hence the order:
+
+1. The new replica gets a *bound* from the source: its largest stamp. Operations are recorded with that stamp, so those
+   recorded below the bound had been merged by then.
+2. It compares its records with the source (`catch_up.py`).
+3. It copies the operations below the bound. Later ones were written in the joint step, and sent to it.
+
+If the source restarts in between, it may have lost records, and all three are repeated.
+"""
+
+from typing import TYPE_CHECKING, Final
+
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import NodeId
+from kvstore.replication.leaderless.effects import Effects
+from kvstore.replication.leaderless.messages import FetchOperations, OperationsFetched, Run
+
+if TYPE_CHECKING:
+    from kvstore.replication.leaderless.replica import LeaderlessReplica
+
+OPERATIONS_PER_PAGE: Final = 2_000
+RUN_BYTES: Final = 8
+"""Approximate size of a run on the wire."""
+
+
+def on_fetch_operations(replica: "LeaderlessReplica", sender: NodeId, request: FetchOperations, out: Effects) -> None:
+    """Answer a new replica. Operations are read from the rows, so the answer may have to wait for a flush."""
+    table = replica.table
+    page: tuple[list[Run], bytes] | None = [], b""
+    if not request.bound:
+        replica.awaited_flush = replica.log_index
+    elif request.bound <= table.stamp:  # otherwise the bound is from a lost disk, and the actor shows that
+        page = table.operation_runs(request.start, request.bound, OPERATIONS_PER_PAGE)
+    if page is not None and not replica.is_recovering:
+        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.stamp, replica.actor)))
+
+
+def remember_runs(replica: "LeaderlessReplica", runs: list[Run]) -> None:
+    """Remember and log those of these operations that are new to this replica."""
+    table = replica.table
+    for client, first, count, stamp in runs:
+        for offset in range(count):
+            try:
+                is_known = table.outcome(client, first + offset) is not None
+            except Corruption:
+                is_known = False
+            if not is_known:
+                table.remember(client, first + offset, stamp + offset)
+                replica.step_log.log_copied((client, first + offset, stamp + offset))
