@@ -241,6 +241,7 @@ class KvService(kv_pb2_grpc.KvServicer):
                 partial(self._request, context),
                 lambda: runtime.node.open_requests.stopping,
                 lambda partition: reaches_majority(partition.replicas, runtime.node.liveness),
+                lambda partition: place.partition if (place := self._ring().place_of(partition.group)) else partition,
             )
             async with aclosing(WatchCall(request, self._encoder(request.keyspace), access).replies()) as replies:
                 async for reply in replies:

@@ -63,6 +63,13 @@ class WatchBackend:
     stopping: Callable[[], bool]
     has_majority: Callable[[Partition], bool]
     """Whether this node receives heartbeats from a majority of a partition's replicas."""
+    present: Callable[[Partition], Partition]
+    """Returns a partition with the replicas that it has now."""
+
+
+def _cancel(task: "asyncio.Task[FeedFound]") -> None:
+    if not task.cancel() and not task.cancelled():
+        task.exception()  # mark the exception as retrieved
 
 
 class WatchCall:
@@ -92,12 +99,29 @@ class WatchCall:
 
     def _partitions(self) -> list[Partition]:
         partitions, encoder = self._encoder.keyspace.partitions, self._encoder
-        return [each for each in partitions if not self._is_key or each.group == encoder.group_of(self._key_or_prefix)]
+        group = encoder.group_of(self._key_or_prefix) if self._is_key else None
+        return [self._access.present(each) for each in partitions if group in (None, each.group)]
 
     def _all_sources(self) -> Iterator[Source]:
         for partition in self._partitions():
             nodes = partition.replicas if self._encoder.keyspace.settings.mode == "leaderless" else ("",)
             yield from ((partition.group, node) for node in nodes)
+
+    def _follow_replicas(self) -> None:
+        """Add the sources of new replicas. A former replica counts as having compacted the cursor's position."""
+        if self._encoder.keyspace.settings.mode != "leaderless":
+            return
+        present, known, positions = dict.fromkeys(self._all_sources()), set(self._sources.all), self._cursor.positions
+        groups = {group for group, _ in present}
+        for source in [each for each in present | positions if each[0] in groups and each not in known]:
+            self._sources.add(source)
+        for source in [each for each in self._sources.all if each not in present]:
+            if source in self._pending:
+                _cancel(self._pending.pop(source))
+            if source in positions:
+                self._sources.lost.add(source)
+            else:
+                self._sources.remove(source)
 
     async def replies(self) -> AsyncGenerator[pb.WatchReply, None]:
         """Yield replies endlessly; the caller must close the generator. Raises the error of an unreachable
@@ -123,8 +147,7 @@ class WatchCall:
         """Cancel pending requests and stop the snapshot."""
         pending, self._pending = self._pending, {}
         for task in pending.values():
-            if not task.cancel() and not task.cancelled():
-                task.exception()  # mark the exception as retrieved
+            _cancel(task)
         self._rows = None
         self._changed_keys.clear()
 
@@ -140,6 +163,8 @@ class WatchCall:
 
     async def _start_at_current_position(self) -> None:
         """Start at the current position of all sources. Raises the error of a partition of which no source answers."""
+        self._cursor = self._cursor._replace(positions={})
+        self._follow_replicas()
         answers = await asyncio.gather(*map(self._current_position, self._sources.all))
         responses = dict(zip(self._sources.all, answers, strict=True))
         positions = {source: each.position for source, each in successful_responses(responses).items()}
@@ -163,6 +188,7 @@ class WatchCall:
 
     async def _next_replies(self) -> list[pb.WatchReply]:
         """Wait for changes and return the replies."""
+        self._follow_replicas()
         self._request_all()
         is_scanning = self._cursor.scanned is not None
         replies = await self._next_snapshot_rows() if is_scanning else []

@@ -135,3 +135,17 @@ def test_a_session_finds_its_writes_at_every_step():
             moving.cluster.sleep(0.05)
             assert session.get("k") == b"%d" % count
         assert count > 10
+
+
+def test_a_dead_node_is_replaced_and_tombstones_are_collected_again():
+    with Moving(nodes=4, leaderless={"collect_after_ms": 0}) as moving:
+        moving.db.put_many({"kept": b"v", "deleted": b"v"})
+        moving.cluster.kill(moving.old[0])
+        moving.cluster.sleep(2)
+        moving.db.delete("deleted")
+        moving.client.cluster.replace(moving.old[0], moving.spare[0])
+        moving.client.cluster.commit()
+        moving.client.cluster.wait(timeout=60)
+        assert sorted(moving.replicas) == sorted(moving.old[1:] + moving.spare)
+        assert moving.values_on(moving.spare[0], "kept") == [b"v"]
+        moving.wait(lambda: not any(moving.host(name).state.record(b"deleted") for name in moving.replicas))
