@@ -137,6 +137,21 @@ def test_the_new_replicas_get_writes_that_one_old_replica_alone_has(before, afte
     assert sorted(cluster.tables[cluster.after[-1]].rows) == [b"n1", b"n2", b"n3"]
 
 
+def test_the_copy_begins_when_no_coordinator_writes_to_the_old_replicas_alone():
+    cluster = ChangingCluster("123", "234")
+    cluster.reach(ChangeStep.PREPARING)
+    cluster.advance()
+    cluster.learn("n4")
+    cluster.run(3_000)
+    write = cluster.write("n1", b"k", b"v", needed=MAJORITY)
+    deliver_among(cluster, "n1", "n2")
+    assert cluster.wrote(write)
+    lose_hints(cluster, "n1")
+    cluster.learn()
+    cluster.reach(END)
+    assert values(cluster, "n4") == [b"v"]
+
+
 def test_a_catch_up_waits_for_a_replica_that_is_down_until_it_is_declared_dead():
     cluster = ChangingCluster("123", "234")
     cluster.write("n1", b"k", b"v")

@@ -1,0 +1,169 @@
+"""Rules for changes of the replicas of a leaderless partition: quorums, catch-up, tombstones and hints."""
+
+from collections.abc import Callable, Collection
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+from msgspec.structs import replace
+
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, wrap_with
+from kvstore.core.ids import NodeId
+from kvstore.node.leaderless.hint_stores import HintStores
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
+from kvstore.replication.leaderless import replica as replica_module
+from kvstore.replication.leaderless.catch_up import CatchUp
+from kvstore.replication.leaderless.configuration import ChangeStep
+from kvstore.replication.leaderless.hint_store import HintStore
+from kvstore.replication.leaderless.messages import OperationsFetched
+from kvstore.replication.leaderless.operation_copy import OPERATIONS_PER_PAGE
+from kvstore.replication.leaderless.reads import QuorumReads
+from kvstore.replication.leaderless.replica import LeaderlessReplica
+from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
+from kvstore.replication.leaderless.write_acks import WriteReplicator
+
+Function = Callable[..., Any]
+
+
+def _no_quorum(*_: Any) -> int:
+    return 0
+
+
+def _count_all(holders: Collection[NodeId], replicas: tuple[NodeId, ...]) -> int:
+    return len(holders)
+
+
+def _first_source_only(init: Function) -> Function:
+    return lambda self, sources, cursor: init(self, sources[:1], cursor)
+
+
+def _trust_recovering(on_compared: Function) -> Function:
+    return lambda self, replica, outcome: on_compared(self, replica, replace(outcome, peer_recovering=False))
+
+
+def _without_bound(on_fetch: Function) -> Function:
+    def broken(source: LeaderlessReplica, sender: NodeId, request: Any, out: Any) -> None:
+        if request.bound:
+            page = source.table.operation_runs(request.start, source.table.stamp + 1, OPERATIONS_PER_PAGE)
+            if page is not None:
+                out.send.append((sender, OperationsFetched(request.id, *page, source.table.stamp, source.actor)))
+                return
+        on_fetch(source, sender, request, out)
+
+    return broken
+
+
+def _ignore_change(handler: Function) -> Function:
+    def broken(self: TombstoneCollector, replica: LeaderlessReplica, *others: Any) -> None:
+        is_changing, replica.is_changing = replica.is_changing, False
+        handler(self, replica, *others)
+        replica.is_changing = is_changing
+
+    return broken
+
+
+def _floor_zero(set_floor: Function) -> Function:
+    return lambda self, number: set_floor(self, 0)
+
+
+def _always_current(read_ring: Function) -> Function:
+    return lambda self, ring, is_current: read_ring(self, ring, is_current=True)
+
+
+_rule = partial(Rule, mode="leaderless")
+
+RULES = (
+    _rule(
+        "moving-writes-need-both",
+        "While replicas change, a write needs a quorum of the old and one of the new replicas.",
+        replace_with(writes, "second_quorum", _no_quorum),
+    ),
+    _rule(
+        "moving-quorums-count-apart",
+        "A copy on an old replica does not count for the quorum of the new ones.",
+        replace_with(writes, "count_among", _count_all),
+    ),
+    _rule(
+        "moving-reads-store-on-both",
+        "While replicas change, the result of a read is stored on quorums of the old and the new replicas.",
+        replace_with(reads, "second_quorum", _no_quorum),
+    ),
+    _rule(
+        "open-writes-follow-the-step",
+        "A write that is open when the joint step begins is sent to the new replicas.",
+        replace_with(WriteReplicator, "on_reconfigured", do_nothing),
+    ),
+    _rule(
+        "open-reads-follow-the-step",
+        "A read that is open when its quorums change begins again.",
+        replace_with(QuorumReads, "take_requests", lambda self: []),
+    ),
+    _rule(
+        "receipts-count-both",
+        "A receipt names no more copies than the old and the new replicas each have.",
+        replace_with(writes, "copies_in_both", lambda configuration, copies, holders: copies),
+    ),
+    _rule(
+        "copy-after-all-are-joint",
+        "A new replica begins to copy when all coordinators send their writes to it.",
+        replace_with(
+            reconfiguration, "ChangeStep", SimpleNamespace(COPYING=ChangeStep.JOINT, CANCELLING=ChangeStep.CANCELLING)
+        ),
+    ),
+    _rule(
+        "new-replicas-catch-up",
+        "A new replica has the records of the old ones before reads query it.",
+        replace_with(CatchUp, "is_complete", lambda self, replica: True),
+    ),
+    _rule(
+        "catch-up-compares-all",
+        "A new replica compares its records with every old one.",
+        wrap_with(CatchUp, "__init__", _first_source_only),
+    ),
+    _rule(
+        "catch-up-needs-whole-sources",
+        "A comparison with a replica that has lost its disk does not count for a catch-up.",
+        wrap_with(CatchUp, "on_compared", _trust_recovering),
+    ),
+    _rule(
+        "staying-replicas-catch-up",
+        "When the number of replicas falls, those that stay get the records of those that leave.",
+        replace_with(reconfiguration, "_must_compare", return_false),
+    ),
+    _rule(
+        "operations-are-copied",
+        "A new replica recognises the retries that its source recognises.",
+        replace_with(catch_up, "remember_runs", do_nothing),
+    ),
+    _rule(
+        "operations-after-records",
+        "A new replica remembers an operation only after it has merged its record.",
+        wrap_with(replica_module, "on_fetch_operations", _without_bound),
+    ),
+    _rule(
+        "no-collection-while-moving",
+        "No tombstone is collected while the replicas change.",
+        combine(*(wrap_with(TombstoneCollector, name, _ignore_change) for name in ("tick", "on_message"))),
+    ),
+    _rule(
+        "new-replicas-have-a-floor",
+        "A new replica rejects records that may be older than a collected tombstone.",
+        wrap_with(GcEpochs, "set_floor", _floor_zero),
+    ),
+    _rule(
+        "old-rings-are-not-used",
+        "A replica that lost its disk takes no part until its node has recovered the metadata.",
+        wrap_with(LeaderlessPartition, "_read_ring", _always_current),
+    ),
+    _rule(
+        "hints-before-the-replica",
+        "A node returns its hints for a partition before it opens a replica of it.",
+        replace_with(HintStores, "__contains__", return_false),
+    ),
+    _rule(
+        "hints-outlive-their-owner",
+        "Hints for a replica that has left go to the present replicas.",
+        replace_with(HintStore, "_pass_on_orphans", do_nothing),
+    ),
+)
