@@ -142,7 +142,7 @@ class MemberTracker:
             f"{me} has lost its disk and founded a new cluster, start it with an empty data directory and --join "
             "HOST:PORT"
         )
-        if not self._liveness.peers:
+        if not self._liveness.peers and self._identity.member_list is None:
             out.effects.failure = problem
         elif sender is not None:
             self._node.refused_peers[sender] = problem

@@ -548,7 +548,7 @@ class Node:
         ring = self.ring
         if ring is None or self.groups.metadata.next_keyspace == 1 or self.open_requests.stopping:
             return False
-        return all(
+        return self.me in ring.nodes and all(
             host.raft.leader is not None and not (isinstance(host, SharedGroup) and host.waits_for_first_partition)
-            for host in self.groups.raft_groups()
+            for host in self.groups.settled_raft_groups()
         )

@@ -41,7 +41,7 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
-from kvstore.placement.replica_change import ReplicaSet
+from kvstore.placement.replica_change import ReplicaSet, change_of
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hint_store import HintBudget
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
@@ -228,6 +228,14 @@ class Replicas:
         """Return group 0 and the groups of partitions in leader mode."""
         return iter(self._raft_groups.values())
 
+    def settled_raft_groups(self) -> Iterator[RaftHost]:
+        """Return the same, without the replicas that are just being added to this node or removed from it."""
+        return filter(self.is_settled, self._raft_groups.values())
+
+    def is_settled(self, host: RaftHost) -> bool:
+        change, me = change_of(self.metadata.changes, host.group), host.raft.me
+        return change is None or host.group == METADATA_GROUP or (me in change.before and me in change.after)
+
     def leaderless_partitions(self) -> Iterator[LeaderlessPartition]:
         """Return the partitions in leaderless mode."""
         return (host for host in self._hosts.values() if isinstance(host, LeaderlessPartition))
@@ -400,7 +408,7 @@ def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:
 
 def _is_served(node: "Node", keyspace: Keyspace, partition: Partition) -> bool:
     settings, host = keyspace.settings, node.groups.raft_group(partition.carrier or partition.group)
-    if host is not None:
+    if host is not None and node.groups.is_settled(host):
         return host.raft.leader is not None
     up = sum(replica == node.me or node.liveness.is_up(replica) for replica in partition.replicas)
     if settings.mode == "leader":

@@ -490,7 +490,7 @@ def problems_of(node: "Node") -> list[str]:
             f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet"
         )
     problems += [f"{name} is down" for name, peer in node.liveness.peers.items() if not peer.up]
-    without = sum(host.raft.leader is None for host in node.groups.raft_groups())
+    without = sum(host.raft.leader is None for host in node.groups.settled_raft_groups())
     if without:
         problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
     arriving = {change.group for change in node.groups.metadata.changes if node.me in change.arriving}

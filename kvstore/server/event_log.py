@@ -20,6 +20,7 @@ class ClusterEventLog:
     """
 
     def __init__(self) -> None:
+        self._peers: set[str] = set()
         self._peers_up: set[str] = set()
         self._leader_count = 0
         self._reported_keys: set[tuple[int, bytes]] = set()
@@ -28,7 +29,10 @@ class ClusterEventLog:
         self._metadata_damage = ""
 
     def log_peers(self, node: "Node") -> None:
-        """Log peers that came up or went down."""
+        """Log peers that came up, went down, or were removed."""
+        for name in sorted(self._peers - node.liveness.peers.keys()):
+            log.info("%s was removed from the cluster", name)
+        self._peers = set(node.liveness.peers)
         for name, peer in node.liveness.peers.items():
             if peer.up and name not in self._peers_up:
                 self._peers_up.add(name)

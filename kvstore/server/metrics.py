@@ -393,6 +393,8 @@ class NodeCollector(Collector):
         for name, peer in node.liveness.peers.items():
             peers.add_metric([name], int(peer.up))
         yield peers
+        epoch = node.identity.members_epoch
+        yield _gauge("kvstore_member_list_epoch", "Rises when a node joins, moves or is removed.", epoch)
         suspicion = GaugeMetricFamily("kvstore_peer_suspicion", "Level (phi) that it has failed.", labels=["peer"])
         now = self._now().monotonic
         for name in node.liveness.peers:

@@ -53,6 +53,7 @@ WANTED = {
     "kvstore_storage_free_bytes",
     "kvstore_requests_open", "kvstore_requests_open_max", "kvstore_request_bytes_open",
     "kvstore_request_bytes_open_max",
+    "kvstore_member_list_epoch",
     "kvstore_peer_up", "kvstore_peer_frames_dropped", "kvstore_peer_frames_malformed", "kvstore_peer_bytes_sent",
     "kvstore_ready", "kvstore_clock_ahead_ms", "kvstore_ring_changes", "kvstore_sessions",
     "kvstore_framed_sessions",

@@ -1,0 +1,79 @@
+"""Rules of nodes that join, and of nodes that were removed."""
+
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
+from kvstore.node.liveness import Liveness
+from kvstore.node.member_tracker import MemberTracker
+from kvstore.node.metadata import joining
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.member_list import MemberList
+
+
+def _adopt_as_new(adopt: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: MemberTracker, out: StepOutput, listed: MemberList) -> None:
+        identity = self._identity
+        if not identity.founded:
+            nodes = [msgspec.structs.replace(node, joined_as=identity.incarnation) for node in listed.nodes]
+            listed = msgspec.structs.replace(listed, nodes=tuple(nodes))
+        adopt(self, out, listed)
+
+    return broken
+
+
+def _keep_removed_peers(follow: Callable[..., Any]) -> Callable[..., Any]:
+    def broken(self: Liveness, listed: MemberList) -> Any:
+        nodes = [msgspec.structs.replace(node, is_removed=False) for node in listed.nodes]
+        return follow(self, msgspec.structs.replace(listed, nodes=tuple(nodes)))
+
+    return broken
+
+
+def _adopt_any_epoch(handle: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: MemberTracker, out: StepOutput, sender: Any, listed: MemberList) -> None:
+        epoch = max(listed.epoch, self._identity.members_epoch + 1) if sender else listed.epoch
+        handle(self, out, sender, msgspec.structs.replace(listed, epoch=epoch))
+
+    return broken
+
+
+def _adopt_any_timeline(handle: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: MemberTracker, out: StepOutput, sender: Any, listed: MemberList) -> None:
+        handle(self, out, sender, msgspec.structs.replace(listed, timeline=self._timeline or listed.timeline))
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "rejoin-recovers",
+        "A member that joins again with an empty disk recovers before it votes.",
+        wrap_with(MemberTracker, "_adopt", _adopt_as_new),
+    ),
+    Rule(
+        "join-needs-new-name",
+        "A node does not join under the name of another one.",
+        replace_with(joining, "_check_known", do_nothing),
+    ),
+    Rule(
+        "removed-is-refused",
+        "Members refuse the frames of a removed node, and it ends.",
+        combine(
+            wrap_with(Liveness, "follow", _keep_removed_peers),
+            replace_with(MemberTracker, "_end_if_removed", do_nothing),
+        ),
+    ),
+    Rule(
+        "member-list-only-advances",
+        "A node does not adopt an older member list.",
+        wrap_with(MemberTracker, "on_member_list", _adopt_any_epoch),
+    ),
+    Rule(
+        "member-list-of-own-cluster",
+        "A node does not adopt the member list of another cluster with the same id.",
+        wrap_with(MemberTracker, "on_member_list", _adopt_any_timeline),
+    ),
+)
