@@ -34,8 +34,10 @@ def _keep_removed_peers(follow: Callable[..., Any]) -> Callable[..., Any]:
 
 def _adopt_any_epoch(handle: Callable[..., None]) -> Callable[..., None]:
     def broken(self: MemberTracker, out: StepOutput, sender: Any, listed: MemberList) -> None:
-        epoch = max(listed.epoch, self._identity.members_epoch + 1) if sender else listed.epoch
-        handle(self, out, sender, msgspec.structs.replace(listed, epoch=epoch))
+        if listed.epoch < self._identity.members_epoch:
+            self._adopt(out, listed)
+        else:
+            handle(self, out, sender, listed)
 
     return broken
 

@@ -13,6 +13,7 @@ from kvstore.core.errors import ConfigError
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.local.cluster import environment
 from kvstore.local.cluster_files import free_ports, is_free
+from kvstore.node.metadata.plan_coordinator import PlanCoordinator
 from kvstore.node.metadata.state import SetNode
 from kvstore.placement.nodes import MembershipState
 from kvstore.server import joining
@@ -22,7 +23,9 @@ from tests.server.real_nodes import TIMEOUT_S, config_of, members_on, running_cl
 
 
 @pytest.fixture
-async def cluster(tmp_path):
+async def cluster(tmp_path, monkeypatch):
+    """One node, which stays the only voter and keeps all replicas."""
+    monkeypatch.setattr(PlanCoordinator, "on_heartbeat", lambda *arguments: False)
     async with running_cluster(tmp_path, 1) as cluster:
         yield cluster
 

@@ -15,13 +15,15 @@ from kvstore.node.requests import (
     Failure,
     HoldLevelRequest,
     JoinRequest,
+    PlanRequest,
 )
+from kvstore.placement.cluster_plan import CommitPlan, Replace, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo, OfflineLeader
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import CopyDisk, Crash, Heal, Restart, RestoreDisk, WipeDisk
 from kvstore.sim.joining import keep_joining
-from kvstore.sim.scheduler import MILLI
+from kvstore.sim.scheduler import MILLI, SECOND
 
 
 def wait(sim, holds):
@@ -149,6 +151,37 @@ def test_the_only_founder_ends_if_it_founds_another_cluster_on_an_empty_disk():
     assert added.node.ring.timeline == timeline and sim.machines["n1"].member_list is None
 
 
+def test_the_only_founder_recovers_from_the_others_if_it_joins_with_an_empty_disk():
+    sim = started(1)
+    joined(sim), joined(sim)
+    wait(sim, lambda: len(sim.ring.voters) == 3 and not sim.ring.changes)
+    machine, timeline = sim.machines["n1"], sim.ring.timeline
+    sim.inject(WipeDisk("n1"))
+    reconfigure(machine, join=("n2:1",))
+    machine.start()
+    keep_joining(sim, machine)
+    wait(sim, lambda: machine.node.ring and machine.node.groups.metadata_group.raft.recovery is None)
+    assert machine.node.identity.wiped and machine.node.ring.timeline == timeline
+
+
+@pytest.mark.parametrize("fault", [Crash(("n4",)), WipeDisk("n4")], ids=["down", "wiped"])
+def test_a_node_catches_up_after_all_nodes_that_it_knew_were_replaced(fault):
+    sim = started()
+    ask(sim, DropKeyspaceRequest("default"))
+    away = joined(sim)
+    sim.inject(fault)
+    for old in ("n1", "n2", "n3"):
+        new = joined(sim).name
+        sim.retire(old)
+        sim.run_for(2 * SECOND)
+        for action in (StageChange(Replace(old, new)), CommitPlan(force=True)):
+            assert not isinstance(answer := ask(sim, PlanRequest(action), new), Failure), answer
+        wait(sim, lambda old=old: sim.ring.nodes[old].standing is MembershipState.GONE)
+    away.start()
+    wait(sim, lambda: serves(away) and away.node.ring.epoch == sim.ring.epoch)
+    assert peers_up(away) == ["n5", "n6", "n7"]
+
+
 def test_a_founder_that_is_listed_only_in_its_own_file_is_refused():
     sim = started()
     joined(sim)
@@ -184,7 +217,7 @@ def test_refusals_change_nothing():
     listed = sim.machines["n1"].member_list
     for fields, description, code, advice in cases:
         answer = ask(sim, msgspec.structs.replace(good, node=msgspec.structs.replace(new, **description), **fields))
-        assert (answer.code, advice in answer.message) == (code, True), answer
+        assert isinstance(answer, Failure) and answer.code == code and advice in answer.message, answer
     assert sim.machines["n1"].member_list == listed and "n5" not in sim.ring.nodes
     at_removed_address = msgspec.structs.replace(new, peer_address="n4:2")
     assert not isinstance(ask(sim, msgspec.structs.replace(good, node=at_removed_address)), Failure)
