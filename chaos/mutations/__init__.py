@@ -19,6 +19,7 @@ these results.
     transactions.py       validation, locks, decisions and visibility of transactions
     shared_groups.py      groups that carry many partitions
     hand_over.py          moving a partition to another group
+    plans.py              leaves, replacements, numbers of replicas and balancing
     keyspace_settings.py  changing the settings of a keyspace
     regressions.py        faults of earlier revisions
     environment.py        faults of disk, network and clock that the nodes cannot handle

@@ -7,13 +7,15 @@ partitions.
 
 from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
 from kvstore.core.ids import KeyspaceId, NodeId
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import GROUPS_PER_NODE_MAX, TOLERANCE, Bundle, Goal, Item
 
-IDLE_OPERATIONS = 10
+IDLE_OPERATIONS: Final = 10
 """Operations per second that are added for each partition, so that idle partitions count by their number."""
+BUSY_OPERATIONS: Final = 1_000
 
 
 class LeaderChoice:
@@ -101,7 +103,7 @@ class LeaderChoice:
                 continue
             node, items = min(idle, key=self._level), bundle.choose(bundle.cost / 2)
             load = self._load_of(items)
-            if len(items) < len(bundle.items) and self._is_better(leader, node, load) and self._may_split:
+            if len(items) < len(bundle.items) and self._is_better(leader, node, load) and self._may_split(bundle):
                 part = bundle.split_off(items)
                 self._all.append(part)
                 self._load[part], self._load[bundle] = load, self._load[bundle] - load
@@ -110,10 +112,10 @@ class LeaderChoice:
                 return True
         return False
 
-    @property
-    def _may_split(self) -> bool:
-        """The check for automatic balancing has a wider tolerance, and an idle node is no reason for it to begin."""
-        return self._goal.tolerance <= TOLERANCE
+    def _may_split(self, bundle: Bundle) -> bool:
+        """The check for automatic balancing has a wider tolerance. For that, only a busy group is a reason to begin."""
+        measured = self._load[bundle] - IDLE_OPERATIONS * len(bundle.items)
+        return self._goal.tolerance <= TOLERANCE or measured >= BUSY_OPERATIONS
 
     def _has_dead_node(self, bundle: Bundle) -> bool:
         return not all(self._ring.nodes[node].is_member for node in bundle.before)

@@ -18,7 +18,7 @@ from kvstore.placement.keyspaces import majority_of
 from kvstore.placement.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.plan_review import describe_group
-from kvstore.placement.replica_change import AVAILABLE_KINDS, KIND_OF_MODE, Kind, change_of
+from kvstore.placement.replica_change import KIND_OF_MODE, Kind, change_of
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import Goal
 
@@ -171,8 +171,6 @@ def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) ->
     place = ring.place_of(task.group)
     kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
     living = [node for node in dict.fromkeys(task.before + task.after) if ring.nodes[node].is_member]
-    if kind not in AVAILABLE_KINDS:
-        return "the replicas of partitions in this mode cannot change yet"
     if not set(living).intersection(task.before):
         return "all replicas are lost: drop the keyspace, or run `cluster recover`"
     if kind is not Kind.RAFT:

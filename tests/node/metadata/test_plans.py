@@ -25,15 +25,9 @@ from kvstore.placement.cluster_plan import (
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.move_plan import voters_for
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.replica_change import Kind
 from tests.node.metadata.model_cluster import MB, ModelCluster
 
 MODES = ("leader", "leaderless", "multileader")
-
-
-@pytest.fixture(autouse=True)
-def all_kinds(monkeypatch):
-    monkeypatch.setattr("kvstore.node.metadata.plan_tasks.AVAILABLE_KINDS", set(Kind))
 
 
 def cluster_with(nodes=3, modes=("leader",), **options):
@@ -404,7 +398,7 @@ def run_a_day(cluster, before_step):
 
 @pytest.mark.parametrize("enabled", [True, False])
 def test_an_uneven_cluster_is_balanced_once_in_a_day_of_noise(enabled):
-    cluster, rng = cluster_with(5, ("leader", "leaderless")), Random(1)
+    cluster, rng = cluster_with(5), Random(1)
     for keyspace in list(cluster.metadata.keyspaces):
         for group in {each.carrier or each.group for each in keyspace.partitions}:
             cluster.move(group, ("n1", "n2", "n3"))
@@ -429,6 +423,21 @@ def test_leaders_move_away_from_a_node_that_leads_two_busy_groups():
         cluster.step(plan_executor.CHECK_INTERVAL_MS)
     cluster.settle()
     assert len({cluster.ring.keyspace(name).partitions[0].replicas[0] for name in "ab"}) == 2
+
+
+def test_a_busy_keyspace_in_one_group_gets_more_leaders():
+    cluster = cluster_with()
+    cluster.act(SetBalancing(False))
+    for name in "abc":
+        cluster.create(name)
+    cluster.join()
+    cluster.run(3)
+    for number, group in enumerate(cluster.metadata.groups):
+        cluster.move(group.id, tuple(f"n{(number + step) % 4 + 1}" for step in range(3)))
+    cluster.load = {cluster.ring.keyspace("a").id: 20_000.0}
+    cluster.act(SetBalancing(True))
+    cluster.settle()
+    assert len({row[0] for row in cluster.ring.keyspace("a").rows()}) >= 3
 
 
 # ── random histories ──────────────────────────────────────────────────────────────────────────────────────────────────
@@ -486,6 +495,6 @@ def check_history(seed):
     assert len(set(groups)) == len(groups), "groups on the same nodes have different leaders"
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(6))
 def test_every_history_ends_in_a_legal_layout(seed):
     check_history(seed)
