@@ -35,6 +35,7 @@ from kvstore.sim.faults import (
     ClockJump,
     Crash,
     CrashAt,
+    Drain,
     FailingDisk,
     Fault,
     FullDisk,
@@ -49,6 +50,7 @@ from kvstore.sim.faults import (
     SlowDisk,
     Stop,
     Suspend,
+    Undrain,
     Weather,
     WipeDisk,
 )
@@ -109,6 +111,8 @@ def counterpart(fault: Fault, usual: Conditions = HEALTHY) -> Fault | None:
             return ClientWeather(usual.clients, nodes)
         case SlowDisk(node=node) if fault != SlowDisk(node, *usual.fsync_us):
             return SlowDisk(node, *usual.fsync_us)
+        case Drain(node=node):
+            return Undrain(node)
         case FullDisk(node=node):
             return RoomyDisk(node)
         case FailingDisk(node=node) | CrashAt(node=node):

@@ -31,6 +31,8 @@ LIVE_SECONDS = 60
 LIVE_OVERHEAD_S = 30
 """Seconds that a live run takes in addition: starting nodes, healing and checking."""
 NEMESES = ("kill,partition", "all", "pairs", "pause,transfer", "stop,isolate-leader")
+CHANGES = ("members", "move", "members,move")
+"""One of these is added to the nemesis of each live run."""
 SHRINK_RUNS = 150
 
 
@@ -103,7 +105,8 @@ class Campaign:
         round_number, position = divmod(number, len(MODES))
         mode = MODES[position]
         workloads = [kind.name for kind in WORKLOADS if mode in kind.modes]
-        nemesis = Random(f"campaign {number}").choice(NEMESES) + (",hand-over" if mode == LEADER else "")
+        rng = Random(f"campaign {number}")
+        nemesis = f"{rng.choice(NEMESES)},{rng.choice(CHANGES)}" + (",hand-over" if mode == LEADER else "")
         workload = workloads[round_number % len(workloads)]
         return Live(mode, workload, nemesis, FIRST_SEED + number, self.plan.live_seconds, self.plan.folder)
 

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from chaos.fault_intervals import display_name, intervals_of
 from chaos.schedules import ScheduledFault
 from kvstore.sim.faults import (
+    AddNode,
     BitRot,
     ClientWeather,
     ClockDrift,
@@ -12,16 +13,21 @@ from kvstore.sim.faults import (
     CopyDisk,
     Crash,
     CrashAt,
+    Drain,
     FailingDisk,
     Fault,
     FullDisk,
     Heal,
     LeaderTransfer,
     Link,
+    LoseNode,
+    MemberFault,
     Mend,
     MoveReplicas,
     Partition,
     Pause,
+    RemoveNode,
+    ReplaceNode,
     Restart,
     RestoreDisk,
     Resume,
@@ -30,6 +36,7 @@ from kvstore.sim.faults import (
     StallAt,
     Stop,
     Suspend,
+    Undrain,
     Weather,
     WipeDisk,
     between,
@@ -52,19 +59,31 @@ def describe(fault: Fault) -> str:
             return "the network is healed"
         case LeaderTransfer(group=group, to=to):
             return f"the leader of group {group} transfers its leadership" + f" to {to}" * bool(to)
-        case MoveReplicas(group=group, replicas=replicas):
-            return (
-                f"group {group} moves to {' '.join(replicas)}"
-                if replicas
-                else f"the move of group {group} is cancelled"
-            )
         case Heal():
             return "all healed"
         case Crash(nodes=nodes):
             return f"kill -9 {' '.join(nodes)}"
         case Restart(nodes=nodes):
             return f"{' '.join(nodes)} restarted"
-    return _describe_node_fault(fault)
+    return _describe_member_fault(fault) if isinstance(fault, MemberFault) else _describe_node_fault(fault)
+
+
+def _describe_member_fault(fault: MemberFault) -> str:
+    match fault:
+        case MoveReplicas(group=group, replicas=replicas):
+            return f"cluster move {group} {' '.join(replicas)}" if replicas else f"the move of {group} is cancelled"
+        case AddNode(node=node):
+            return f"{node} joins"
+        case RemoveNode(node=node):
+            return f"cluster leave {node}"
+        case LoseNode(node=node, successor=successor):
+            return f"{node} is lost for good, and {successor} joins"
+        case ReplaceNode(node=node, successor=successor):
+            return f"cluster replace {node} {successor}"
+        case Drain(node=node):
+            return f"cluster drain {node}"
+        case Undrain(node=node):
+            return f"cluster undrain {node}"
 
 
 def _describe_node_fault(

@@ -6,14 +6,18 @@ when the other replicas, together, have everything that is on it. Bits flip on o
 machine's disk may be lost: one copy may be bad, not two.
 
 While replicas move, a node counts as a holder of a group from the beginning of a change to its end. Runs that damage
-disks never leave a group fewer than three replicas (`chaos/simulation/membership_config.py`).
+disks never leave a group fewer than three replicas (`chaos/simulation/membership_config.py`). A machine that is lost
+for good counts as a lost disk until its node is removed.
 """
 
+from chaos.nemesis.members import Members
 from chaos.simulation.leaderless_disk_state import others_have_all
 from chaos.simulation.multileader_disk_state import others_have_applied_all
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.leader.shared_group import SharedGroup
+from kvstore.placement.nodes import MembershipState
+from kvstore.placement.ring import Ring
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.storage import group_metadata
@@ -38,6 +42,10 @@ class FaultLimits:
         self._wiped = node
         return True
 
+    def may_lose(self, node: NodeId) -> bool:
+        """Return whether this machine may be lost for good now. It counts as a lost disk until it is replaced."""
+        return not self._cluster.machines[node].is_retired and self.may_wipe(node)
+
     def may_restore(self, node: NodeId) -> bool:
         """Return whether this machine may go back to the copy of its disk.
 
@@ -48,12 +56,15 @@ class FaultLimits:
             return False
         incarnation = machine.copy.incarnation
         copy = DiskHistory(machine.copy.engine, incarnation, boot=0)
-        for other in self._cluster.machines.values():
+        if machine not in self._cluster.in_service():
+            return False
+        for other in self._cluster.in_service():
             if other is machine:
                 continue
             if other.node is None or other.paused or self._cluster.network.is_cut(other.name, node):
                 return False
-            seen = other.node.liveness.peers[node].disks.get(incarnation)
+            peer = other.node.liveness.peers.get(node)
+            seen = None if peer is None else peer.disks.get(incarnation)
             if seen is None or not copy.is_refuted_by(seen.boot, seen.position):
                 return False
         return True
@@ -69,9 +80,18 @@ class FaultLimits:
         return wiped not in (None, node) and not has_all_replicas(self._cluster, self._cluster.machines[wiped])
 
 
+def members_of(cluster: Simulator, ring: Ring) -> Members:
+    """Return the members of a ring, and the machines of the simulator."""
+    states = {node.id: node.standing for node in ring.nodes.values()}
+    lost = [machine.name for machine in cluster.machines.values() if machine.is_retired]
+    return Members(states, [node.id for node in ring.nodes.values() if node.drained], cluster.names, lost)
+
+
 def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
     """Return whether the machine's disk holds a voter of every group that the newest ring assigns to it."""
     ring = cluster.ring
+    if ring is not None and machine.name in ring.nodes and ring.nodes[machine.name].standing is MembershipState.GONE:
+        return True
     if machine.node is None or not machine.node.identity.founded or ring is None:
         return False
     groups = machine.node.groups

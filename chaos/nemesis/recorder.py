@@ -15,7 +15,7 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.requests import Acks, ReadLevel, ReadRequest, Request, WriteRequest
 from kvstore.sim.cluster import Simulator
-from kvstore.sim.faults import BitRot, Fault, LeaderTransfer, RestoreDisk, Stop, WipeDisk
+from kvstore.sim.faults import BitRot, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
 from kvstore.sim.scheduler import Micros
 
 REQUEST_TIMEOUT_MS = 1_000
@@ -137,6 +137,8 @@ class FaultReplayer:
         match what:
             case WipeDisk(node=node):
                 return self._limits.may_wipe(node)
+            case LoseNode(node=node):
+                return self._limits.may_lose(node)
             case RestoreDisk(node=node):
                 return self._limits.may_restore(node)
             case BitRot(node=node):

@@ -13,8 +13,9 @@ from random import Random
 from typing import Any, Final
 
 from chaos.nemesis.catalog import ClusterState, parse_choices
-from chaos.nemesis.limits import FaultLimits
-from chaos.nemesis.moves import CANCELLED_SHARE, draw_move
+from chaos.nemesis.limits import FaultLimits, members_of
+from chaos.nemesis.members import draw_member_fault
+from chaos.nemesis.moves import CANCELLED_SHARE, TOLERANT_REPLICAS, draw_move
 from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.runner.sim_cluster import SimTestbed
@@ -25,11 +26,13 @@ from chaos.simulation.run_config import SIMULATED_FAULTS, RunConfig, clock_rate_
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic, tolerates_repeats
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.sim.faults import (
     BitRot,
     CopyDisk,
     Crash,
     Fault,
+    LoseNode,
     Mend,
     MoveReplicas,
     Pause,
@@ -101,7 +104,7 @@ class SimNemesis(Nemesis):
 
     def __init__(self, testbed: SimTestbed, config: RunConfig, invariants: Invariants, traffic: Traffic) -> None:
         self._testbed, self._cluster, self._config = testbed, testbed.cluster, config
-        self._events, self._traffic = invariants.events, traffic
+        self._events, self._traffic, self._placement = invariants.events, traffic, invariants.placement
         self._limits = FaultLimits(self._cluster)
         self.recorder = FaultRecorder(self._cluster, traffic, invariants.events)
         kinds = [kind for kind in config.fault_kinds if kind not in SIMULATED_FAULTS]
@@ -129,6 +132,8 @@ class SimNemesis(Nemesis):
             self.start(self.run(inf))
         if self._config.move_pause_ms:
             self.start(self._move_replicas())
+        if self._config.member_pause_ms:
+            self.start(self._change_members())
 
     def stop(self) -> None:
         """Inject nothing more, and undo nothing."""
@@ -280,11 +285,26 @@ class SimNemesis(Nemesis):
         if replicas is None:
             return None
         mode = "leader" if place is None else place.keyspace.settings.mode
-        config = self._config
+        config, nodes = self._config, [node.id for node in ring.nodes.values() if node.may_hold_replicas]
         if mode == "multileader":  # clients may ask for as many disks as the keyspace was created with
             limits = (config.keyspace.replicas, config.keyspace.replicas + config.extra_leaders)
-            return draw_move(rng, mode, group, replicas.replicas, self._cluster.names, *limits)
-        return draw_move(rng, mode, group, replicas.replicas, self._cluster.names, config.replicas_min)
+            return draw_move(rng, mode, group, replicas.replicas, nodes, *limits)
+        return draw_move(rng, mode, group, replicas.replicas, nodes, config.replicas_min)
+
+    async def _change_members(self) -> None:
+        """Let nodes join, leave, be lost and replaced, and be drained, whatever other faults are active."""
+        rng, config = self._cluster.streams.stream("members"), self._config
+        nodes_min = max(config.keyspace.replicas, min(config.cluster.nodes, TOLERANT_REPLICAS))
+        while True:
+            await asyncio.sleep(rng.expovariate(1 / config.member_pause_ms) / 1000)
+            ring = self._placement.ring
+            if ring is None or ring.level < GROUPS_LEVEL or not self._traffic.is_set_up:
+                continue
+            fault = draw_member_fault(rng, members_of(self._cluster, ring), nodes_min)
+            if isinstance(fault, LoseNode) and not (self.may_inject() and self._limits.may_lose(fault.node)):
+                continue
+            if fault is not None:
+                self.recorder.inject(fault)
 
     # --- triggers -----------------------------------------------------------------------------------------------------
 

@@ -16,7 +16,16 @@ class Testbed(Protocol):
 
     name: str
     """`live` or `sim`."""
-    nodes: Sequence[NodeId]
+
+    @property
+    def machines(self) -> Sequence[NodeId]:
+        """All machines so far, in the order of their first start."""
+        ...
+
+    @property
+    def nodes(self) -> Sequence[NodeId]:
+        """Those that were neither removed nor lost."""
+        ...
 
     def now(self) -> float:
         """Return the seconds since the run began; monotonic."""

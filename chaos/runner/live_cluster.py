@@ -22,7 +22,14 @@ class LiveTestbed:
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster, self._began = cluster, time.monotonic_ns()
-        self.nodes: Sequence[NodeId] = [NodeId(node) for node in cluster.nodes]
+
+    @property
+    def machines(self) -> Sequence[NodeId]:
+        return [NodeId(node) for node in self._cluster.nodes]
+
+    @property
+    def nodes(self) -> Sequence[NodeId]:
+        return [NodeId(node.id) for node in self._cluster.record.nodes if not node.is_removed]
 
     def now(self) -> float:
         return (time.monotonic_ns() - self._began) / 1e9

@@ -46,7 +46,7 @@ def recording_of(
         again=again,
         began_at=began_at,
         seconds=max(each.seconds for each in results),
-        nodes=tuple(first.cluster.nodes),
+        nodes=tuple(first.cluster.machines),
         history=tuple(sorted((done for each in results for done in each.history), key=lambda done: done.invoked_at)),
         faults=intervals_of(injected),
         check_results=tuple(check_results),

@@ -14,6 +14,7 @@ from chaos.recording import CheckResult
 from chaos.runner.background_load import BackgroundLoad
 from chaos.runner.cluster import Testbed
 from chaos.runner.cluster_state import is_healthy, wait_converged
+from chaos.runner.member_changes import MemberChanges
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
 from chaos.schedules import ScheduledFault
@@ -32,6 +33,7 @@ HAND_OVER_PAUSE_S: Final = 0.3
 """Mean time between two hand-overs."""
 
 CHECK_SERVING: Final = "every node serves again"
+CHECK_CHANGES_END: Final = "every change ends"
 CHECK_SAME_READS: Final = "all leaders answer the same in the end"
 
 
@@ -63,14 +65,17 @@ class Run:
     injector: FaultInjector = field(init=False)
     observer: AsyncClient = field(init=False)
     """A client that only reads the cluster's status."""
+    member_changes: MemberChanges = field(init=False)
     hand_overs: int = 0
+    _changes_end: Verdict | None = None
+    _pausing: asyncio.Lock = field(default_factory=asyncio.Lock)
     _readiness: Verdict = field(default_factory=lambda: Verdict(Answer.VALID))
     _is_over: bool = False
-    _clients_active: asyncio.Event = field(default_factory=asyncio.Event)
+    clients_active: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
         self.calls = Calls(self.cluster.now, HistoryRecorder(self.on_line))
-        self.injector = FaultInjector(self.cluster)
+        self.injector, self.member_changes = FaultInjector(self.cluster), MemberChanges(self)
 
     async def execute(self, disturb: Callable[["Run"], Awaitable[None]]) -> RunResult:
         """Execute the run up to the last reads. `disturb` injects the faults and returns after the last one."""
@@ -108,9 +113,11 @@ class Run:
         seen = (
             CheckResult(check=CHECK_SERVING, verdict=self._readiness),
             CheckResult(check="all replicas have everything in the end", verdict=verdict),
+            *([CheckResult(check=CHECK_CHANGES_END, verdict=self._changes_end)] if self._changes_end else ()),
             *([CheckResult(check=CHECK_SAME_READS, verdict=check_leaders_agree(history))] if others else ()),
         )
         moved = [f"{self.hand_overs} hand-overs"] if self.hand_overs else []
+        moved += [f"{count} {what}" for what, count in self.member_changes.ended.items() if count]
         notes = (*moved, *self.injector.refused, *testbed.crash_logs())
         return RunResult(
             history, tuple(self.injector.injected), testbed.now(), seen, notes, loaded.history.operations()
@@ -137,13 +144,15 @@ class Run:
 
     async def _work(self, callers: list[RecordingClient], disturb: Callable[["Run"], Awaitable[None]]) -> None:
         """Let the clients work until the faults are over, healed, and a quiet phase has passed."""
-        self._clients_active.set()
+        self.clients_active.set()
         async with asyncio.TaskGroup() as at_work:
             for caller in callers:
                 at_work.create_task(self._run_client(caller))
             try:
                 await disturb(self)
                 await self.injector.undo(Heal())
+                if self.member_changes.has_any:
+                    self._changes_end = await self.member_changes.await_end()
                 await self._wait_ready()
                 await asyncio.sleep(QUIET_PHASE_S)
             finally:
@@ -159,7 +168,7 @@ class Run:
 
     async def _run_client(self, caller: RecordingClient) -> None:
         while not self._is_over:
-            await self._clients_active.wait()
+            await self.clients_active.wait()
             await self.workload.turn(caller)
             await asyncio.sleep(self.workload.pause_s)
 
@@ -168,7 +177,7 @@ class Run:
         testbed, rng = self.cluster, Random(f"{self.seed} hand-overs")
         end = testbed.now() + seconds
         while (left := end - testbed.now()) > 0:
-            await self._clients_active.wait()
+            await self.clients_active.wait()
             with suppress(KvError):
                 partition = rng.choice(await self.observer.keyspace(self.workload.keyspace).partitions())
                 others = [node for node in partition.replicas if node != partition.leader]
@@ -182,15 +191,16 @@ class Run:
     async def pause_clients(self) -> AsyncIterator[bool]:
         """Pause the clients inside the context. Yield whether all replicas have everything."""
         keyspace, mode = self.workload.keyspace, self.workload.config.mode
-        if not await is_healthy(self.observer, keyspace):
-            yield False
-            return
-        self._clients_active.clear()
-        try:
-            verdict = await wait_converged(self.observer, keyspace, mode, self.cluster.now, PAUSE_TIMEOUT_S)
-            yield verdict.answer is Answer.VALID
-        finally:
-            self._clients_active.set()
+        async with self._pausing:
+            if await self.member_changes.has_unreplaced_node() or not await is_healthy(self.observer, keyspace):
+                yield False
+                return
+            self.clients_active.clear()
+            try:
+                verdict = await wait_converged(self.observer, keyspace, mode, self.cluster.now, PAUSE_TIMEOUT_S)
+                yield verdict.answer is Answer.VALID
+            finally:
+                self.clients_active.set()
 
 
 @asynccontextmanager

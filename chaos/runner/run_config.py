@@ -29,6 +29,8 @@ happen during the run.
 MODIFIERS: Final = {
     "pairs": "two faults at a time, of all or of the other names given",
     "hand-over": "partitions move between Raft groups all the time, beside the other faults; mode leader only",
+    "move": "replicas move to other nodes all the time, beside the other faults",
+    "members": "nodes join, leave, are drained, and are lost and replaced, beside the other faults",
 }
 """Names of `--nemesis` that are not drawn."""
 
@@ -66,7 +68,9 @@ class RunPlan:
             raise ValueError("nodes of another revision cannot break a rule: use either --previous or --broken")
         if self.hands_over and self.mode != LEADER:
             raise ValueError(f"mode {self.mode} has no Raft groups between which partitions could be handed over")
-        if not self.choices and not self.hands_over and self.faults != "none":
+        if self._has("members") and (self.below_tcp or self.previous):
+            raise ValueError("nodes cannot join with --below-tcp or --previous: leave out `members`")
+        if not self.choices and not any(map(self._has, MODIFIERS)) and self.faults != "none":
             raise ValueError(f"{self.faults!r} names no fault; `list` shows all, `none` injects none")
 
     @property
@@ -75,13 +79,16 @@ class RunPlan:
         names = [name for name in self.faults.split(",") if name not in ("", "none", *MODIFIERS)]
         return parse_choices(names or (["all"] if self.injects_pairs else []))
 
+    def _has(self, name: str) -> bool:
+        return name in self.faults.split(",")
+
     @property
     def injects_pairs(self) -> bool:
-        return "pairs" in self.faults.split(",")
+        return self._has("pairs")
 
     @property
     def hands_over(self) -> bool:
-        return "hand-over" in self.faults.split(",")
+        return self._has("hand-over")
 
     @property
     def repeats_requests(self) -> bool:
@@ -122,6 +129,10 @@ class RunPlan:
         async with asyncio.TaskGroup() as tasks:
             if self.hands_over:
                 tasks.create_task(run.hand_over_partitions(self.seconds))
+            if self._has("move"):
+                tasks.create_task(run.member_changes.move_replicas(self.seconds))
+            if self._has("members"):
+                tasks.create_task(run.member_changes.change_members(self.seconds))
             await nemesis.run(self.seconds)
 
     def to_recording(self, run: Run, result: RunResult, began_at: float) -> Recording:
@@ -137,7 +148,7 @@ class RunPlan:
             again=self.command_line,
             began_at=began_at,
             seconds=result.seconds,
-            nodes=tuple(run.cluster.nodes),
+            nodes=tuple(run.cluster.machines),
             history=tuple(sorted((*result.history, *result.background), key=lambda operation: operation.invoked_at)),
             faults=intervals_of(result.faults),
             check_results=(*results, *result.checks),

@@ -31,15 +31,19 @@ class SimTestbed:
 
     def __init__(self, cluster: Simulator) -> None:
         self.cluster, self.loop = cluster, VirtualLoop(cluster.scheduler)
-        self.nodes: Sequence[NodeId] = cluster.names
+        self.machines: Sequence[NodeId] = cluster.names
         self._clients = 0
+
+    @property
+    def nodes(self) -> Sequence[NodeId]:
+        return [machine.name for machine in self.cluster.in_service()]
 
     def now(self) -> float:
         return self.loop.time()
 
     def client(self, near: NodeId | None = None) -> AsyncClient:
         """Return a client that all nodes can reach, whatever the partitions between them."""
-        return self.new_client(NodeId(""), zone="" if near is None else f"z{self.nodes.index(near) % 3}")
+        return self.new_client(NodeId(""), zone="" if near is None else f"z{self.machines.index(near) % 3}")
 
     def new_client(
         self,

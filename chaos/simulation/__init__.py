@@ -5,7 +5,7 @@ The clients are the public ones, and their requests those of `chaos/workloads`, 
 run of a seed       run_config.py               what a seed draws: cluster, limits, load and kinds of faults
                     leaderless_config.py, multileader_config.py, merge_function_config.py, transaction_config.py
                                                 the same for other kinds of keyspaces and clients
-                    membership_config.py        moves of replicas beside the other faults
+                    membership_config.py        changes of replicas and members beside the other faults
                     run.py                      runs one seed from the first event to the verdict
                     traffic.py                  the clients, and the checks of what they saw
                     offline_leader.py           an offline leader of the keyspace
@@ -16,6 +16,7 @@ at every step       oracle.py                   the committed log of each group,
                     transaction_oracle.py       the same for transactions
                     invariants.py               Raft's invariants; state and responses compared with the oracle
                     membership_invariants.py    one owner for each hash; the replicas of each group over time
+                    configuration_invariants.py the members of Raft groups, and their majorities
                     read_invariants.py          change feeds and snapshot reads compared with the oracle
                     spanning.py                 splits requests that span partitions, so that each part is checked
                     leaderless_invariants.py, multileader_invariants.py

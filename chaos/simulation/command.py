@@ -71,6 +71,7 @@ def reports(seeds: Iterable[int], seconds: int, processes: int, mode: str) -> It
               help="With a workload: safety rule (of `mutants`) that all nodes violate.")  # fmt: skip
 @click.option("--nodes", type=click.IntRange(1, 9), default=5, show_default=True, help="Nodes, with a workload.")
 @click.option("--only-moves", is_flag=True, help="Skip the seeds in which no replicas move.")
+@click.option("--only-members", is_flag=True, help="Skip the seeds in which no nodes join and leave.")
 @click.option("--trace", is_flag=True, help="Print every event of the first seed.")
 @click.option("--verbose", is_flag=True, help="Print each seed's configuration and trace digest.")
 def sim(
@@ -88,6 +89,7 @@ def sim(
     broken: str,
     nodes: int,
     only_moves: bool,
+    only_members: bool,
     trace: bool,
     verbose: bool,
 ) -> None:
@@ -110,8 +112,10 @@ def sim(
             sys.exit(run_all(plans, save_schedule))
         except ConfigError as error:
             raise click.UsageError(str(error)) from error
-    if only_moves and not (seeds := [each for each in seeds if config_of(each, mode).move_pause_ms]):
+    if only_moves and not (seeds := [each for each in seeds if config_of(each, mode).moves_replicas]):
         raise click.UsageError("no replicas move in these seeds")
+    if only_members and not (seeds := [each for each in seeds if config_of(each, mode).member_pause_ms]):
+        raise click.UsageError("no nodes join or leave in these seeds")
     if trace:
         sys.exit(_trace_seed(seeds[0], seconds, mode))
     begun, used = time.perf_counter(), time.process_time()

@@ -8,7 +8,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from chaos.nemesis.limits import has_all_replicas
+from msgspec import json
+
+from chaos.nemesis.limits import has_all_replicas, members_of
+from chaos.nemesis.members import pending_replacement
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.membership_invariants import rows_of_removed_replicas
 from chaos.simulation.oracle import Violation
@@ -18,6 +21,9 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, GroupId
 from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.requests import AdminResult, Answer, PlanRequest
+from kvstore.placement.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
+from kvstore.placement.nodes import MembershipState
 from kvstore.sim.faults import Crash, Heal, Restart, WipeDisk
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, SECOND, Micros
@@ -26,6 +32,8 @@ from kvstore.storage.keys import STATE_TABLES
 
 RETRY_INTERVAL_S = 0.05
 EXPIRING_KEY = "brief"
+CHANGE_TIMEOUTS = 2
+"""All remaining changes of members may take this many times as long as another step."""
 
 
 class FinalChecks:
@@ -73,7 +81,7 @@ class FinalChecks:
         if any(machine.wipes and not self._has_all_replicas(machine) for machine in cluster.machines.values()):
             return  # the recovery of a lost disk may need all other nodes
         down_max = self._max_nodes_down()
-        if self._config.move_pause_ms:
+        if self._config.moves_replicas:
             down_max = min(down_max, (self._config.replicas_min - 1) // 2)
         broken = rng.sample(cluster.names, down_max)
         if not broken:
@@ -106,17 +114,44 @@ class FinalChecks:
             )
 
     def _await_changes(self) -> None:
-        """Wait until no replicas move, and all nodes know it. Raises Violation."""
-        placement, machines = self._invariants.placement, self._cluster.machines.values()
+        """Replace a lost machine, and wait until all changes of members and replicas have ended. Raises Violation."""
+        cluster, placement = self._cluster, self._invariants.placement
+        deadline = cluster.now + CHANGE_TIMEOUTS * self.timeout
+        while self._config.moves_replicas and (open_changes := self._open_changes()):
+            if cluster.now > deadline:
+                raise Violation("every change ends", f"{'; '.join(open_changes)}; {self._describe_cluster()}")
+            if placement.ring is not None and (fault := pending_replacement(members_of(cluster, placement.ring))):
+                cluster.inject(fault)
+            self._run_for(200 * MILLI)
+        for machine in cluster.machines.values():
+            if machine.is_removed:
+                cluster.retire(machine.name)
 
-        def have_ended() -> bool:
-            ring = placement.ring
-            if ring is None or ring.changes:
-                return False
-            return all(each.node is not None and not each.node.groups.metadata.changes for each in machines)
+    def _open_changes(self) -> list[str]:
+        ring = self._invariants.placement.ring
+        assert ring is not None, "the keyspace exists"
+        members, found = members_of(self._cluster, ring), [str(change) for change in ring.changes]
+        for name, machine in self._cluster.machines.items():
+            state = members.states.get(name, MembershipState.JOINING)
+            if state is MembershipState.GONE:
+                found += [f"{name} was removed, but still runs"] * machine.is_up
+            elif state is not MembershipState.UP or machine.node is None:
+                found.append(f"{name} is {state} {machine.refusal}")
+            elif machine.node.groups.metadata.changes:
+                found.append(f"{name} is at epoch {machine.node.groups.metadata.epoch} of {ring.epoch}")
+        return found or self._due_moves()
 
-        if self._config.move_pause_ms and not self._run_until(have_ended):
-            raise Violation("every change ends", f"all nodes are up, but: {self._describe_cluster()}")
+    def _due_moves(self) -> list[str]:
+        """Return why the plan of the cluster is not settled."""
+        answers: list[Answer | None] = []
+        self._cluster.ask_leader(METADATA_GROUP, PlanRequest(ShowPlan()), answers.append)
+        self._run_for(SECOND, lambda: bool(answers))
+        if not answers or not isinstance(answers[0], AdminResult):
+            return [f"the plan cannot be read: {answers}"]
+        plan = json.decode(answers[0].json, type=ClusterPlan)
+        if plan.staged:  # its commit was refused or lost
+            self._cluster.ask_leader(METADATA_GROUP, PlanRequest(ClearPlan()))
+        return [] if plan.is_settled else [f"moves are due: {plan.running + plan.moves}, {plan.waits_for}"]
 
     async def _probe(self, group: GroupId, waiting: set[str]) -> None:
         """Write and then read a key of the group, until both succeed."""
@@ -158,7 +193,7 @@ class FinalChecks:
         self._check_replicas(when)
 
     def _has_converged(self) -> bool:
-        machines = list(self._cluster.machines.values())
+        machines = self._cluster.in_service()
         if not all(machine.node is not None and self._has_all_replicas(machine) for machine in machines):
             return False
         return all(self._is_up_to_date(machine) for machine in machines)
@@ -209,14 +244,14 @@ class FinalChecks:
 
     def _check_disks(self) -> None:
         """Wait until every flush has ended and no rows of deleted states are left. Raises Violation."""
-        machines = list(self._cluster.machines.values())
+        machines = self._cluster.in_service()
         if not self._run_until(lambda: not any(map(_hands_over, machines))):
             raise Violation("progress", f"a hand-over never ends; {self._describe_cluster()}")
         if not self._run_until(lambda: all(map(_is_flushed, machines))):
             raise Violation(
                 "progress", f"some applied values are never flushed to their rows; {self._describe_cluster()}"
             )
-        if self._config.move_pause_ms and not self._run_until(lambda: not self._removed_rows()):
+        if self._config.moves_replicas and not self._run_until(lambda: not self._removed_rows()):
             raise Violation("removed replicas leave no rows", "; ".join(self._removed_rows()))
         if not self._run_until(lambda: all(map(_has_no_orphaned_rows, machines))):
             raise Violation("progress", "rows of a deleted state stay on a disk")
@@ -292,7 +327,7 @@ class LeaderFinalChecks(FinalChecks):
         groups = self._traffic.groups if self._config.load.expiring_per_mille else []
         for group in groups:
             self._write_expiring(group)
-        self._run_until(lambda: all(map(_is_flushed, self._cluster.machines.values())))
+        self._run_until(lambda: all(map(_is_flushed, self._cluster.in_service())))
         super()._check_power_cut()
         briefs = {group: self._key_of(group, EXPIRING_KEY) for group in groups}
         if not self._run_until(lambda: not any(map(self._still_exists, briefs, briefs.values())), self._clock_lag()):

@@ -24,6 +24,7 @@ from operator import itemgetter
 
 import msgspec
 
+from chaos.simulation.configuration_invariants import ConfigurationInvariants
 from chaos.simulation.membership_invariants import PlacementHistory, possible_voters
 from chaos.simulation.oracle import GroupOracle, Oracle, Violation
 from chaos.simulation.read_invariants import SnapshotReadInvariants, check_feed
@@ -101,7 +102,7 @@ class Invariants:
 
     def __init__(self) -> None:
         self.oracle = Oracle()
-        self.placement = PlacementHistory()
+        self.placement, self._configurations = PlacementHistory(), ConfigurationInvariants()
         self.machines: dict[NodeId, Machine] = {}
         self.acknowledged: dict[GroupId, list[tuple[Micros, int]]] = {}
         """By group: (time, largest index acknowledged by then)."""
@@ -253,6 +254,7 @@ class Invariants:
             oracle.history = partition.history
         for entry in entries:
             oracle.add_entry(machine.name, entry, host.raft.term)
+        self._check_configurations(host.raft, entries[len(entries) - (oracle.length - known) :], Index(applied))
         if oracle.length > known:
             self._step_events.append(StepEvent("entry committed", machine.name, host.group))
             if oracle.prepared > prepared:
@@ -264,6 +266,18 @@ class Invariants:
         _check_log_end(machine, host)
         if isinstance(host.state, SharedState) and applied == oracle.length:
             check_partitions(oracle, host.state, machine.name)
+
+    def _check_configurations(self, raft: RaftReplica, committed: list[Entry], applied: Index) -> None:
+        """Check a replica that has applied entries; `committed` are those that no other had applied."""
+
+        def has_entry(name: NodeId) -> bool:
+            machine = self.machines[name]
+            return bool(machine.wipes or machine.has_bit_rot) or is_on_disk(machine, raft.group, applied, raft.term)
+
+        self._configurations.add_committed(raft.group, committed)
+        self._configurations.check_replica(raft, applied)
+        if committed and raft.is_leader and committed[-1].term == raft.term:
+            self._configurations.check_commit(raft, applied, has_entry)
 
     def _check_leader(self, machine: Machine, host: RaftGroup) -> None:
         raft, group, name = host.raft, host.group, machine.name

@@ -7,13 +7,14 @@ The other invariants find here which replicas a group had at which time.
 """
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from chaos.simulation.oracle import Violation
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
 from kvstore.node.metadata.state import Metadata
+from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
@@ -38,7 +39,7 @@ class PlacementHistory:
         self.ring: Ring | None = None
         """The newest ring so far, even if all nodes that had it are down."""
         self.changes: Counter[str] = Counter()
-        """The changes that have ended, by kind."""
+        """The changes of replicas that have ended, and the states that nodes have reached."""
         self._placements: dict[int, tuple[NodeId, object]] = {}
         self._checked: dict[NodeId, Metadata] = {}
         self._periods: dict[GroupId, list[Period]] = {}
@@ -56,9 +57,19 @@ class PlacementHistory:
         if first != placement:
             raise Violation(ONE_OWNER, f"at epoch {metadata.epoch}, {other} has {first} and {machine.name} {placement}")
         if self.ring is None or metadata.epoch > self.ring.epoch:
+            self._count_members(metadata.nodes)
             self.ring = metadata.ring()
             check_owners(self.ring)
             self._add_periods(self.ring, machine.now)
+
+    def _count_members(self, nodes: Iterable[NodeInfo]) -> None:
+        if self.ring is not None:
+            for node in nodes:
+                before = self.ring.nodes.get(node.id)
+                if before is None or before.standing is not node.standing:
+                    self.changes[f"node {node.standing}"] += 1
+                if node.drained and not (before and before.drained):
+                    self.changes["node drained"] += 1
 
     def _add_periods(self, ring: Ring, now: Micros) -> None:
         for group, replicas in replica_sets(ring):

@@ -175,10 +175,16 @@ class RunConfig:
     """Mean time between two requests for a hand-over; 0: none."""
     move_pause_ms: int = 0
     """Mean time between two requests to change the replicas of a group; 0: none."""
+    member_pause_ms: int = 0
+    """Mean time between two requests that a node join, leave, be replaced or drained; 0: none."""
     replicas_min: int = 0
     """The fewest replicas that these changes leave to a group."""
     extra_leaders: int = 0
     """How many more leaders than at its creation these changes may give to a multileader partition."""
+
+    @property
+    def moves_replicas(self) -> bool:
+        return bool(self.move_pause_ms or self.member_pause_ms)
 
     @property
     def is_causal(self) -> bool:
@@ -213,6 +219,7 @@ class RunConfig:
             f"{scenarios}every {self.fault_gap_ms} ms for {self.fault_duration_ms} ms, "
             f"{self.concurrent_faults} at once; "
             f"{f'moves every {self.move_pause_ms} ms, to {self.replicas_min} or more; ' * bool(self.move_pause_ms)}"
+            f"{f'members change every {self.member_pause_ms} ms; ' * bool(self.member_pause_ms)}"
             f"{cluster.network}"
         )
 

@@ -280,6 +280,12 @@ class ProcessCluster:
             raise
         return node.id
 
+    def retire(self, n: Node) -> None:
+        """Remove the data of a node that is not running, for good: its name is left out of the URL, and of starts."""
+        self.wipe(n)
+        with self._locked_record() as record:
+            _find(record, n).is_removed = True
+
     def kill(self, *nodes: Node) -> None:
         """Send SIGKILL to all these nodes at once. Their processes are gone on return."""
         with self._locked_record() as record:

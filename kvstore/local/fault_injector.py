@@ -11,6 +11,7 @@ RestoreDisk       SIGKILL, then the copy is restored, as from a snapshot of a vi
 BitRot            one bit of one row in the data file is flipped; only while the node is not running, as no other
                   process may write to its data
 LeaderTransfer    an administration request
+MemberFault       new processes, and the administration requests of `member_changes.py`
 all others        the node applies them itself (`injected_faults.py`), also after a restart
 
 The injector sends its requests to nodes with gRPC's synchronous API. That API has its own threads, so it also works
@@ -29,8 +30,11 @@ import grpc
 
 from kvstore.core.errors import InvalidRequest, NotConnected, Unavailable
 from kvstore.core.ids import GroupId
+from kvstore.local import member_changes
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.local.injected_faults import InjectedFaults
+from kvstore.local.member_changes import CHANNEL_OPTIONS
+from kvstore.placement.cluster_plan import Leave, Replace
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
 from kvstore.sim import faults as sim_faults
 from kvstore.storage.engine import DiskBatch
@@ -42,9 +46,6 @@ _ANSWER_S_MAX = 30.0
 """Seconds for a node to answer. It may have just been started, or sleep at a failpoint."""
 _ATTEMPT_S_MAX = 1.0
 _RETRYABLE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
-
-_OPTIONS = [("grpc.enable_http_proxy", 0)]
-"""Without this option gRPC sends even loopback calls through the proxy that `http_proxy` names."""
 
 R = TypeVar("R")
 
@@ -59,7 +60,9 @@ def set_faults(
     """
     with ExitStack() as stack:
         stubs = {
-            node.id: testing_pb2_grpc.TestingStub(stack.enter_context(grpc.insecure_channel(node.client, _OPTIONS)))
+            node.id: testing_pb2_grpc.TestingStub(
+                stack.enter_context(grpc.insecure_channel(node.client, CHANNEL_OPTIONS))
+            )
             for node in nodes
         }
 
@@ -110,7 +113,7 @@ def transfer_leader(nodes: Sequence[NodeRecord], group: GroupId, to: str) -> Non
     request = admin_pb2.TransferLeaderRequest(group=group, to=to)
     refusals = []
     for node in nodes:
-        with grpc.insecure_channel(node.client, _OPTIONS) as channel:
+        with grpc.insecure_channel(node.client, CHANNEL_OPTIONS) as channel:
             try:
                 admin_pb2_grpc.AdminStub(channel).TransferLeader(request, timeout=_ATTEMPT_S_MAX)
                 return
@@ -160,13 +163,27 @@ def inject(cluster: "ProcessCluster", fault: sim_faults.Fault) -> None:
             running = [each for each in cluster.record.nodes if each.listens]
             with suppress(Unavailable):  # a group without a leader has nothing to transfer
                 transfer_leader(running, group, to)
-        case sim_faults.MoveReplicas():
-            raise InvalidRequest("real nodes have no call that moves replicas")
+        case sim_faults.MoveReplicas(group=group, replicas=replicas):
+            member_changes.move_replicas(cluster.record.nodes, group, replicas)
+        case sim_faults.AddNode(node=node):
+            if node not in cluster.nodes:
+                cluster.add_node(node, wait=False)
+        case sim_faults.RemoveNode(node=node):
+            member_changes.commit(cluster.record.nodes, Leave(node))
+        case sim_faults.LoseNode(node=node, successor=successor):
+            if successor not in cluster.nodes:
+                _kill(cluster, [node])
+                cluster.retire(node)
+                cluster.add_node(successor, cluster.node(node).zone, wait=False)
+        case sim_faults.ReplaceNode(node=node, successor=successor):
+            member_changes.commit(cluster.record.nodes, Replace(node, successor))
+        case sim_faults.Drain(node=node) | sim_faults.Undrain(node=node):
+            member_changes.drain(cluster.record.nodes, node, is_drained=isinstance(fault, sim_faults.Drain))
         case sim_faults.Heal():
             cluster.change_faults(InjectedFaults.heal)
             for name in cluster.nodes:
                 _resume(cluster, name)
-            _start(cluster, [node.id for node in cluster.record.nodes if not node.is_removed])
+            _start(cluster, cluster.nodes)
         case _:
             cluster.change_faults(lambda conditions: conditions.change(fault))
 
@@ -203,11 +220,11 @@ def _kill(cluster: "ProcessCluster", nodes: Iterable[str]) -> None:
 
 
 def _start(cluster: "ProcessCluster", nodes: Iterable[str]) -> None:
-    """Start the nodes that are not running. Nodes that are stopping are first stopped completely."""
+    """Start the members that are not running. Nodes that are stopping are first stopped completely."""
     for node in nodes:
         if _runs(cluster, node) and cluster.node(node).put_down:
             cluster.stop(node)
-        if not _runs(cluster, node):
+        if not _runs(cluster, node) and not cluster.node(node).is_removed:
             cluster.start(node, wait=False)
 
 

@@ -19,9 +19,11 @@ from kvstore.node.config import (
     StorageConfig,
 )
 from kvstore.node.effects import FrameArrived, LinkLost
-from kvstore.node.requests import ChangeReplicasRequest, Request, TransferRequest
+from kvstore.node.requests import Answer, ChangeReplicasRequest, PlanRequest, Request, TransferRequest
+from kvstore.placement.cluster_plan import DrainNode, Leave, Replace
 from kvstore.placement.ring import Ring
 from kvstore.sim.faults import (
+    AddNode,
     BitRot,
     ClientWeather,
     ClockDrift,
@@ -29,16 +31,21 @@ from kvstore.sim.faults import (
     CopyDisk,
     Crash,
     CrashAt,
+    Drain,
     FailingDisk,
     Fault,
     FullDisk,
     Heal,
     LeaderTransfer,
+    LoseNode,
+    MemberFault,
     Mend,
     MoveReplicas,
     NetworkFaults,
     Partition,
     Pause,
+    RemoveNode,
+    ReplaceNode,
     Restart,
     RestoreDisk,
     Resume,
@@ -47,11 +54,13 @@ from kvstore.sim.faults import (
     StallAt,
     Stop,
     Suspend,
+    Undrain,
     Weather,
     WipeDisk,
 )
 from kvstore.sim.joining import keep_joining
 from kvstore.sim.machine import Machine, NullObserver, Observer
+from kvstore.sim.member_changes import commit_change
 from kvstore.sim.network import ClientNetwork, Network
 from kvstore.sim.scheduler import MILLI, SECOND, TRUE_RATE, Micros, RandomStreams, Scheduler, SimClock, Trace
 
@@ -182,6 +191,10 @@ class Simulator:
         """Return a machine of the cluster, or that of an offline leader."""
         return self.offline_leaders.get(name) or self.machines[name]
 
+    def in_service(self) -> list[Machine]:
+        """Return the machines, up or down, that are neither retired nor known to be removed."""
+        return [machine for machine in self.machines.values() if not (machine.is_retired or machine.is_removed)]
+
     def up(self) -> list[Machine]:
         return [machine for machine in self.machines.values() if machine.node is not None]
 
@@ -255,9 +268,9 @@ class Simulator:
             case BitRot(node=node, tables=tables):
                 self.machines[node].flip_bit(tables)
             case LeaderTransfer(group=group, to=to):
-                self._ask_leader(group, TransferRequest(group, to))
-            case MoveReplicas(group=group, replicas=replicas):
-                self._ask_leader(METADATA_GROUP, ChangeReplicasRequest(group, replicas))
+                self.ask_leader(group, TransferRequest(group, to))
+            case MoveReplicas() | AddNode() | RemoveNode() | LoseNode() | ReplaceNode() | Drain() | Undrain():
+                self._change_members(fault)
             case Heal():
                 self._heal()
             case _:
@@ -276,10 +289,30 @@ class Simulator:
             if self.machines[name].node is None:
                 self.machines[name].start()
 
-    def _ask_leader(self, group: GroupId, request: Request) -> None:
+    def _change_members(self, fault: MemberFault) -> None:
+        match fault:
+            case MoveReplicas(group=group, replicas=replicas):
+                self.ask_leader(METADATA_GROUP, ChangeReplicasRequest(group, replicas))
+            case AddNode(node=node) if node not in self.machines:
+                self.add_machine(node)
+            case RemoveNode(node=node):
+                commit_change(self, Leave(node), force=False)
+            case LoseNode(node=node, successor=successor) if successor not in self.machines:
+                self.retire(node)
+                self.machines[node].wipe()
+                self.add_machine(successor, self.machines[node].config.node.zone)
+            case ReplaceNode(node=node, successor=successor):
+                commit_change(self, Replace(node, successor), force=True)
+            case Drain(node=node) | Undrain(node=node):
+                self.ask_leader(METADATA_GROUP, PlanRequest(DrainNode(node, isinstance(fault, Drain))))
+
+    def ask_leader(
+        self, group: GroupId, request: Request, on_answer: Callable[[Answer | None], None] = lambda answer: None
+    ) -> None:
+        """Send a request to the leader of a group, if it has one."""
         leader = self.leader_of(group)
         if leader is not None:
-            self.machines[leader].request(self.new_handle(), request, 1_000, lambda answer: None)
+            self.machines[leader].request(self.new_handle(), request, 1_000, on_answer)
 
     def _heal(self) -> None:
         self.network.heal_all()

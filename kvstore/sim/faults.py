@@ -249,6 +249,54 @@ class MoveReplicas:
 
 
 @dataclass(frozen=True, slots=True)
+class AddNode:
+    """Start a new machine with this name, whose node joins the cluster."""
+
+    node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class RemoveNode:
+    """Ask the cluster to move all replicas off a node, and then to remove it. It may refuse."""
+
+    node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class LoseNode:
+    """Lose a machine with its disk for good, and start a new one whose node joins the cluster."""
+
+    node: NodeId
+    successor: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class ReplaceNode:
+    """Ask the cluster to declare a lost node dead, and to copy its replicas to the successor. It may refuse."""
+
+    node: NodeId
+    successor: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Drain:
+    """Ask the cluster to keep all leaderships away from a node. It may refuse."""
+
+    node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class Undrain:
+    """Ask the cluster to let a node lead again."""
+
+    node: NodeId
+
+
+MemberFault = MoveReplicas | AddNode | RemoveNode | LoseNode | ReplaceNode | Drain | Undrain
+"""Changes of the members and their replicas. Heal undoes none of them."""
+
+
+@dataclass(frozen=True, slots=True)
 class Heal:
     """Undo everything that can be undone: partitions, link conditions, disks, clocks, pending failpoints; start all
     nodes.
@@ -281,7 +329,7 @@ Fault = (
     | RestoreDisk
     | BitRot
     | LeaderTransfer
-    | MoveReplicas
+    | MemberFault
     | Heal
 )
 

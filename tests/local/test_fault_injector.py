@@ -281,16 +281,31 @@ def leader_transfer(trial: Trial) -> None:
         assert trial.sees(lambda node=node, request=request: leads(node) or trial.inject(request))  # type: ignore[misc]
 
 
-@about(faults.MoveReplicas)
-def move_replicas(trial: Trial) -> None:
-    with pytest.raises(InvalidRequest):
-        trial.inject(faults.MoveReplicas(METADATA_GROUP, (N2, N3, N1)))
-
-
 @about(faults.Heal)
 def heal(trial: Trial) -> None:
     trial.inject(faults.Crash((N1,)))
     trial.inject(faults.Pause(N2))
+
+
+@about(*get_args(faults.MemberFault))
+def change_members(trial):
+    def repeat(fault, has_effect):
+        """A request may be refused while another change is in progress."""
+        assert trial.sees(lambda: has_effect() or trial.inject(fault)), fault
+
+    def nodes_with(**wanted):
+        members = trial.client.cluster.plan().members
+        return [each.node for each in members if all(getattr(each, name) == wanted[name] for name in wanted)]
+
+    before = trial.client.partitions()[0]
+    reordered = tuple(reversed(before.replicas))
+    repeat(faults.MoveReplicas(before.group, reordered), lambda: trial.client.partitions()[0].replicas == reordered)
+    repeat(faults.Drain(N1), lambda: nodes_with(is_drained=True) == [N1])
+    repeat(faults.Undrain(N1), lambda: not nodes_with(is_drained=True))
+    repeat(faults.AddNode("n4"), lambda: "n4" in nodes_with(state="up"))
+    trial.inject(faults.LoseNode("n4", "n5"))
+    repeat(faults.ReplaceNode("n4", "n5"), lambda: nodes_with(state="up") == [*NODES, "n5"])
+    repeat(faults.RemoveNode("n5"), lambda: trial.cluster.state("n5") == "removed")
 
 
 def test_every_kind_of_fault_has_a_scenario() -> None:

@@ -4,10 +4,12 @@ from random import Random
 
 import pytest
 
+from chaos import schedules
 from chaos.nemesis.catalog import FAULTS, ClusterState
 from chaos.nemesis.descriptions import describe
 from chaos.schedules import counterpart
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.sim import faults
 from kvstore.sim.faults import (
     BitRot,
     ClockDrift,
@@ -45,6 +47,18 @@ def test_every_fault_of_the_catalog_is_described_with_its_node(name: str) -> Non
     assert type(fault).__name__ not in result and len(result) < 80
     assert getattr(fault, "node", "") in result
     assert undo is None or describe(undo) != result
+
+
+def test_changes_of_members_are_described_and_kept_in_schedules():
+    changes = (
+        faults.MoveReplicas(GroupId(3), ("n2", "n4")), faults.MoveReplicas(GroupId(3)), faults.AddNode("n4"),
+        faults.Drain(N1), faults.Undrain(N1), faults.RemoveNode(N1), faults.LoseNode("n2", "n5"),
+        faults.ReplaceNode("n2", "n5"),
+    )  # fmt: skip
+    assert len(set(map(describe, changes))) == len(changes)
+    assert describe(changes[-1]) == "cluster replace n2 n5"
+    schedule = schedules.Schedule(tuple(schedules.ScheduledFault(float(at), each) for at, each in enumerate(changes)))
+    assert schedules.parse(schedules.to_toml(schedule)) == schedule
 
 
 def test_every_fault_type_has_a_description() -> None:

@@ -29,7 +29,7 @@ class OneNode:
     """`refuses`: faults that cannot be done here."""
 
     name = "live"
-    nodes: Sequence[NodeId] = (NodeId("n1"),)
+    nodes = machines = (NodeId("n1"),)
 
     def __init__(self, folder: Path, refuses: type = WipeDisk) -> None:
         self.database = AsyncDatabase(folder)

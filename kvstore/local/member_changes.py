@@ -1,0 +1,57 @@
+"""Requests that change the members of a real cluster, as faults: each is tried once, and may be refused."""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import grpc
+import msgspec
+
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.local.cluster_files import NodeRecord
+from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
+from kvstore.v1 import admin_pb2 as pb
+from kvstore.v1.admin_pb2_grpc import AdminStub
+
+TIMEOUT_S = 1.0
+CHANNEL_OPTIONS = [("grpc.enable_http_proxy", 0)]
+"""Without this option gRPC sends even loopback calls through the proxy that `http_proxy` names."""
+
+
+def move_replicas(nodes: Sequence[NodeRecord], group: GroupId, replicas: Sequence[NodeId]) -> None:
+    """Begin a move. Without replicas, cancel the plan and all moves: no call cancels a single one."""
+    if replicas:
+        request = pb.MoveReplicasRequest(group=group, replicas=replicas)
+        _at_any_node(nodes, lambda admin: admin.MoveReplicas(request, timeout=TIMEOUT_S))
+    else:
+        _at_any_node(nodes, lambda admin: admin.Plan(pb.PlanRequest(cancel=True), timeout=TIMEOUT_S))
+
+
+def drain(nodes: Sequence[NodeRecord], node: NodeId, *, is_drained: bool) -> None:
+    request = pb.PlanRequest(drain=node) if is_drained else pb.PlanRequest(undrain=node)
+    _at_any_node(nodes, lambda admin: admin.Plan(request, timeout=TIMEOUT_S))
+
+
+def commit(nodes: Sequence[NodeRecord], change: Leave | Replace) -> None:
+    """Commit this change and no other. Only a replacement is forced: its node is lost."""
+    if isinstance(change, Leave):
+        stage = pb.PlanRequest(leave=change.node)
+    else:
+        stage = pb.PlanRequest(replace=pb.ReplaceNode(node=change.node, successor=change.successor))
+
+    def stage_and_commit(admin: AdminStub) -> None:
+        admin.Plan(pb.PlanRequest(clear=True), timeout=TIMEOUT_S)
+        plan = msgspec.json.decode(admin.Plan(stage, timeout=TIMEOUT_S).plan_json, type=ClusterPlan)
+        if plan.staged == (change,):
+            reviewed = pb.CommitPlan(force=isinstance(change, Replace), version=plan.version)
+            admin.Plan(pb.PlanRequest(commit=reviewed), timeout=TIMEOUT_S)
+
+    _at_any_node(nodes, stage_and_commit)
+
+
+def _at_any_node(nodes: Sequence[NodeRecord], calls: Callable[[AdminStub], object]) -> None:
+    """Make the calls at one running node after the other, until all of them succeed."""
+    for node in nodes:
+        if node.listens:
+            with grpc.insecure_channel(node.client, CHANNEL_OPTIONS) as channel, suppress(grpc.RpcError):
+                calls(AdminStub(channel))
+                return

@@ -1,0 +1,39 @@
+"""Stages and commits a change of members in a simulated cluster, as an operator does."""
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from kvstore.core.ids import METADATA_GROUP
+from kvstore.node.requests import AdminResult, Answer, PlanRequest
+from kvstore.placement.cluster_plan import (
+    ClearPlan,
+    ClusterPlan,
+    CommitPlan,
+    PlanAction,
+    ShowPlan,
+    StageChange,
+    StagedChange,
+)
+
+if TYPE_CHECKING:
+    from kvstore.sim.cluster import Simulator
+
+
+def commit_change(sim: "Simulator", change: StagedChange, *, force: bool) -> None:
+    """Commit this change and no other. Give up at the first request that fails."""
+
+    def send(action: PlanAction, then: Callable[[AdminResult], None]) -> None:
+        def on_answer(answer: Answer | None) -> None:
+            if isinstance(answer, AdminResult):
+                sim.scheduler.after(0, then, answer)
+
+        sim.ask_leader(METADATA_GROUP, PlanRequest(action), on_answer)
+
+    def commit(shown: AdminResult) -> None:
+        plan = msgspec.json.decode(shown.json, type=ClusterPlan)
+        if plan.staged == (change,):
+            send(CommitPlan(force, plan.version), lambda _: None)
+
+    send(ClearPlan(), lambda _: send(StageChange(change), lambda _: send(ShowPlan(), commit)))
