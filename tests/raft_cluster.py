@@ -14,7 +14,9 @@ import msgspec
 
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
+from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.effects import (
+    ChangeRequested,
     ChunkRead,
     Compact,
     Effects,
@@ -59,6 +61,7 @@ class RaftDisk:
     hard_state: HardState = INITIAL_HARD_STATE
     voter_status: VoterStatus = VoterStatus.VOTER
     log_start: LogPosition = LOG_START
+    configuration: bytes = b""  # at the start of the log
     entries: list[Entry] = field(default_factory=list)
     state: Rows = ()  # the durable state of the state machine
     staging: list[Entry] = field(default_factory=list)
@@ -88,6 +91,7 @@ class RaftDisk:
             mark = effects.install
             self.entries = [entry for entry in self.entries if entry.index > mark.index]
             self.state, self.log_start, self.staging = tuple(self.staging), mark, []
+            self.configuration = effects.store_chunk.configuration
             assert len(self.state) == mark.index, "the installed snapshot is not whole"
 
     def _store(self, chunk: SnapshotChunk) -> None:
@@ -141,8 +145,11 @@ class RaftCluster:
         seed: int = 0,
         preferred: str | None = None,
         watch: StepObserver | None = None,
+        voters: int | None = None,
     ) -> None:
+        """`voters`: only so many of the first nodes are members. The others have new replicas."""
         self.names = tuple(NodeId(name) for name in names)
+        self.first_voters = self.names[:voters]
         self.settings = settings or RaftSettings()
         self.preferred = NodeId(preferred) if preferred else None
         self.rng = Random(f"lab {seed}")
@@ -152,6 +159,8 @@ class RaftCluster:
         self.cuts: set[tuple[NodeId, NodeId]] = set()  # (from, to): what is delivered there is lost
         self.nodes = {name: RaftNode(name) for name in self.names}
         for name in self.names:
+            if name not in self.first_voters:
+                self.wipe(name)
             self.start(name)
 
     def __getitem__(self, name: str) -> RaftReplica:
@@ -167,7 +176,7 @@ class RaftCluster:
         node.replica = RaftReplica(
             me=node.name,
             group=GroupId(1),
-            voters=self.names,
+            voters=self.first_voters,
             settings=self.settings,
             hard_state=disk.hard_state,
             log_start=disk.log_start,
@@ -176,6 +185,7 @@ class RaftCluster:
             now=self.clock(node),
             rng=Random(self.rng.random()),
             preferred_leader=self.preferred,
+            configuration=disk.configuration,
         )
         node.applied = list(disk.state)
         self.step(name, TimePassed())
@@ -309,7 +319,7 @@ class RaftCluster:
         self.step(name, Compact(Index(len(disk.state))))
         start = node.alive.log_start
         disk.entries = [entry for entry in disk.entries if entry.index > start.index]
-        disk.log_start = start
+        disk.log_start, disk.configuration = start, node.alive.configurations.at(start.index).payload
 
     # --- mail ---
 
@@ -368,6 +378,11 @@ class RaftCluster:
 
     def propose(self, name: str, *payloads: str) -> Effects:
         return self.step(name, ProposalRequested(tuple(payload.encode() for payload in payloads)))
+
+    def change(self, name: str, changes: str, *, joint: bool = False, version: int = 0) -> Effects:
+        """Request changes of members, such as "n4:learner n5:voter n1:removed"."""
+        pairs = (change.split(":") for change in changes.split())
+        return self.step(name, ChangeRequested(tuple((node, Membership(to)) for node, to in pairs), joint, version))
 
     def read(self, name: str, context: int) -> None:
         self.step(name, ReadRequested(context))

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import decode_results
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.core.log_entries import LogPosition
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader import move_sender
 from kvstore.node.metadata.state import SetNode
@@ -14,12 +15,17 @@ from kvstore.node.requests import (
     ChangeReplicasRequest,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
+    Failure,
     FeedRequest,
+    ReadLevel,
+    ReadRequest,
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage import move_snapshots
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState
+from kvstore.replication.raft import election
+from kvstore.replication.raft.messages import VoteRequest
 from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import VALUE
 from tests.node.test_hand_over import KEY, changes, metadata, read, steps, write
@@ -231,6 +237,9 @@ def test_the_voters_of_group_0_change_and_the_other_nodes_are_learners():
     cluster = founded(5, values=0)
     begin(cluster, ["n4", "n5", "n1"], METADATA_GROUP)
     finish(cluster)
+    for number in range(20):  # compacts its log beyond the configurations
+        set_node(cluster, "n5", weight=number + 1)
+    restart_all(cluster)
     for name in ("n1", "n2"):
         cluster.crash(name)
     cluster.run(2_000)
@@ -265,7 +274,7 @@ def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
     move(cluster, others(cluster))
     assert [value[0] for value in changes(cluster, cursors[2])[0]] == [2, 3, 4]
     refused = cluster.answer(cluster.leader_of(KEY), FeedRequest(cluster.group_of(KEY), cursors[1]))
-    assert refused.code == "FeedCompacted"
+    assert isinstance(refused, Failure) and refused.code == "FeedCompacted"
 
 
 def test_a_long_log_is_not_replayed(monkeypatch):
@@ -275,3 +284,14 @@ def test_a_long_log_is_not_replayed(monkeypatch):
     assert raft_of(cluster).log_start.index == 0
     move(cluster, [*replicas(cluster), new])
     assert raft_of(cluster, new).log_start.index > 3 and read(cluster, new) == b"first"
+
+
+def test_a_new_replica_neither_votes_nor_serves_reads_before_it_has_recovered():
+    cluster = founded()
+    (new,) = others(cluster)
+    begin(cluster, [*replicas(cluster), new])
+    run_until(cluster, lambda: cluster.nodes[new].groups.raft_group(cluster.group_of(KEY)))
+    assert not election.may_vote_for(raft_of(cluster, new), VoteRequest(9, LogPosition(9, 99)))
+    run_until(cluster, lambda: raft_of(cluster, new).leader)
+    found = cluster.answer(new, ReadRequest(cluster.group_of(KEY), [KEY], ReadLevel.FOLLOWER))
+    assert found.receipt.node != new

@@ -2,12 +2,14 @@
 
 They are those of figure 3 of the Raft paper (election safety, append-only, log matching, leader completeness, state
 machine safety), what must be on disk before a message is sent, one vote a term across all losses of a disk, and the
-guarantees of reads.
+guarantees of reads. The configuration in force must be the last one in a replica's log.
 """
 
 from kvstore.core.ids import Index, NodeId, Term
-from kvstore.core.log_entries import Entry, HardState, LogPosition
+from kvstore.core.log_entries import CONFIGURATION_MARK, Entry, HardState, LogPosition
 from kvstore.replication.quorum import majority
+from kvstore.replication.raft.configuration import Configuration
+from kvstore.replication.raft.configuration_log import decode_configuration
 from kvstore.replication.raft.effects import Effects, Event, ReadRequested, VoterStatus
 from kvstore.replication.raft.messages import (
     AppendReply,
@@ -40,6 +42,7 @@ class RaftInvariants(StepObserver):
         self.votes: dict[tuple[NodeId, Term], NodeId] = {}
         self.requested_at: dict[int, int] = {}  # a read's context: how much was committed when it was asked
         self.history: list[tuple[int, int]] = [(0, 0)]  # (our time, committed) whenever it grew
+        self.configurations: list[Entry] = []  # the committed ones
         self.wiped = False  # then "on a majority of disks" cannot be looked up any more
 
     def stepped(self, cluster: RaftCluster, node: RaftNode, event: Event, effects: Effects) -> None:
@@ -50,6 +53,16 @@ class RaftInvariants(StepObserver):
             self._leader(node)
         self._state_machine_safety(cluster, node, effects)
         self._readers(cluster, node, event, effects)
+        if effects.append or effects.install or effects.role_changed:
+            logged = self.configuration_of(cluster, node)
+            assert node.alive.configuration == logged, f"configuration: {node.alive} has {logged} in its log"
+
+    def configuration_of(self, cluster: RaftCluster, node: RaftNode) -> Configuration:
+        """Return the last configuration in a replica's log, or in the entries that it has compacted."""
+        log = node.alive.log
+        entries = [entry for entry in self.configurations if entry.index <= log.start.index] + log.entries
+        last = next((entry for entry in reversed(entries) if entry.payload.startswith(CONFIGURATION_MARK)), None)
+        return decode_configuration(0, last.payload).configuration if last else Configuration(cluster.first_voters)
 
     def left(self, cluster: RaftCluster, sender: NodeId, to: NodeId, message: Message) -> None:
         disk = cluster.nodes[sender].disk
@@ -102,9 +115,16 @@ class RaftInvariants(StepObserver):
                 continue
             assert entry.index == len(self.committed) + 1, f"{node.name} commits {entry.index} too early"
             if not self.wiped:
-                holders = sum(other.disk.term_at(entry.index) == entry.term for other in cluster.nodes.values())
-                assert holders >= majority(len(cluster.nodes)), f"{entry} is committed and on {holders} disks only"
+                holders = {
+                    name for name, other in cluster.nodes.items() if other.disk.term_at(entry.index) == entry.term
+                }
+                logged = self.configuration_of(cluster, node)
+                for voters in filter(None, (logged.voters, logged.outgoing)):
+                    is_majority = len(holders & set(voters)) >= majority(len(voters))
+                    assert is_majority, f"{entry} is committed by {logged}, and only on the disks of {sorted(holders)}"
             self.committed.append(entry)
+            if entry.payload.startswith(CONFIGURATION_MARK):
+                self.configurations.append(entry)
         if effects.committed:
             self.history.append((cluster.now, len(self.committed)))
 

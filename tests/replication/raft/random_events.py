@@ -39,7 +39,8 @@ FAULT_WEIGHTS = {
 class RandomRun:
     """Draws the mix of faults, then runs events one by one, with the invariants checked."""
 
-    def __init__(self, seed: int, rng: Random | None = None) -> None:
+    def __init__(self, seed: int, rng: Random | None = None, nodes: int = 0) -> None:
+        """`nodes`: if there are more nodes than the group has voters."""
         self.rng = rng = rng or Random(f"storm {seed}")
         is_unstable = rng.random() < 0.25  # leaders change before their entries have reached all replicas
         self.settings = RaftSettings(
@@ -53,9 +54,12 @@ class RandomRun:
             prefer_after_ms=Millis(rng.choice((300, 1_000))),
             slow_disk_ms=Millis(rng.choice((200, 2_000))),
         )
-        names = ("n1", "n2", "n3", "n4", "n5")[: rng.choice((3, 3, 3, 5))]
+        voters = rng.choice((3, 3, 3, 5))
+        names = [f"n{number}" for number in range(1, max(voters, nodes) + 1)]
         self.laws = RaftInvariants()
-        self.cluster = RaftCluster(names, settings=self.settings, seed=seed, preferred=rng.choice((None, "n1", "n2")))
+        self.cluster = RaftCluster(
+            names, settings=self.settings, seed=seed, preferred=rng.choice((None, "n1", "n2")), voters=voters
+        )
         self.cluster.observer = self.laws
         for node in self.cluster.nodes.values():
             node.holds_disk = True
@@ -270,13 +274,14 @@ class RandomRun:
                 cluster.start(node.name)
         for node in cluster.nodes.values():
             cluster.sync(node.name)
-            for peer in node.alive.peers:
+            for peer in [name for name in cluster.names if name != node.name]:
                 cluster.step(node.name, PeerUp(peer, restarted=True))
         cluster.run(12_000, step_ms=20)
         leaders = [node for node in cluster.nodes.values() if node.alive.is_leader]
         assert leaders, f"nobody leads: {cluster.describe()}"
         leader = max(leaders, key=lambda node: node.alive.term)
-        for node in cluster.nodes.values():
+        members = [cluster.nodes[name] for name in leader.alive.configuration.members]
+        for node in members:
             assert node.alive.voter_status is VoterStatus.VOTER, f"{node.name} did not recover: {cluster.describe()}"
             assert not node.alive.damaged, f"{node.name} was not mended: {cluster.describe()}"
         before = len(self.laws.committed)
@@ -287,6 +292,6 @@ class RandomRun:
             cluster.propose(leader.name, "at last")
         cluster.run(3_000, step_ms=20)
         assert len(self.laws.committed) > before, f"no progress: {cluster.describe()}"
-        for node in cluster.nodes.values():
+        for node in members:
             assert node.applied == self.laws.committed, f"{node.name} is not like the others: {cluster.describe()}"
             assert node.alive.commit == len(self.laws.committed)

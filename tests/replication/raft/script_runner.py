@@ -1,6 +1,7 @@
 """Runs the golden scripts of Raft: their commands, and a transcript of what each step decided.
 
 cluster 3 [SETTING=VALUE …]   nodes n1 n2 n3 (must come first); preferred=n1 is possible too
+                              voters=2: n3 is no member, and has a new replica
 campaign n1                   no leader has sent anything for a while, and the election timer of n1 fires
 elect n1                      the same, and n1 wins; one line of output
 deliver [n1 …]                deliver the messages in flight (to these nodes); settle: until there are none
@@ -12,6 +13,7 @@ crash n1   restart n1         wipe n1            wipe: n1 restarts with an empty
 hold n1   sync n1 [COUNT]     release n1         stop the syncs of its disk; sync once; sync by itself again
 down n1 n2   up n1 n2 [restarted]                n1 gets the event that node n2 is down, or up
 alarm n1   pass 100   run 500                    its timer fires; time passes; the same with deliveries (brief output)
+change n1 n4:learner n2:removed [joint]          request new members; drain n1: all replicas learn that n1 is drained
 status   followers n1   log n1
 """
 
@@ -19,7 +21,15 @@ from collections.abc import Callable
 
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
-from kvstore.replication.raft.effects import Damaged, Effects, Event, PeerDown, PeerUp, TransferLeadership
+from kvstore.replication.raft.effects import (
+    Damaged,
+    Effects,
+    Event,
+    PeerDown,
+    PeerUp,
+    PreferenceChanged,
+    TransferLeadership,
+)
 from kvstore.replication.raft.messages import (
     AppendReply,
     AppendRequest,
@@ -120,6 +130,8 @@ class Transcript(RaftInvariants):
         if self.known.get(node.name) != role:
             self.known[node.name] = role
             self.lines.append(f"  {node.name} is {role}")
+        if effects.configuration_changed:
+            self.lines.append(f"  {node.name} has {replica.configuration}")
         self.lines += [f"  {node.name} {line}" for line in self._decided(effects)]
 
     def _decided(self, effects: Effects) -> list[str]:
@@ -174,9 +186,10 @@ class ScriptRunner:
     def do_cluster(self, count: str, *options: str) -> None:
         chosen = dict(option.split("=") for option in options)
         preferred = chosen.pop("preferred", None)
+        voters = int(chosen.pop("voters", count))
         settings = RaftSettings(**{name: Millis(int(value)) for name, value in chosen.items()})  # type: ignore[arg-type]
         names = [f"n{number}" for number in range(1, int(count) + 1)]
-        self._cluster = RaftCluster(names, settings=settings, preferred=preferred, watch=self.transcript)
+        self._cluster = RaftCluster(names, settings=settings, preferred=preferred, watch=self.transcript, voters=voters)
         if len(names) > 1:
             self.transcript.lines.clear()  # they are followers, of course
 
@@ -276,6 +289,13 @@ class ScriptRunner:
 
     def do_propose(self, name: str, *payloads: str) -> None:
         self.cluster.propose(name, *payloads)
+
+    def do_change(self, name: str, *changes: str) -> None:
+        self.cluster.change(name, " ".join(word for word in changes if word != "joint"), joint="joint" in changes)
+
+    def do_drain(self, drained: str) -> None:
+        for name in self.cluster.names:
+            self.cluster.step(name, PreferenceChanged(None, frozenset([NodeId(drained)])))
 
     def do_read(self, name: str, context: str) -> None:
         self.cluster.read(name, int(context))
