@@ -8,6 +8,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.node.leader.member_changes import MemberChanges
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.storage.move_snapshots import HistoryReader
+from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft import election, membership, recovery
 from kvstore.replication.raft.configuration import Configuration
@@ -116,6 +117,10 @@ def _create_voter(create_metadata: Callable[..., GroupMetadata]) -> Callable[...
     return broken
 
 
+def _without_arriving(confirmers: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, nodes: () if self.present_step == RAFT_PREPARING else confirmers(self, nodes)
+
+
 def _without_last_gap(in_entry: Callable[..., list[Any]]) -> Callable[..., list[Any]]:
     return lambda self, entry: [(partition, 0, writes) for partition, _, writes in in_entry(self, entry)]
 
@@ -213,6 +218,11 @@ RULES = (
         "new-replicas-recover",
         "A new replica does not vote until it has recovered: its node may have had one before.",
         wrap_with(ReplicaLifecycle, "_create_metadata", _create_voter),
+    ),
+    Rule(
+        "learners-are-new-replicas",
+        "A node becomes a learner only after it has replaced a replica that it had before.",
+        wrap_with(ReplicaChange, "confirmers", _without_arriving),
     ),
     Rule(
         "moved-history-has-no-gap",

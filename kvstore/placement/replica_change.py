@@ -35,6 +35,7 @@ class Confirmers(Enum):
     """The leader of the Raft group, on whichever node."""
     BEFORE = auto()
     AFTER = auto()
+    ARRIVING = auto()
     BOTH = auto()
     ALL_NODES = auto()
 
@@ -49,7 +50,9 @@ class Step(NamedTuple):
     """Whether the ring names the new replicas from this step on. At the end of a change it always does."""
 
 
+RAFT_PREPARING: Final = Step("preparing", Confirmers.ARRIVING)
 RAFT_STEPS: Final = (
+    RAFT_PREPARING,
     Step("copying", Confirmers.LEADER),
     Step("switching", Confirmers.LEADER, can_cancel=False),
 )
@@ -134,6 +137,8 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
                 return self.before
             case Confirmers.AFTER:
                 return self.after
+            case Confirmers.ARRIVING:
+                return self.arriving
             case Confirmers.BOTH | Confirmers.LEADER:
                 return self.before + self.arriving
             case Confirmers.ALL_NODES:

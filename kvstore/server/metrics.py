@@ -194,6 +194,16 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
         "Stage of the present hand-over: 0 none, 1 preparing, 2 sealing, 3 adopting.",
         value=0 if metadata.hand_over is None else metadata.hand_over.stage,
     )
+    yield CounterMetricFamily(
+        "kvstore_move_sent_bytes",
+        "Bytes of snapshots that this node has sent to new replicas of Raft groups.",
+        value=replicas.factory.move_throttle.sent_bytes,
+    )
+    yield GaugeMetricFamily(
+        "kvstore_raft_learners",
+        "Learners of the Raft groups that this node leads.",
+        value=sum(len(host.raft.configuration.learners) for host in replicas.raft_groups() if host.raft.is_leader),
+    )
     yield GaugeMetricFamily(
         "kvstore_spread_stage",
         "Automatic spreading of a keyspace: 0 none, 1 it spreads or is measured, 2 it goes back.",

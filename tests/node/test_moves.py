@@ -163,6 +163,8 @@ def test_a_change_waits_for_its_learner_and_can_be_cancelled():
     cluster = founded()
     before, (new,) = replicas(cluster), others(cluster)
     begin(cluster, [*before[1:], new])
+    leader = raft_of(cluster)
+    run_until(cluster, lambda: leader.configuration.learners)
     cluster.crash(new)
     cluster.run(2_500)
     assert waits_for(cluster) == [f"{cluster.leader_of(KEY)}: {new} is down"]
@@ -213,7 +215,7 @@ def test_snapshots_for_new_replicas_are_throttled_and_counted():
     cluster = founded(5, snapshot_chunk_bytes=1_024, move_bytes_per_s=20_000)
     begin(cluster, [*replicas(cluster), *others(cluster)])
     start, copied = cluster.now, 0
-    while (change := metadata(cluster).changes[0]).step == 0:
+    while (change := metadata(cluster).changes[0]).present_step.can_cancel:
         reports = metadata_leader(cluster).change_coordinator.reports_of(change)
         copied = max([copied, *(each.copied_bytes for each in reports.values())])
         assert copied <= 20 * (cluster.now - start) + 6_000
@@ -295,3 +297,22 @@ def test_a_new_replica_neither_votes_nor_serves_reads_before_it_has_recovered():
     run_until(cluster, lambda: raft_of(cluster, new).leader)
     found = cluster.answer(new, ReadRequest(cluster.group_of(KEY), [KEY], ReadLevel.FOLLOWER))
     assert found.receipt.node != new
+
+
+def test_a_replica_from_an_earlier_time_is_not_promoted(monkeypatch):
+    """Its node deletes it as soon as it gets the metadata, and here it would be the only voter."""
+    cluster = founded(3)
+    late = next(name for name in ("n3", "n2") if name != metadata_leader(cluster).me)
+    send = cluster._send
+
+    def send_no_metadata(name, peer, messages):
+        send(name, peer, [each for each in messages if each[0] != METADATA_GROUP or late not in (name, peer)])
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster, "_send", send_no_metadata)
+        move(cluster, [name for name in cluster.names if name != late])
+        begin(cluster, [late])
+        cluster.run(2_000)
+    cluster.run(3_000)
+    assert replicas(cluster) == (late,) and raft_of(cluster, late).is_leader
+    assert read(cluster, late) == b"first"

@@ -1,12 +1,14 @@
 """The part of a Raft group's leader in a change of its replicas (`placement/replica_change.py`).
 
+    preparing    does nothing. Each new node confirms that it has opened the replica of this change. Before that it may
+                 have one from an earlier time, which would catch up, be promoted, and then be deleted
     copying      logs the new replicas as learners, and confirms when they have caught up
     switching    logs the joint configuration, and confirms when the final one is committed
     cancelling   logs the members without these learners
 
 The leader compares the step with the configuration in its log, so a new leader continues. Its metadata may be older
 than its log: each configuration has a version, from the number of the change and its step, and versions never fall.
-That is why a cancellation is logged even if there is no learner to remove: another leader may still see the first step.
+That is why a cancellation is logged even if there is no learner to remove: another leader may still be copying.
 """
 
 from collections.abc import Iterable
@@ -14,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
+from kvstore.placement.replica_change import RAFT_PREPARING, Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft import membership
 from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.effects import ChangeRequested, PreferenceChanged
@@ -40,13 +42,15 @@ def preference_of(group: int, replica_set: ReplicaSet) -> PreferenceChanged:
 
 
 class MemberChanges:
-    """Does nothing unless this replica leads."""
+    """Logs nothing unless this replica leads."""
 
     def __init__(self, group: "RaftGroup") -> None:
         self._group, self._raft = group, group.raft
 
     def drive(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
         """Log what the present step lacks, and return how far it is."""
+        if change.present_step == RAFT_PREPARING:
+            return Progress(True)
         if not self._raft.is_leader:
             return None
         version = version_of(change)
