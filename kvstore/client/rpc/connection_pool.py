@@ -17,7 +17,7 @@ from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import DELAY_S_FIRST, DELAY_S_MAX, Fail, retry_decision
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.transport import Transport, with_address
-from kvstore.core.errors import KvError, NotConnected, NotLeader, UnknownKeyspace, WrongCluster, WrongTimeline
+from kvstore.core.errors import KvError, NotConnected, NotLeader, NotReady, UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 
@@ -111,13 +111,14 @@ class ConnectionPool:
             candidates.sort(key=lambda one: one is None or one.state is not ConnectionState.OPEN)
         return self._first_usable(candidates)
 
-    def find_any(self, first: str = "", avoid: str = "") -> NodeConnection | None:
+    def find_any(self, first: str = "", avoid: str = "", not_ready: Sequence[str] = ()) -> NodeConnection | None:
         """Return a connection for questions about the cluster: to the node `first` if possible, else an open one,
-        else any.
+        else any. Nodes that were `not_ready` come last.
         """
         ring = [connection for node in self._cluster_map.nodes if (connection := self._connection_to(node)) is not None]
         known = list(dict.fromkeys([*self._by_address.values(), *ring]))
         known.sort(key=lambda one: (one.state is not ConnectionState.OPEN, bool(avoid) and one.node == avoid))
+        known.sort(key=lambda one: not_ready.count(one.node))
         return self._first_usable([self._connection_to(first) if first else None, *known])
 
     def _first_usable(self, candidates: Sequence[NodeConnection | None]) -> NodeConnection | None:
@@ -142,7 +143,7 @@ class ConnectionPool:
         """Connect to a few endpoints at once to learn the ring. Returns the seconds after which to try again."""
         now = self._clock()
         connecting = sum(connection.state is ConnectionState.CONNECTING for connection in self._by_address.values())
-        for seed in self._seeds:
+        for seed in sorted(self._seeds, key=lambda seed: seed.failures):  # so that each one gets its turn
             if connecting >= _CONNECTING_MAX:
                 break
             if seed.state in (ConnectionState.IDLE, ConnectionState.DOWN) and seed.is_usable(now):
@@ -325,10 +326,11 @@ async def _request_any_node(
     """
     await runtime.ready(deadline)
     leader, avoid, attempts = "", "", 0
+    not_ready: list[str] = []
     while True:
         node = ""
         try:
-            transport, node = await _open_transport(runtime, leader, avoid, deadline)
+            transport, node = await _open_transport(runtime, leader, avoid, not_ready, deadline)
             return await request(transport, deadline - runtime.clock())
         except KvError as error:
             if not (repeatable or error.definite):
@@ -342,13 +344,17 @@ async def _request_any_node(
                 raise decision.error from decision.error.__cause__
             leader = (error.leader or "") if isinstance(error, NotLeader) else ""
             avoid = node
+            if isinstance(error, NotReady):
+                not_ready.append(node)
             await sleep(decision.wait_s)
 
 
-async def _open_transport(runtime: "ClientRuntime", first: str, avoid: str, deadline: float) -> tuple[Transport, str]:
+async def _open_transport(
+    runtime: "ClientRuntime", first: str, avoid: str, not_ready: Sequence[str], deadline: float
+) -> tuple[Transport, str]:
     """Return an open transport and the name of its node. Raises NotConnected."""
     while True:
-        connection = runtime.pool.find_any(first, avoid=avoid)
+        connection = runtime.pool.find_any(first, avoid, not_ready)
         if connection is None:
             raise runtime.pool.unreachable_error()
         if connection.state is ConnectionState.OPEN and connection.transport is not None:
