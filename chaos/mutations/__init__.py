@@ -21,6 +21,7 @@ these results.
     hand_over.py          moving a partition to another group
     plans.py              leaves, replacements, numbers of replicas and balancing
     keyspace_settings.py  changing the settings of a keyspace
+    disaster_recovery.py  groups that have lost their quorum for good
     regressions.py        faults of earlier revisions
     environment.py        faults of disk, network and clock that the nodes cannot handle
     table.py              results.md: which seed detected which rule

@@ -3,6 +3,7 @@
 from chaos.mutations import (
     client_guarantees,
     crdt,
+    disaster_recovery,
     elections,
     environment,
     hand_over,
@@ -47,6 +48,7 @@ RULES: dict[str, Rule] = {
         joining,
         plans,
         keyspace_settings,
+        disaster_recovery,
         known_bugs,
         regressions,
     )

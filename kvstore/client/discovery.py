@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 
 from kvstore.core.errors import WrongCluster
+from kvstore.core.ids import has_same_origin
 
 
 class RunningCluster(msgspec.Struct, frozen=True):
@@ -38,7 +39,7 @@ class RunningCluster(msgspec.Struct, frozen=True):
 
     def check(self, cluster: str, timeline: int) -> None:
         """Raise WrongCluster if a node at one of its addresses belongs to another cluster."""
-        if cluster != self.name or (timeline and self.timeline and timeline != self.timeline):
+        if cluster != self.name or (timeline and self.timeline and not has_same_origin(timeline, self.timeline)):
             raise WrongCluster(
                 f"another cluster, called {cluster}, uses addresses of the local cluster {self.name}: nothing was "
                 f"sent. Stop it, then {self.remedy}; or connect to it by its address, as in -c {self.url}"

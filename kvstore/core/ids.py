@@ -15,7 +15,9 @@ ClusterId = NewType("ClusterId", str)
 """The permanent id of one cluster; a node or client of another cluster is refused."""
 
 TimelineId = NewType("TimelineId", int)
-"""32 bits, drawn when a cluster is formed or restored. Version tokens contain it, so that old ones are refused."""
+"""32 bits, drawn when a cluster is formed or restored. Version tokens contain it, so that old ones are refused. A
+recovery from a disaster changes only its last byte.
+"""
 
 GroupId = NewType("GroupId", int)
 """One Raft group (32 bits). Group 0 holds the cluster's metadata; every partition has a group of its own."""
@@ -72,3 +74,17 @@ class OperationId(NamedTuple):
         if parts is None:
             raise ValueError(f"{text!r} is not an operation id, such as 7f3a-1c")
         return cls(ClientId(int(parts[1], 16)), int(parts[2], 16))
+
+
+def timeline_after(timeline: TimelineId) -> TimelineId:
+    """Return the timeline of a cluster after a recovery.
+
+    >>> [f"{timeline_after(TimelineId(each)):x}" for each in (0xABCD01, 0xABCDFF)]
+    ['abcd02', 'abcd01']
+    """
+    return TimelineId(timeline & ~0xFF | (timeline & 0xFF) % 0xFF + 1)
+
+
+def has_same_origin(timeline: int, other: int) -> bool:
+    """Return whether two timelines are of one cluster, before and after any recoveries."""
+    return timeline >> 8 == other >> 8

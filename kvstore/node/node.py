@@ -107,7 +107,7 @@ class Node:
         self.groups = Replicas(
             config, self.me, engine, self.clock, rng, self.forwards.forward, self.liveness, self.functions
         )
-        self._lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups)
+        self.lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self._is_coordinating = False
         """Whether they had work in the latest step."""
@@ -142,7 +142,7 @@ class Node:
         if identity.founded:
             if identity.member_list is None:
                 check_founders(config, identity.members)
-            self._lifecycle.open(now, wiped=identity.wiped, batch=self._initial_batch)
+            self.lifecycle.open(now, wiped=identity.wiped, batch=self._initial_batch)
             self._set_alarms()
         self.level_raise = LevelRaise(engine, self.liveness, self.groups, is_embedded=config.is_embedded)
 
@@ -200,14 +200,14 @@ class Node:
             self._complete_internal_requests(out)
         groups.gathering.finish(out, groups.touched, disk_is_busy=bool(self._pending_writes.batches))
         if METADATA_GROUP in groups.touched:
-            self._lifecycle.finish(out)
+            self.lifecycle.finish(out)
         if self.feeds.polls:
             self.feeds.finish(out, groups)
         if out.now.monotonic >= self.scrubber.wake_at:
             self.scrubber.step(out, groups)
         self.flush_scheduler.step(out, groups)
         if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
-            self._lifecycle.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
+            self.lifecycle.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
             self.open_requests.needs_space = False
             self.clock_rejections.report_lost(out, groups)
             self.ledger.sweep(out)
@@ -388,7 +388,7 @@ class Node:
                 self._open_replicas(out)
 
     def _open_replicas(self, out: StepOutput) -> None:
-        self._lifecycle.open(out.now, wiped=self.identity.wiped, batch=out.batch)
+        self.lifecycle.open(out.now, wiped=self.identity.wiped, batch=out.batch)
 
     def _on_node_message(self, out: StepOutput, sender: NodeId, message: PeerMessage) -> None:
         if isinstance(message, Forward) and not self.forwards.is_repeated(sender, message.id):

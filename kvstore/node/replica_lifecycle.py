@@ -8,7 +8,7 @@ removal, and a replica that returns is created after that.
 from collections import deque
 from collections.abc import Iterable
 
-from kvstore.core.errors import KvError, NoLeader, UnknownKeyspace
+from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
@@ -21,6 +21,7 @@ from kvstore.node.metadata.group import load_floor, put_floor
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replica_factory import (
+    CausalHost,
     Host,
     check_founders,
 )
@@ -194,6 +195,14 @@ class ReplicaLifecycle:
             elif isinstance(host, MultileaderPartition) and not self._is_metadata_current():
                 host.deactivate()
                 self._inactive.add(group)
+
+    def open_as_complete(self, out: StepOutput, host: CausalHost) -> None:
+        """Open a new, empty replica again as a complete one: its partition has no other replica to fill it."""
+        if host.group_metadata.voter_status and self._replicas.ring is not None:
+            self._close(out, host, NotReady("the replica is opened again"))
+            row = host.group_metadata.with_voter_status(VoterStatus.VOTER)
+            put_metadata(out.batch, host.group, row)
+            self._create(out.batch, host.group, row, host.replica_set, out.now, self._replicas.ring)
 
     def _partition_group(self, group: GroupId) -> PartitionGroup | None:
         host = self._replicas.host(group)

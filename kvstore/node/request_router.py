@@ -24,6 +24,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
 from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
 from kvstore.node.default_ttl import share_with_ttl, with_default_ttl
+from kvstore.node.disaster_recovery import inventory_of, on_force_request, on_recover_request
 from kvstore.node.effects import NODE_LEVEL, Forward
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
@@ -48,16 +49,19 @@ from kvstore.node.requests import (
     CreateKeyspaceRequest,
     Failure,
     FeedRequest,
+    ForceVoterRequest,
     HandOverReport,
     HandOverRequest,
     HistoryRequest,
     HoldLevelRequest,
+    InventoryRequest,
     JoinRequest,
     NodeReport,
     OutcomeRequest,
     PageRequest,
     PlanRequest,
     ReadRequest,
+    RecoverRequest,
     RepairRequest,
     Request,
     RingRequest,
@@ -228,6 +232,8 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             | RingRequest(node=target)
             | ConflictsRequest(node=target)
             | HoldLevelRequest(node=target)
+            | InventoryRequest(node=target)
+            | ForceVoterRequest(node=target)
         ) if target not in ("", node.me):
             node.forwards.forward(out, handle, request, NodeId(target))
         case PageRequest() | HistoryRequest() | OutcomeRequest():
@@ -257,6 +263,10 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             (node.stored_epoch_waiters if is_stored else node.epoch_waiters).add(handle, epoch)
         case HoldLevelRequest(held=held):
             node.level_raise.hold(out, handle, held=held)
+        case InventoryRequest():
+            out.reply(handle, AdminResult(msgspec.msgpack.encode(inventory_of(node))))
+        case ForceVoterRequest():
+            on_force_request(node, out, handle, request)
         case ConflictsRequest():
             out.reply(handle, AdminResult(msgspec.msgpack.encode(node.ledger.read_page(out, request))))
         case StatusRequest():
@@ -489,6 +499,7 @@ def _change(
     | TransferRequest
     | HandOverRequest
     | JoinRequest
+    | RecoverRequest
     | AddressReport
     | HandOverReport
     | UsageReport
@@ -520,6 +531,8 @@ def _change(
             node.hand_over_coordinator.on_request(out, handle, host, request)
         elif isinstance(request, JoinRequest):
             on_join_request(out, handle, host, request, node.liveness)
+        elif isinstance(request, RecoverRequest):
+            on_recover_request(out, handle, host, request)
         elif isinstance(request, AddressReport):
             on_address_report(out, host, request)
             out.reply(handle, AdminResult())

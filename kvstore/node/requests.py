@@ -11,11 +11,12 @@ import msgspec
 
 from kvstore.core.errors import KvError, NotLeader, error_from_wire
 from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, KeyspaceId, NodeId
-from kvstore.core.log_entries import Seal
+from kvstore.core.log_entries import LogPosition, Seal
 from kvstore.core.text_format import shortened
 from kvstore.placement.cluster_plan import PlanAction
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, NodeInfo, OfflineLeader
+from kvstore.placement.recovery_plan import Inventory
 from kvstore.placement.replica_change import Progress
 from kvstore.placement.spreading import NodeUsage
 
@@ -257,6 +258,33 @@ class ChangeReport(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class InventoryRequest(msgspec.Struct, frozen=True, gc=False):
+    """List the replicas of `node`. The answer is MessagePack, an `Inventory`."""
+
+    node: str
+    group: GroupId = METADATA_GROUP
+
+
+class RecoverRequest(msgspec.Struct, frozen=True):
+    """Log the recovery from a disaster (`disaster_recovery.py`). The answer is JSON, a `RecoveryPlan`."""
+
+    lost_nodes: tuple[NodeId, ...]
+    inventories: dict[NodeId, Inventory]
+    group: GroupId = METADATA_GROUP
+
+
+class ForceVoterRequest(msgspec.Struct, frozen=True, gc=False):
+    """Make the replica of `target` on `node` its only voter, after the recovery with the number `change`."""
+
+    node: str
+    target: GroupId
+    change: int
+    term: int
+    last: LogPosition | None = None
+    """Group 0, which is forced before the recovery is logged: where its log must end."""
+    group: GroupId = METADATA_GROUP
+
+
 class UsageReport(msgspec.Struct, frozen=True, gc=False):
     """The load of `node`, for the leader of group 0 (`placement/spreading.py`). It ignores the answer."""
 
@@ -404,6 +432,9 @@ AdminRequest = (
     | HandOverReport
     | ChangeReplicasRequest
     | ChangeReport
+    | InventoryRequest
+    | RecoverRequest
+    | ForceVoterRequest
     | UsageReport
     | PlanRequest
     | JoinRequest

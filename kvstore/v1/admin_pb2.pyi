@@ -237,6 +237,20 @@ class HoldLevelReply(_message.Message):
     silent: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, silent: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class RecoverRequest(_message.Message):
+    __slots__ = ("lost_nodes", "execute")
+    LOST_NODES_FIELD_NUMBER: _ClassVar[int]
+    EXECUTE_FIELD_NUMBER: _ClassVar[int]
+    lost_nodes: _containers.RepeatedScalarFieldContainer[str]
+    execute: bool
+    def __init__(self, lost_nodes: _Optional[_Iterable[str]] = ..., execute: _Optional[bool] = ...) -> None: ...
+
+class RecoverReply(_message.Message):
+    __slots__ = ("plan_json",)
+    PLAN_JSON_FIELD_NUMBER: _ClassVar[int]
+    plan_json: bytes
+    def __init__(self, plan_json: _Optional[bytes] = ...) -> None: ...
+
 class RepairRequest(_message.Message):
     __slots__ = ("keyspace", "partition", "check")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]

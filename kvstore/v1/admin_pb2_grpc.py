@@ -75,6 +75,11 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasReply.FromString,
                 _registered_method=True)
+        self.Recover = channel.unary_unary(
+                '/kvstore.v1.Admin/Recover',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.RecoverRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.RecoverReply.FromString,
+                _registered_method=True)
         self.Repair = channel.unary_unary(
                 '/kvstore.v1.Admin/Repair',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.RepairRequest.SerializeToString,
@@ -163,6 +168,12 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def MoveReplicas(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Recover(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -258,6 +269,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.MoveReplicas,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.MoveReplicasReply.SerializeToString,
+            ),
+            'Recover': grpc.unary_unary_rpc_method_handler(
+                    servicer.Recover,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.RecoverRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.RecoverReply.SerializeToString,
             ),
             'Repair': grpc.unary_unary_rpc_method_handler(
                     servicer.Repair,
@@ -516,6 +532,33 @@ class Admin:
             '/kvstore.v1.Admin/MoveReplicas',
             kvstore_dot_v1_dot_admin__pb2.MoveReplicasRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.MoveReplicasReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Recover(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/Recover',
+            kvstore_dot_v1_dot_admin__pb2.RecoverRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.RecoverReply.FromString,
             options,
             channel_credentials,
             insecure,

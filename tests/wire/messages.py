@@ -15,6 +15,7 @@ from kvstore.placement.cluster_plan import Replace, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.member_list import ListedNode, MemberList
 from kvstore.placement.nodes import HomeCluster, NodeInfo
+from kvstore.placement.recovery_plan import Inventory, ReplicaState
 from kvstore.placement.replica_change import Progress
 from kvstore.placement.spreading import NodeUsage
 from kvstore.replication.leaderless import messages as leaderless
@@ -102,6 +103,9 @@ ADMIN_REQUESTS = st.one_of(
     st.just(requests.ChangeReplicasRequest(7, ("n1", "n4"))),
     st.just(requests.ChangeReport("n1", 3, 1, Progress(False, "it copies", 1 << 40, b"\xff"))),
     st.just(requests.NodeReport("n1", {1: 7}, {1: 0.5}, leads=2)),
+    drawn(requests.InventoryRequest),
+    st.just(requests.ForceVoterRequest("n1", 0, 0, 7, LogPosition(7, 99))),
+    st.just(requests.RecoverRequest(("n2",), {"n1": Inventory(3, {9: ReplicaState(0, True, majorities=(("n1",),))})})),
     drawn(requests.WhyNotGcRequest),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),

@@ -13,9 +13,11 @@ from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError
 from kvstore.placement.cluster_plan import ClusterPlan
+from kvstore.placement.recovery_plan import RecoveryPlan
 from kvstore.v1 import admin_pb2 as pb
 
 POLL_INTERVAL_S: Final = 0.25
+RECOVERY_TIMEOUT_S: Final = 60.0
 _PLANS = msgspec.json.Decoder(ClusterPlan)
 
 
@@ -106,6 +108,34 @@ class AsyncClusterAdmin:
             raise InvalidRequest(f"replicas must be a list of at least one node, got {replicas!r}")
         request = pb.MoveReplicasRequest(group=check_count("group", group), replicas=replicas)
         await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)
+
+    async def plan_recovery(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+        """Return the partitions that have no quorum without these nodes, and what is left of each. Changes nothing."""
+        return await self._recover(lost_nodes, timeout, execute=False)
+
+    async def recover(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+        """Declare these nodes dead, and let partitions without a quorum continue with what is left of them.
+
+        Acknowledged writes may be lost for good: see `plan_recovery` first. If the result `needs_timeline`, this client
+        is closed, and all clients must be created again. Raises InvalidRequest if nothing was changed; after
+        OutcomeUnknown, call it again with a new client. The default timeout is 60 s.
+        """
+        await self._runtime.ready(self._deadline(timeout))
+        known = self._runtime.cluster_map
+        timeline, known.expects_new_timeline, plan = known.timeline, True, RecoveryPlan()
+        try:
+            plan = await self._recover(lost_nodes, timeout, execute=True)
+        finally:
+            known.expects_new_timeline = False
+            if plan.needs_timeline or known.timeline != timeline:
+                await self._runtime.close()
+        return plan
+
+    async def _recover(self, lost_nodes: Sequence[str], timeout: float | str | None, *, execute: bool) -> RecoveryPlan:
+        request = pb.RecoverRequest(lost_nodes=lost_nodes, execute=execute)
+        deadline = self._deadline(RECOVERY_TIMEOUT_S if timeout is None else timeout)
+        reply = await call_admin(self._runtime, request, deadline, repeatable=not execute)
+        return msgspec.json.decode(reply.plan_json, type=RecoveryPlan)
 
     async def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
         """Wait until no move is running or due; without `timeout`, for any time.

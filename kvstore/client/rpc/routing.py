@@ -166,6 +166,8 @@ class ClusterMap:
         self.level = 0
         self.cluster = ""
         self.timeline = TimelineId(0)
+        self.expects_new_timeline = False
+        """Set during a recovery by this client: its connection has to stay open for the answer."""
         self.nodes: dict[str, NodeInfo] = {}
         self.zone = ""
         """The client's zone; empty if none was configured."""
@@ -198,9 +200,9 @@ class ClusterMap:
             self.local.check(cluster, timeline)
         if self.cluster and cluster != self.cluster:
             raise WrongCluster(f"this is cluster {cluster!r}, the client belongs to {self.cluster!r}")
-        if self.timeline and timeline and timeline != self.timeline:
+        if self.timeline and timeline and timeline != self.timeline and not self.expects_new_timeline:
             raise WrongTimeline(
-                f"cluster {cluster!r} was restored: it is on timeline {timeline:08x}, the client on "
+                f"cluster {cluster!r} was restored or recovered: it is on timeline {timeline:08x}, the client on "
                 f"{self.timeline:08x}; create a new client"
             )
 

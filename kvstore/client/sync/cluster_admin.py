@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.placement.cluster_plan import ClusterPlan
+from kvstore.placement.recovery_plan import RecoveryPlan
 
 
 class ClusterAdmin(Handle):
@@ -89,6 +90,19 @@ class ClusterAdmin(Handle):
         Automatic balancing may move them again.
         """
         self._thread.run(self._inner.move(group, replicas, timeout=timeout))
+
+    def plan_recovery(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+        """Return the partitions that have no quorum without these nodes, and what is left of each. Changes nothing."""
+        return self._thread.run(self._inner.plan_recovery(*lost_nodes, timeout=timeout))
+
+    def recover(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
+        """Declare these nodes dead, and let partitions without a quorum continue with what is left of them.
+
+        Acknowledged writes may be lost for good: see `plan_recovery` first. If the result `needs_timeline`, this client
+        is closed, and all clients must be created again. Raises InvalidRequest if nothing was changed; after
+        OutcomeUnknown, call it again with a new client. The default timeout is 60 s.
+        """
+        return self._thread.run(self._inner.recover(*lost_nodes, timeout=timeout))
 
     def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
         """Wait until no move is running or due; without `timeout`, for any time.

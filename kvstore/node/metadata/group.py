@@ -234,7 +234,7 @@ class MetadataGroup(RaftGroup):
         self._cluster, self._founders, self._on_change = cluster, founders, on_change
         self._state: MetadataState | None = None
         self._latest = Metadata()
-        self._proposed: dict[Index, tuple[Term, int, Change]] = {}
+        self._proposed: dict[Index, tuple[Term, int, Change, bytes]] = {}
         self.is_level_blocked = False
         """Whether something prevents that the level rises (`level_raise.py`)."""
         self.damage = ""
@@ -371,18 +371,18 @@ class MetadataGroup(RaftGroup):
         if self.can_propose:
             self._propose(out, 0, RaiseLevel(level))
 
-    def propose(self, out: StepOutput, handle: int, change: Change) -> None:
-        """Propose a change that was planned from the present metadata, and answer `handle` (0: none) when it is
-        applied. Raises NotLeader, NoLeader or Unavailable.
+    def propose(self, out: StepOutput, handle: int, change: Change, result: bytes = b"") -> None:
+        """Propose a change that was planned from the present metadata, and answer `handle` (0: none) with `result` when
+        it is applied. Raises NotLeader, NoLeader or Unavailable.
         """
         self.check_idle()
-        self._propose(out, handle, change)
+        self._propose(out, handle, change, result)
 
-    def _propose(self, out: StepOutput, handle: int, change: Change) -> None:
+    def _propose(self, out: StepOutput, handle: int, change: Change, result: bytes = b"") -> None:
         effects = self.step_replica(out, ProposalRequested((encode_change(change),)))
         if effects.accepted is not None:
             term, index = effects.accepted
-            self._proposed[index] = (term, handle, change)
+            self._proposed[index] = (term, handle, change, result)
         elif handle:
             out.reply(handle, Failure.of(self._not_leader()))
 
@@ -394,12 +394,12 @@ class MetadataGroup(RaftGroup):
             self._latest = self._state.now
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
-            term, handle, change = self._proposed.pop(entry.index, (Term(0), 0, None))
+            term, handle, change, result = self._proposed.pop(entry.index, (Term(0), 0, None, b""))
             if handle and (error or term != entry.term):
                 out.reply(handle, Failure.of(error or self._not_leader()))
             elif handle:
                 has_epoch = isinstance(change, BeginHandOver | BeginChange | AlterKeyspace)
-                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_epoch else b""))
+                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_epoch else result))
         self._notify_if_changed(out)
 
     has_collected_writes = has_proposed = False
@@ -418,7 +418,7 @@ class MetadataGroup(RaftGroup):
         elif self._latest.next_keyspace == 1 and self._has_settled_level:
             settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
             self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
-        elif self._latest.voters:
+        elif self._latest.voters or raft.configurations.latest.payload:  # it may be the voter that was forced
             self.members.keep_learners(out, (node.id for node in self._latest.nodes if node.is_member))
         return False
 
@@ -440,7 +440,7 @@ class MetadataGroup(RaftGroup):
         if self.raft.is_leader:
             return
         lost = Failure.of(OutcomeUnknown("leadership of the metadata group moved while the change was in progress"))
-        for _, handle, _ in self._proposed.values():
+        for _, handle, _, _ in self._proposed.values():
             if handle:
                 out.reply(handle, lost)
         self._proposed.clear()

@@ -27,6 +27,7 @@ from kvstore.core.text_format import format_names, quoted
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leaderless.replica_changes import check_quorums_overlap
 from kvstore.node.metadata.plan_state import DropGroup, PlanState, SetPlan, with_plan, without_group
+from kvstore.node.metadata.recovery import Recover, recovered
 from kvstore.placement.alteration import altered, check_alteration
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
@@ -235,6 +236,7 @@ GroupChange = (
     | BeginChange
     | AdvanceChange
     | CancelChange
+    | Recover
     | SetPlan
     | DropGroup
 )
@@ -377,6 +379,11 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return reduce(_after_change, parts, with_plan(state, change))
         case DropGroup(group=group):
             return without_group(state, group)
+        case Recover():
+            state = recovered(state, change)
+            for group, replicas in change.replicas.items():
+                state = _with_replicas(state, group, replicas)
+            return state
         case DropKeyspace():
             return _without_keyspace(state, change)
         case AdmitLeader():

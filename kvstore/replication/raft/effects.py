@@ -60,6 +60,14 @@ class ChangeRequested(msgspec.Struct, frozen=True, gc=False):
     """Logged with the configuration. A request with a lower one than the configuration in force is refused."""
 
 
+class VoterForced(msgspec.Struct, frozen=True, gc=False):
+    """Become the only voter, without a quorum. The other voters must be lost for good (`membership.force_voter`)."""
+
+    term: Term
+    """The highest term of the replicas that are left."""
+    version: int
+
+
 class PreferenceChanged(msgspec.Struct, frozen=True, gc=False):
     """The group is to be led by `leader` (None: by any voter), and by `drained` nodes only if no other one can."""
 
@@ -134,6 +142,7 @@ Event = (
     | Received
     | ProposalRequested
     | ChangeRequested
+    | VoterForced
     | PreferenceChanged
     | Persisted
     | ReadRequested

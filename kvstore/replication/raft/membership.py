@@ -13,16 +13,19 @@ when its removal is committed (§4.2.2).
 
 from typing import TYPE_CHECKING
 
-from kvstore.core.ids import Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import Entry
 from kvstore.replication.raft import append, follower, leader_transfer, lease, quiesce, read_index
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import encode_configuration
-from kvstore.replication.raft.effects import ChangeRequested, Effects, TransferLeadership
+from kvstore.replication.raft.effects import ChangeRequested, Effects, TransferLeadership, VoterForced, VoterStatus
 from kvstore.replication.raft.leader import LeaderState, ProgressState
 
 if TYPE_CHECKING:
     from kvstore.replication.raft.replica import RaftReplica
+
+TERMS_SKIPPED = 1 << 32
+"""More terms than lost replicas can have been ahead of those that are left."""
 
 
 def on_change_requested(replica: "RaftReplica", now: Millis, request: ChangeRequested, out: Effects) -> None:
@@ -114,6 +117,26 @@ def _log(
     adopt(replica, now, out)
     append.append_and_send(replica, now, leadership, [entry], out)
     read_index.conclude_round(replica, now, leadership, out)  # it may have waited for a node that is no voter now
+
+
+def force_voter(replica: "RaftReplica", now: Millis, request: VoterForced, out: Effects) -> None:
+    """Log a configuration with only this replica, in a term that no leader has used. It then elects itself.
+
+    This breaks the guarantees of Raft: entries that only lost replicas had committed are gone, and all entries of this
+    log are committed.
+    """
+    is_done = replica.is_only_voter and replica.voter_status is VoterStatus.VOTER
+    if replica.configurations.latest.version > request.version or (is_done and replica.is_leader):
+        return
+    term = Term(max(replica.term, request.term) + TERMS_SKIPPED)
+    replica.become_follower(now, out, term, None)
+    if replica.voter_status is not VoterStatus.VOTER:
+        replica.recovery, replica.voter_status = None, VoterStatus.VOTER
+        out.voter_status = VoterStatus.VOTER
+    payload = encode_configuration(Configuration((replica.me,)), request.version)
+    out.append = [Entry(term, Index(replica.log.last.index + 1), payload)]
+    replica.log.extend(out.append)
+    on_appended(replica, now, out)
 
 
 def on_appended(replica: "RaftReplica", now: Millis, out: Effects) -> None:

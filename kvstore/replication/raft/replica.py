@@ -40,6 +40,7 @@ from kvstore.replication.raft.effects import (
     Received,
     TimePassed,
     TransferLeadership,
+    VoterForced,
     VoterStatus,
 )
 from kvstore.replication.raft.election import Candidacy
@@ -357,6 +358,8 @@ class RaftReplica:
                 leader_transfer.on_transfer_leadership(self, now, event, out)
             case ChangeRequested():
                 membership.on_change_requested(self, now, event, out)
+            case VoterForced():
+                membership.force_voter(self, now, event, out)
             case PreferenceChanged():
                 leader_transfer.on_preference_changed(self, now, event, out)
             case PeerUp():

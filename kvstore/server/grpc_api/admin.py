@@ -61,6 +61,7 @@ from kvstore.server.grpc_api.maintenance import (
     why_not_gc,
 )
 from kvstore.server.grpc_api.plan_actions import decode_action
+from kvstore.server.grpc_api.recovery import Recovery
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import admin_pb2_grpc, ring_pb2
 from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring
@@ -177,6 +178,11 @@ class AdminApi:
         if not request.replicas:
             raise InvalidRequest("a partition needs at least one replica")
         await self._commit(ChangeReplicasRequest(GroupId(request.group), tuple(request.replicas)), deadline_ms)
+
+    async def recover(self, request: pb.RecoverRequest, deadline_ms: int) -> pb.RecoverReply:
+        recovery = Recovery(self._host, self._submit, list(request.lost_nodes), deadline_ms)
+        plan = await (recovery.execute() if request.execute else recovery.plan())
+        return pb.RecoverReply(plan_json=msgspec.json.encode(plan))
 
     async def forget_leader(self, request: pb.ForgetLeaderRequest, deadline_ms: int) -> None:
         await self._submit(ForgetRequest(NodeId(request.name)), deadline_ms)

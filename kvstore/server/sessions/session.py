@@ -297,7 +297,7 @@ def check_hello(request: pb.SessionRequest, config: NodeConfig, ring: Ring | Non
         raise WrongCluster(f"this node belongs to cluster {cluster!r}, the client expects {hello.cluster!r}")
     if hello.timeline and timeline and hello.timeline != timeline:
         raise WrongTimeline(
-            f"cluster {cluster!r} was restored: it is on timeline {timeline:08x}, the client on {hello.timeline:08x}; "
-            "create a new client"
+            f"cluster {cluster!r} was restored or recovered: it is on timeline {timeline:08x}, the client on "
+            f"{hello.timeline:08x}; create a new client"
         )
     return pb.SessionWelcome(node=config.node.id, cluster=cluster, timeline=timeline)

@@ -1,0 +1,98 @@
+"""`cluster recover`: shows what is left after a disaster, and brings the cluster back to service with it."""
+
+from typing import TYPE_CHECKING
+
+from kvstore.cli import plan_view
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.formats import format_count
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
+from kvstore.cli.verbs.members import ADVICE, REFUSED, SECTION
+
+if TYPE_CHECKING:
+    from kvstore.placement.recovery_plan import GroupRecovery, RecoveryPlan
+
+COLUMNS = (
+    Column("what", title="without a quorum"),
+    Column("before", title="was on"),
+    Column("after", title="continues on"),
+    Column("loss", title="lost"),
+)
+LOSSES = {"nothing": "nothing", "recent writes": "perhaps the last writes", "everything": "ALL DATA"}
+NUMBERS_SHOWN_MAX = 8
+NEW_TIMELINE = (
+    "the cluster gets a new timeline: clients must connect again, and versions, sessions, cursors and offline leaders "
+    "of the old one are refused"
+)
+
+
+def _rows(recovery: "GroupRecovery") -> list[tuple[str, str, str, str]]:
+    nodes = " ".join(recovery.before), " ".join(recovery.after)
+    if recovery.group == 0:
+        return [("metadata", *nodes, "perhaps the last changes")]
+    return [(_partitions(name, each), *nodes, LOSSES[recovery.loss]) for name, each in recovery.partitions.items()]
+
+
+def _partitions(keyspace: str, numbers: tuple[int, ...]) -> str:
+    if len(numbers) > NUMBERS_SHOWN_MAX:
+        return f"{keyspace}: {len(numbers):,} partitions"
+    return f"{keyspace}: {' '.join(f'p{number:02d}' for number in numbers)}"
+
+
+def _report(context: Context, plan: "RecoveryPlan") -> ReportResult:
+    import msgspec
+
+    rows = [row for each in plan.groups for row in _rows(each)]
+    blocks: list[plan_view.Block] = [TableResult(columns=COLUMNS, rows=rows, one="row", many="rows")] * bool(rows)
+    blocks.append(StyledLine(f"{format_count(plan.intact_partitions, 'partition')} with a quorum"))
+    effects = [f"{node} is declared dead, and cannot return" for node in plan.lost_nodes]
+    effects += [NEW_TIMELINE] * plan.needs_timeline
+    blocks += plan_view.paragraphs("consequences", effects, "warn", context.terminal.width)
+    blocks += plan_view.paragraphs("refused", plan.refusals, "warn", context.terminal.width)
+    return ReportResult(blocks=blocks, document={**msgspec.to_builtins(plan), "needs_timeline": plan.needs_timeline})
+
+
+def recover(context: Context, parsed: Parsed) -> CliResult:
+    lost, cluster = [str(word) for word in parsed.words("nodes")], context.client.cluster
+    plan = cluster.plan_recovery(*lost)
+    if parsed.flag("dry_run"):
+        return _report(context, plan)
+    if plan.refusals:
+        raise CommandRefused("; ".join(plan.refusals), "nothing was changed; --dry-run shows what is left", REFUSED)
+    if plan.groups and context.is_for_people and not context.settings.quiet:
+        context.renderer().show(ReportResult(blocks=[*_report(context, plan).blocks, StyledLine()], document=None))
+    if not plan.groups and plan.lost_nodes:
+        advice = "remove a lost node with kvstore cluster replace, or with kvstore cluster leave --force"
+        raise CommandRefused("every partition has a quorum, so there is nothing to recover", advice, REFUSED)
+    if plan.groups:
+        context.confirm("Recover? What only the lost disks had is gone for good.")
+    plan = cluster.recover(*lost, timeout=context.settings.timeout)
+    if plan.needs_timeline:
+        context.close()  # the next command of a shell connects again
+    count = sum(len(numbers) for each in plan.groups for numbers in each.partitions.values())
+    message = (
+        f"recovered {format_count(count, 'partition')}; kvstore cluster plan shows how they get their replicas back"
+    )
+    message = message if plan.groups else "every partition has a quorum: nothing to recover"
+    return DoneResult(message=f"OK  {message}", facts=_report(context, plan).document, raw=message)
+
+
+COMMANDS = (
+    CliCommand(
+        ("cluster", "recover"),
+        "bring partitions back to service that have lost their quorum for good",
+        recover,
+        section=SECTION,
+        advice=ADVICE,
+        arguments=(Argument("nodes", ArgumentType.NODE, "LOST", many=True, required=False),),
+        options=(Option("dry_run", kind=ArgumentType.FLAG, help="only show what is left and what is gone"),),
+        examples=(
+            Example("cluster recover n2 n3 --dry-run"),
+            Example("cluster recover n2 n3"),
+            Example("cluster recover"),
+        ),
+        about="LOST are the nodes that never return. All others must run, with an empty disk if theirs is lost.\n"
+        "Acknowledged writes may be gone. It asks for confirmation unless --yes is given, and can be repeated.\n"
+        "Exit code 1: refused.",
+    ),
+)

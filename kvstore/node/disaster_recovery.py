@@ -1,0 +1,109 @@
+"""The parts of nodes in the recovery from a disaster (`placement/recovery_plan.py`).
+
+`server/grpc_api/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
+
+1. `InventoryRequest` to every node.
+2. If group 0 has no quorum: `ForceVoterRequest` to its newest replica, which then leads it.
+3. `RecoverRequest` to the leader of group 0. It logs the replicas that continue; the nodes close all others.
+4. `ForceVoterRequest` to the one replica that each of these Raft groups has then, and to those that begin empty.
+
+No replica becomes a voter because of the metadata alone: a node that loses its disk later reads that metadata again.
+"""
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unavailable
+from kvstore.core.ids import METADATA_GROUP, Term, timeline_after
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.recovery import Recover, recovered
+from kvstore.node.replica_factory import CausalHost, Host
+from kvstore.node.requests import AdminResult, ForceVoterRequest, RecoverRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.recovery_plan import GroupRecovery, Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
+from kvstore.replication.raft.effects import VoterForced
+
+if TYPE_CHECKING:
+    from kvstore.node.node import Node
+
+NEEDS_LEVEL = "a recovery needs format level 2: restore a copy of the lost data directories, or a backup"
+
+
+def inventory_of(node: "Node") -> Inventory:
+    return Inventory(node.groups.metadata.epoch, {host.group: _state_of(host) for host in node.groups.all()})
+
+
+def _state_of(host: Host) -> ReplicaState:
+    joined, is_complete = host.group_metadata.joined, not host.group_metadata.voter_status
+    if isinstance(host, CausalHost):
+        return ReplicaState(joined, is_complete)
+    raft, voters = host.raft, host.raft.configuration
+    majorities = tuple(each for each in (voters.voters, voters.outgoing) if each)
+    return ReplicaState(joined, is_complete, host.state is not None, raft.term, raft.last, raft.commit, majorities)
+
+
+def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, request: RecoverRequest) -> None:
+    """Leader of group 0: plan from the present metadata, and propose the result. The answer is the plan.
+
+    Raises InvalidRequest, NotYetAvailable or Unavailable.
+    """
+    metadata = group.metadata
+    if metadata.level < GROUPS_LEVEL:
+        raise NotYetAvailable(NEEDS_LEVEL)
+    if behind := [node for node, each in request.inventories.items() if each.epoch != metadata.epoch]:
+        raise Unavailable(f"the ring of {', '.join(behind)} is not that of the metadata group: try again")
+    plan = _with_metadata_group(plan_recovery(metadata.ring(), request.lost_nodes, request.inventories), group)
+    if plan.refusals:
+        raise InvalidRequest("; ".join(plan.refusals))
+    if not (plan.groups or plan.lost_nodes):
+        out.reply(handle, AdminResult(msgspec.json.encode(plan)))
+        return
+    command = Recover(
+        plan.lost_nodes,
+        {each.group: each.after for each in plan.groups},
+        tuple(each.group for each in plan.groups if each.loss is Loss.EVERYTHING),
+        timeline_after(metadata.timeline) if plan.needs_timeline else metadata.timeline,
+    )
+    plan = msgspec.structs.replace(plan, change=recovered(metadata, command).next_change - 1)
+    group.propose(out, handle, command, msgspec.json.encode(plan))
+
+
+def _with_metadata_group(plan: RecoveryPlan, group: MetadataGroup) -> RecoveryPlan:
+    """Add group 0 if it was forced: it has a quorum again, but its metadata still has the former voters."""
+    replicas, voters = group.replica_set, group.raft.voters
+    known = [replicas.replicas] + ([replicas.change.after] if replicas.change else [])
+    if not group.raft.is_only_voter or voters in known:
+        return plan
+    forced = GroupRecovery(group=METADATA_GROUP, before=replicas.nodes, after=voters, loss=Loss.RECENT_WRITES)
+    return msgspec.structs.replace(plan, groups=(forced, *plan.groups))
+
+
+def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceVoterRequest) -> None:
+    """Make this node's replica the only voter of its group. The answer waits until that is on disk.
+
+    Raises NotReady if the node has not seen the recovery yet, or Unavailable if the request is outdated.
+    """
+    host = node.groups.touch(request.target)
+    if host is None:
+        raise NotReady(f"{node.me} has not opened group {request.target} yet")
+    version = 2 * request.change + 1  # as `leader/member_changes.py` numbers the end of a change
+    if isinstance(host, MetadataGroup):
+        if host.raft.last != request.last and not host.raft.is_only_voter:
+            raise Unavailable("the log of the metadata group has grown since the inventory: try again")
+        version = host.raft.configurations.latest.version
+    elif host.replica_set.lineage.last_change < request.change:
+        raise NotReady(f"{node.me} does not have the metadata of the recovery yet")
+    elif host.replica_set.lineage.last_change > request.change or host.replica_set.replicas != (node.me,):
+        raise Unavailable(f"group {request.target} has changed since the recovery: try again")
+    if isinstance(host, CausalHost):
+        node.lifecycle.open_as_complete(out, host)
+    elif host.state is None:
+        raise NotReady(f"the replica of group {request.target} on {node.me} is damaged, or receives a snapshot")
+    else:
+        host.step_replica(out, VoterForced(Term(request.term), version))
+    if out.batch.operations:
+        out.reply_after_fsync(handle, AdminResult())
+    else:  # a complete replica of another mode, or a repetition
+        out.reply(handle, AdminResult())

@@ -1,0 +1,63 @@
+"""The command that recovers the metadata from a disaster (`placement/recovery_plan.py`)."""
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId, TimelineId
+from kvstore.node.metadata.plan_state import Activity
+from kvstore.placement.hand_over import Stage
+from kvstore.placement.nodes import MembershipState
+from kvstore.placement.replica_change import Lineage
+
+if TYPE_CHECKING:
+    from kvstore.node.metadata.state import Metadata
+
+NUMBERS_SKIPPED: Final = 1 << 16
+"""Lost entries of group 0 may have used the next numbers, and clients or the logs of other groups may have them."""
+
+
+class Recover(msgspec.Struct, frozen=True, tag="recover"):
+    """Declare nodes dead, and let groups continue with other replicas at once. That counts as one change."""
+
+    lost_nodes: tuple[NodeId, ...]
+    replicas: dict[GroupId, tuple[NodeId, ...]]
+    emptied: tuple[GroupId, ...]
+    """The groups whose replica is a new one."""
+    timeline: TimelineId
+
+
+def recovered(state: "Metadata", command: Recover) -> "Metadata":
+    """Return the state after a recovery, apart from the replicas in the ring."""
+    ring, gap = state.ring(), NUMBERS_SKIPPED if METADATA_GROUP in command.replicas else 0
+    number, lineages = state.next_change + gap, dict(state.lineages)
+    for group, nodes in command.replicas.items():
+        before = ring.replica_set(group)
+        assert before is not None, "a recovery is planned from the state that it changes"
+        joined = {node: number if group in command.emptied else before.joined_by(node) or 0 for node in nodes}
+        lineages[group] = Lineage(number, {node: change for node, change in joined.items() if change})
+    hand_over = state.hand_over
+    if hand_over is not None and (hand_over.stage != Stage.ADOPTING or hand_over.target in command.emptied):
+        hand_over = None
+    elif hand_over is not None and hand_over.target in command.replicas:
+        hand_over = replace(hand_over, replicas=command.replicas[hand_over.target])
+    return replace(
+        state,
+        epoch=state.epoch + 1 + gap,
+        timeline=command.timeline,
+        nodes=tuple(
+            replace(node, standing=MembershipState.DEAD) if node.id in command.lost_nodes else node
+            for node in state.nodes
+        ),
+        voters=ring.voters,
+        next_group=state.next_group + gap,
+        next_keyspace=state.next_keyspace + gap,
+        next_hand_over=state.next_hand_over + gap,
+        next_change=number + 1,
+        changes=tuple(change for change in state.changes if change.group not in command.replicas),
+        lineages=lineages,
+        hand_over=hand_over,
+        trial=None,
+        plan=replace(state.plan, activity=max(state.plan.activity, Activity.REPAIR)),
+    )

@@ -1,0 +1,34 @@
+"""`kvstore cluster recover` on real processes."""
+
+import subprocess
+import sys
+
+import pytest
+
+from kvstore.local.cluster import ProcessCluster
+from kvstore.local.cluster_files import Topology
+
+pytestmark = pytest.mark.cluster
+
+
+def test_the_last_node_serves_again_beside_one_with_an_empty_disk(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
+    with ProcessCluster.create(Topology.plain(3, name="disaster"), register=True) as cluster:
+
+        def kvstore(*words, status=0):
+            command = [sys.executable, "-m", "kvstore", "-c", "disaster", *words]
+            done = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
+            assert done.returncode == status, done.stderr
+            return done.stdout + done.stderr
+
+        kvstore("put", "key", "value", "--acks", "all")
+        cluster.kill("n2", "n3")
+        cluster.wipe("n2")
+        cluster.start("n2", wait=False)
+        while "no answer from n2" in kvstore("cluster", "recover", "n3", "--dry-run", "-o", "json"):
+            pass
+        assert "no answer from n3" in kvstore("cluster", "recover", "--yes", status=1)
+        shown = kvstore("cluster", "recover", "n3", "--yes", "-o", "table")
+        assert "perhaps the last writes" in shown and "recovered 8 partitions" in shown
+        assert kvstore("get", "key").strip() == "value"
+        kvstore("put", "key", "newer")
