@@ -83,7 +83,8 @@ def kept_nodes(name: str | None = None, dir: str | Path | None = None) -> list[s
     """
     topology = Topology.plain(1) if name is None else Topology.plain(1, name)
     folder = _kept_folder(topology.name, dir)
-    return ProcessCluster(folder).nodes if folder is not None else []
+    nodes = ProcessCluster(folder).record.nodes if folder is not None else []
+    return [node.id for node in nodes if not node.is_removed]
 
 
 def _has_port_conflict(topology: Topology) -> bool:

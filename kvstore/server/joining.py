@@ -72,7 +72,6 @@ async def _join_at(runtime: "NodeRuntime", address: str, request: JoinRequest) -
             raise _error_of(error) from None
     if reply.member_list:
         runtime.submit(MemberListArrived(None, msgspec.json.decode(reply.member_list, type=MemberList)))
-        log.info("node %s has joined cluster %s", request.node.id, request.cluster)
     return bool(reply.member_list or request.timeline)
 
 

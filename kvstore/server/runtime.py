@@ -217,6 +217,8 @@ class NodeRuntime:
     # ── effects: see `kvstore.node.environment.Environment` ───────────────────────────────────────────────────────────
 
     def record_founding(self, founding: ClusterFormation) -> None:
+        if founding.member_list is not None and self.config.cluster.join and not self.directory.manifest.is_founded:
+            log.info("node %s has joined cluster %s", self.config.node.id, self.config.cluster.id)
         self.directory.record_founding(founding.members, member_list=founding.member_list)
         self.peer_connections.follow_members()
         self.identity.place = self.directory.place  # the manifest is a new file

@@ -33,13 +33,14 @@ def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
     lines = tuple(own if line.id == own.id else line for line in config.cluster.nodes)
     seeds = (own.client, *config.cluster.join, *(line.client for line in config.peers))
     configs = [replace(config, cluster=replace(config.cluster, nodes=lines))]
-    for offset in range(1, count):
-        line = replace(own, id=f"{own.id}-{offset + 1}", **_shifted(own, offset))
+    others = [replace(own, id=f"{own.id}-{offset + 1}", **_shifted(own, offset)) for offset in range(1, count)]
+    cluster = replace(config.cluster, nodes=(own, *others), join=seeds)  # they find each other after a change of ports
+    for offset, line in enumerate(others, 1):
         configs.append(
             replace(
                 config,
                 node=replace(config.node, id=line.id, data=f"{config.node.data}-{offset + 1}"),
-                cluster=replace(config.cluster, nodes=(line,), join=seeds),
+                cluster=cluster,
                 listen=ListenConfig(**_shifted(listen, offset)),
                 framed=replace(config.framed, port=config.framed.port and config.framed.port + offset),
             )

@@ -97,7 +97,8 @@ def test_further_nodes_of_a_machine_take_the_next_ports(tmp_path):
     members = members_on([7401, 7601, 7501])
     config = config_of(members[0], members, tmp_path / "data")
     first, _, third = configs_on_machine(config, 3)
-    (line,) = third.cluster.nodes
+    assert [line.peer[-4:] for line in third.cluster.nodes] == ["7601", "7602", "7603"]
+    line = third.cluster.member("n1-3")
     assert (line.id, line.peer, third.listen.client) == ("n1-3", "127.0.0.1:7603", "127.0.0.1:7403")
     assert (third.node.data, third.cluster.join) == (f"{tmp_path}/data-3", ("127.0.0.1:7401",))
     assert line.machine == first.cluster.nodes[0].machine == "n1" and not first.cluster.join

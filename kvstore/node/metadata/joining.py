@@ -147,5 +147,6 @@ def _check_addresses(node: NodeInfo, members: Iterable[NodeInfo]) -> None:
         for address in _addresses(node):
             if address in _addresses(member):
                 raise InvalidRequest(
-                    f"{address} is an address of node {member.id}: give {node.id} addresses of its own in cluster.nodes"
+                    f"{address} is an address of node {member.id}: give {node.id} addresses of its own in "
+                    f"cluster.nodes. A new machine at the addresses of {member.id} can take its id, and recovers"
                 )
