@@ -87,6 +87,7 @@ Exit codes
   6    timeout; a write may have happened
   7    transaction aborted because of a conflict or its time limit: run the whole transaction again
   8    no node could be reached
+  9    node run: the node was removed from its cluster
   130  interrupted with Ctrl-C
 """,
     "shell": r"""

@@ -271,3 +271,20 @@ def test_nodes_inherit_the_environment_and_the_package(monkeypatch: pytest.Monke
     made = environment()
     assert made["SOME_WORD"] == "here"
     assert made["PYTHONPATH"].split(os.pathsep) == [str(Path(__file__).parents[2]), "x", "y"]
+
+
+def test_an_added_node_joins_at_the_members_and_a_removed_one_stays_down(tmp_path):
+    topology = Topology.plain(2, settings={"raft": {"heartbeat_ms": 50}})
+    with ProcessCluster.create(topology, folder=tmp_path / "demo", command=FAKE) as cluster:
+        cluster.kill(1)
+        listed = '{"epoch": 9, "timeline": 1, "nodes": [{"id": "n1", "peer_address": "", "is_removed": true}]}'
+        (cluster.data_path(2) / "manifest.json").write_text(f'{{"member_list": {listed}}}')
+        assert cluster.add_node() == "n3"
+        config = read_config(cluster.folder / "n3" / "node.toml")
+        assert config.cluster.join == (cluster.node(2).client,) and not config.peers
+        assert config.raft.heartbeat_ms == 50 and config.node.zone != "z2"
+        cluster.launch()
+        assert [cluster.state(n) for n in (1, 2, 3)] == ["removed", "up", "up"]
+        assert cluster.url == f"kv://{cluster.node(2).client},{cluster.node(3).client}"
+        with pytest.raises(InvalidRequest, match="there is or was a node n1"):
+            cluster.add_node("n1")

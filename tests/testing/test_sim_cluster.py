@@ -301,3 +301,11 @@ def test_a_delete_with_the_context_of_an_empty_read_keeps_a_later_value(mode: st
         else:
             getattr(db, how)("cart", context=nothing)
         assert db.get("cart") == b"milk"
+
+
+def test_a_node_is_added_and_serves_clients():
+    with SimCluster(seed=1) as cluster:
+        cluster.client().put("key", b"value")
+        assert cluster.add_node() == "n4"
+        db = cluster.client(near="n4")
+        assert db.get("key") == b"value" and [node.id for node in db.nodes()] == cluster.nodes

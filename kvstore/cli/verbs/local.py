@@ -253,7 +253,7 @@ def _start_nodes(
     down = [node for node, state in _states(cluster).items() if state not in ALIVE]
     nodes = [cluster.node(str(word)).id for word in parsed.words("nodes")] or down
     for node in nodes:
-        if cluster.node(node).is_removed:
+        if cluster.state(node) == "removed":
             raise CommandRefused(f"{node} was removed from the cluster", "kvstore local add starts a new node")
     if not nodes:
         return DoneResult(message=_status_line(cluster), facts={"nodes": [], "did": does, "states": _states(cluster)})
@@ -282,7 +282,7 @@ def _has_majority(cluster: "ProcessCluster") -> bool:
 
 
 def _states(cluster: "ProcessCluster") -> dict[str, str]:
-    return {node.id: cluster.state(node.id) for node in cluster.record.nodes if not node.is_removed}
+    return {node: state for node in cluster.nodes if (state := cluster.state(node)) != "removed"}
 
 
 def _status_line(cluster: "ProcessCluster") -> str:

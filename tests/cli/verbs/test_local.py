@@ -42,7 +42,11 @@ class Cluster:
         name = n if n in self.states else f"n{n}"
         if name not in self.states:
             raise InvalidRequest(f"there is no node {n}: expected one of n1, n2, n3 or 1 to 3")
-        return SimpleNamespace(id=name)
+        return SimpleNamespace(id=name, zone="z1", client=f"{name}:1")
+
+    def add_node(self, name: str | None, zone: str | None) -> str:
+        self._do(f"add in {zone}", "n4", "up")
+        return "n4"
 
     def state(self, n: str) -> str:
         return self.states[n]
@@ -350,3 +354,17 @@ def test_up_keeps_the_exit_code_of_a_node_that_does_not_start(
 def test_last_lines() -> None:
     assert local._last_lines("a\nb\nc\n", 2) == "b\nc"
     assert Parsed({"lines": 0}).number("lines") == 0
+
+
+def test_add_starts_a_node_if_a_majority_is_up(kvstore, cluster):
+    assert "4 of 4 nodes up" in kvstore("local", "add", "--zone", "z9", "-o", "table").text
+    cluster.states.update(n1="killed", n2="killed")
+    assert "no node can join" in kvstore("local", "add").err
+    assert cluster.done == ["add in z9 n4"]
+
+
+def test_a_removed_node_is_not_started(kvstore, cluster):
+    cluster.states["n3"] = "removed"
+    assert "2 of 2 nodes up" in kvstore("local", "start", "-o", "table").text
+    assert "n3 was removed" in kvstore("local", "start", "n3").err
+    assert cluster.done == []
