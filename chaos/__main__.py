@@ -7,6 +7,7 @@ import click
 # name -> (module, click command in the module, help text)
 COMMANDS = {
     "agree": ("chaos.mutations.compare_live", "agree", "Compare broken rules in the simulator and on real nodes."),
+    "backup": ("chaos.simulation.backup_command", "backup", "Check backups taken under faults in the simulator."),
     "campaign": ("chaos.campaigns.command", "campaign", "Search for failures, simulated and on real nodes."),
     "check": ("chaos.checkers.command", "check", "Check a recorded history."),
     "export": ("chaos.writers.command", "export", "Convert a history for other checkers."),

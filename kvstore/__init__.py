@@ -52,6 +52,8 @@ if TYPE_CHECKING:
     from kvstore.client.aio.session import AsyncSession as AsyncSession
     from kvstore.client.aio.space import AsyncSpace as AsyncSpace
     from kvstore.client.aio.transaction import AsyncTransaction as AsyncTransaction
+    from kvstore.client.backup.catalog import list_backups as list_backups
+    from kvstore.client.backup.catalog import verify_backups as verify_backups
     from kvstore.client.deadlines import timeout as timeout
     from kvstore.client.discovery import discover as discover
     from kvstore.client.options import Acks as Acks
@@ -111,6 +113,8 @@ _DEFINED_IN = {
     "Written": "kvstore.client.records",
     "connect": "kvstore.client.sync.client",
     "discover": "kvstore.client.discovery",
+    "list_backups": "kvstore.client.backup.catalog",
+    "verify_backups": "kvstore.client.backup.catalog",
     "merge_function": "kvstore.core.merge_functions.functions",
     "timeout": "kvstore.client.deadlines",
 }

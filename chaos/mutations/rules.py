@@ -1,6 +1,7 @@
 """All rules by name, in the order of the table."""
 
 from chaos.mutations import (
+    backup,
     client_guarantees,
     crdt,
     disaster_recovery,
@@ -49,6 +50,7 @@ RULES: dict[str, Rule] = {
         plans,
         keyspace_settings,
         disaster_recovery,
+        backup,
         known_bugs,
         regressions,
     )

@@ -28,6 +28,7 @@ from kvstore.cli.shell import backslash
 from kvstore.cli.terminal import Terminal
 from kvstore.cli.verbs import (
     alter,
+    backup,
     conflicts,
     crdt,
     data,
@@ -66,6 +67,7 @@ COMMANDS = (
     *members.COMMANDS,
     *recover.COMMANDS,
     *maintenance.COMMANDS,
+    *backup.COMMANDS,
     *keyspaces.COMMANDS,
     *alter.COMMANDS,
     *nodes.COMMANDS,

@@ -60,6 +60,7 @@ REMEDIES = {
     "Corruption": "try again, another replica may have the data; then check the node with: kvstore node verify DIR",
     "VersionSkew": "use the newer version of kvstore",
     "ForeignData": "check node.data and node.id in the node's configuration",
+    "BackupError": "kvstore backup list TARGET shows all backups; kvstore backup verify TARGET checks them",
     "ClockTooFarAhead": "check the clocks of the nodes (timedatectl, chronyc tracking)",
     "NotLeader": "try again; if the error persists, see: kvstore status",
     "WrongPartition": "try again",

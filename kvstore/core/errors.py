@@ -29,6 +29,7 @@ status of the command line.
     ├── CodecError                      (also ValueError)
     ├── ConfigError                     (also ValueError)
     ├── StorageFull · Corruption · VersionSkew · ForeignData · ClockTooFarAhead
+    ├── BackupError                     the files of a backup are missing, damaged, foreign or cannot be written
     ├── NotLeader                       internal: the client sends the request to the leader
     ├── WrongPartition                  internal: the caller's ring is old
     ├── UnknownError                    the code of a newer node
@@ -332,6 +333,10 @@ class VersionSkew(KvError, definite=True):
 
 class ForeignData(KvError, definite=True):
     """The data directory belongs to another node or cluster."""
+
+
+class BackupError(KvError, definite=True):
+    """The backup cannot be written or read; the message names the file and the cause."""
 
 
 class ClockTooFarAhead(KvError, definite=True, retryable=True):

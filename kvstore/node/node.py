@@ -11,6 +11,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.node.backup.service import BackupService
 from kvstore.node.change_reports import change_reports
 from kvstore.node.config import NodeConfig
 from kvstore.node.conflict_ledger import ClockRefusals, ConflictLedger
@@ -119,6 +120,7 @@ class Node:
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
         self.quota_meter = QuotaMeter(engine, self.groups, self.open_requests.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
+        self.backups = BackupService(self)
         self.clock_rejections = ClockRefusals()
         self.damage: list[str] = []
         self.refused_peers: dict[NodeId, str] = {}
@@ -498,6 +500,15 @@ class Node:
             self._answer_unadmitted(out, event.handle, Failure.of(error))
         else:
             route_request(self, out, event.handle, event.request, forwarded)
+
+    def reply_when_persisted(self, out: StepOutput, handle: int, answer: Answer) -> None:
+        """Answer a request when everything that has been written so far is on disk."""
+        if out.batch.operations:
+            out.reply_after_fsync(handle, answer)
+        elif self._pending_writes.batches:
+            self._pending_writes.batches[-1].replies.append((handle, answer))
+        else:
+            out.reply(handle, answer)
 
     def _answer(self, out: StepOutput) -> None:
         """Answer each open request once. Answers to requests of peers are sent to them as messages."""

@@ -200,6 +200,10 @@ class OpenRequests:
         if size_bytes > self.unflushed_bytes_left and self.can_allocate and not self.exceeds_unflushed_limit:
             self.measure_capacity(size_bytes)
 
+    def check_space(self, size_bytes: int, keyspace: Keyspace) -> None:
+        """Check that the disk has space for restored rows. Raises StorageFull or Overloaded."""
+        self._check_space(size_bytes, frees_space=False, keyspace=keyspace)
+
     def _check_space(self, size_bytes: int, frees_space: bool, keyspace: Keyspace) -> None:
         """Check that the disk has space for a write, together with all accepted writes that still wait in memory."""
         if frees_space:

@@ -42,6 +42,9 @@ from kvstore.node.requests import (
     Acks,
     AddressReport,
     AdminResult,
+    BackupLogRequest,
+    BackupMarkRequest,
+    BackupPageRequest,
     ChangeReplicasRequest,
     ChangeReport,
     ChangeRequest,
@@ -64,6 +67,7 @@ from kvstore.node.requests import (
     RecoverRequest,
     RepairRequest,
     Request,
+    RestorePageRequest,
     RingRequest,
     ScrubRequest,
     StatusRequest,
@@ -229,6 +233,10 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             | RepairRequest(node=target)
             | WhyNotGcRequest(node=target)
             | ScrubRequest(node=target)
+            | BackupMarkRequest(node=target)
+            | BackupPageRequest(node=target)
+            | BackupLogRequest(node=target)
+            | RestorePageRequest(node=target)
             | RingRequest(node=target)
             | ConflictsRequest(node=target)
             | HoldLevelRequest(node=target)
@@ -252,6 +260,8 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
                 _leaderless_partition(node, request.group).why_not_gc(
                     out, handle, request, node.open_requests.deadline_of(handle)
                 )
+        case BackupMarkRequest() | BackupPageRequest() | BackupLogRequest() | RestorePageRequest():
+            node.backups.on_request(out, handle, request)
         case ScrubRequest():
             _check_founded(node)
             node.scrubber.request_pass(handle)

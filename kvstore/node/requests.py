@@ -368,6 +368,49 @@ class WhyNotGcRequest(msgspec.Struct, frozen=True, gc=False):
     key: bytes
 
 
+class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the position of the replica on `node`, and set its clock beyond the stamp `closes`.
+
+    admin.proto describes the requests of backups. Their answer is MessagePack, a `core.backup_data.BackupAnswer`.
+    """
+
+    group: GroupId
+    node: str
+    closes: int = 0
+
+
+class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the next rows of the replica on `node`, as they are stored."""
+
+    group: GroupId
+    node: str
+    start: bytes
+    end: bytes = b""
+    bytes_max: int = 0
+    after: bytes = b""
+    digest: bytes = b""
+
+
+class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the next writes in the log of the replica on `node`."""
+
+    group: GroupId
+    node: str
+    after: bytes
+
+
+class RestorePageRequest(msgspec.Struct, frozen=True, gc=False):
+    """Multileader and leaderless: write rows of a backup to the replica on `node`."""
+
+    group: GroupId
+    node: str
+    rows: bytes
+    after: bytes = b""
+
+
+BackupRequest = BackupMarkRequest | BackupPageRequest | BackupLogRequest | RestorePageRequest
+
+
 class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the conflict ledger of `node` for these groups, newest entries first. The answer is MessagePack, a
     `LedgerPage`.
@@ -443,6 +486,7 @@ AdminRequest = (
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest
+    | BackupRequest
     | ConflictsRequest
     | StatusRequest
     | RingRequest

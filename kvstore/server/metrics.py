@@ -347,6 +347,10 @@ class NodeCollector(Collector):
         for operation, count in node.operations.items():
             operations.add_metric([operation], count)
         yield operations
+        backups = CounterMetricFamily("kvstore_backup_bytes", "Bytes sent to backups, and restored.", labels=["kind"])
+        for kind, count in node.backups.bytes.items():
+            backups.add_metric([kind], count)
+        yield backups
         yield _gauge("kvstore_requests_open", "Open requests.", node.open_requests.requests_open)
         yield _gauge("kvstore_requests_open_max", "Limit of open requests.", node.config.limits.queue_requests_max)
         yield _gauge("kvstore_request_bytes_open", "Bytes of open requests.", node.open_requests.bytes_open)

@@ -323,6 +323,76 @@ class ScrubbedNode(_message.Message):
     ms: int
     def __init__(self, node: _Optional[str] = ..., failed: _Optional[str] = ..., rows: _Optional[int] = ..., bytes: _Optional[int] = ..., damaged: _Optional[int] = ..., mending: _Optional[int] = ..., ms: _Optional[int] = ...) -> None: ...
 
+class BackupMarkRequest(_message.Message):
+    __slots__ = ("group", "node", "closes")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    CLOSES_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    node: str
+    closes: int
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., closes: _Optional[int] = ...) -> None: ...
+
+class BackupPageRequest(_message.Message):
+    __slots__ = ("group", "node", "start", "end", "bytes_max", "after", "digest")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    END_FIELD_NUMBER: _ClassVar[int]
+    BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    node: str
+    start: bytes
+    end: bytes
+    bytes_max: int
+    after: bytes
+    digest: bytes
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ...) -> None: ...
+
+class BackupLogRequest(_message.Message):
+    __slots__ = ("group", "node", "after")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    node: str
+    after: bytes
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ...) -> None: ...
+
+class RestorePageRequest(_message.Message):
+    __slots__ = ("group", "node", "rows", "after")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    group: int
+    node: str
+    rows: bytes
+    after: bytes
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., rows: _Optional[bytes] = ..., after: _Optional[bytes] = ...) -> None: ...
+
+class BackupReply(_message.Message):
+    __slots__ = ("position", "stamp", "data", "count", "upto", "more", "digest", "operations")
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    STAMP_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    UPTO_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    DIGEST_FIELD_NUMBER: _ClassVar[int]
+    OPERATIONS_FIELD_NUMBER: _ClassVar[int]
+    position: bytes
+    stamp: int
+    data: bytes
+    count: int
+    upto: bytes
+    more: bool
+    digest: bytes
+    operations: int
+    def __init__(self, position: _Optional[bytes] = ..., stamp: _Optional[int] = ..., data: _Optional[bytes] = ..., count: _Optional[int] = ..., upto: _Optional[bytes] = ..., more: _Optional[bool] = ..., digest: _Optional[bytes] = ..., operations: _Optional[int] = ...) -> None: ...
+
 class WhyNotGcRequest(_message.Message):
     __slots__ = ("keyspace", "key")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]

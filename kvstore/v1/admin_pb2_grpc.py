@@ -95,6 +95,26 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.ScrubRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.ScrubReply.FromString,
                 _registered_method=True)
+        self.BackupMark = channel.unary_unary(
+                '/kvstore.v1.Admin/BackupMark',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupMarkRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+                _registered_method=True)
+        self.BackupPage = channel.unary_unary(
+                '/kvstore.v1.Admin/BackupPage',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupPageRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+                _registered_method=True)
+        self.BackupLog = channel.unary_unary(
+                '/kvstore.v1.Admin/BackupLog',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupLogRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+                _registered_method=True)
+        self.RestorePage = channel.unary_unary(
+                '/kvstore.v1.Admin/RestorePage',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.RestorePageRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+                _registered_method=True)
         self.WhyNotGc = channel.unary_unary(
                 '/kvstore.v1.Admin/WhyNotGc',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.WhyNotGcRequest.SerializeToString,
@@ -197,6 +217,30 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BackupMark(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackupPage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackupLog(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RestorePage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def WhyNotGc(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -289,6 +333,26 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.Scrub,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.ScrubRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.ScrubReply.SerializeToString,
+            ),
+            'BackupMark': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackupMark,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupMarkRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.SerializeToString,
+            ),
+            'BackupPage': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackupPage,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupPageRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.SerializeToString,
+            ),
+            'BackupLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackupLog,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupLogRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.SerializeToString,
+            ),
+            'RestorePage': grpc.unary_unary_rpc_method_handler(
+                    servicer.RestorePage,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.RestorePageRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.SerializeToString,
             ),
             'WhyNotGc': grpc.unary_unary_rpc_method_handler(
                     servicer.WhyNotGc,
@@ -640,6 +704,114 @@ class Admin:
             '/kvstore.v1.Admin/Scrub',
             kvstore_dot_v1_dot_admin__pb2.ScrubRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.ScrubReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackupMark(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/BackupMark',
+            kvstore_dot_v1_dot_admin__pb2.BackupMarkRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackupPage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/BackupPage',
+            kvstore_dot_v1_dot_admin__pb2.BackupPageRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackupLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/BackupLog',
+            kvstore_dot_v1_dot_admin__pb2.BackupLogRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RestorePage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/RestorePage',
+            kvstore_dot_v1_dot_admin__pb2.RestorePageRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
             options,
             channel_credentials,
             insecure,

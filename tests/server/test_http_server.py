@@ -62,7 +62,7 @@ WANTED = {
     "kvstore_leaderless_exchanges_equal", "kvstore_leaderless_pulled", "kvstore_leaderless_pushed",
     "kvstore_leaderless_false_repairs", "kvstore_leaderless_recovering", "kvstore_leaderless_siblings_max",
     "kvstore_leaderless_crowded_keys", "kvstore_leaderless_damaged_rows", "kvstore_scrub_rows", "kvstore_scrub_running",
-    "kvstore_transactions", "kvstore_transactions_prepared", "kvstore_locked_keys",
+    "kvstore_backup_bytes", "kvstore_transactions", "kvstore_transactions_prepared", "kvstore_locked_keys",
     "kvstore_peer_suspicion", "kvstore_hints", "kvstore_hints_returned", "kvstore_hints_dropped",
     "kvstore_hints_refused", "kvstore_peer_patience_seconds", "kvstore_quorum_reads", "kvstore_hedges",
     "kvstore_hedges_won", "kvstore_hedges_refused",

@@ -26,10 +26,10 @@ EXPIRES = Column("expires", Shape.TIME)
 def read_view(context: Context, parsed: Parsed, keyspace: str | None = None) -> "Space[bytes]":
     """Return a keyspace, or the one in use, with --as-of as a snapshot."""
     view, when = context.db if keyspace is None else context.keyspace(keyspace), parsed.text("as_of")
-    return view if when is None else view.with_options(as_of=_instant(when))
+    return view if when is None else view.with_options(as_of=parse_instant(when))
 
 
-def _instant(when: str) -> datetime | str:
+def parse_instant(when: str) -> datetime | str:
     """Parse a time. Without a time zone it is local, like the times in the output. Other texts are returned
     unchanged.
     """

@@ -10,9 +10,12 @@ from google.protobuf.message import Message
 from kvstore.client import codecs
 from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, configured_target, parse_url
+from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import (
     AcksLevel,
+    AsOf,
     ConflictHandling,
     ConflictResolution,
     ConsistencyLevel,
@@ -308,6 +311,70 @@ class AsyncClient(AsyncSpace[bytes]):
         if route is not None:
             route.invalidate()
 
+    # --- backups ------------------------------------------------------------------------------------------------------
+
+    async def backup(
+        self,
+        target: Location,
+        *,
+        keyspaces: Sequence[str] = (),
+        incremental: bool = False,
+        follow: float | str = 0,
+        rate: int = 0,
+        share: float = 0.1,
+        progress: ProgressCallback | None = None,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> BackupInfo:
+        """Copy the `keyspaces` (default: all) as of one instant to a folder or an fsspec URL, while clients write.
+
+            info = await db.backup("/var/backups/kv", incremental=True)
+            print(info.name, info.instant)
+
+        An `incremental` backup stores the changes since the newest one in the target; if there is none, it is a full
+        one. With `follow` it keeps copying writes for that long before it ends. Rows are read at `rate` bytes per
+        second at most (0: no limit), and while clients are busy for that `share` of the time. `progress` is called on
+        the client's event loop. `timeout` is how long a partition may be unavailable.
+
+        Raises BackupError, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
+        """
+        from kvstore.client.backup.take import BackupOptions, take_backup
+
+        follow_s = seconds_of(follow, "follow") if follow else 0.0
+        names = _check_names(keyspaces)
+        options = BackupOptions(names, incremental, follow_s, rate, share, seconds_of(timeout), progress)
+        return await take_backup(self._runtime, target, options)
+
+    async def restore(
+        self,
+        target: Location,
+        *,
+        backup: str = "",
+        keyspaces: Sequence[str] = (),
+        at: AsOf | None = None,
+        rename: str = "",
+        replicas: int = 0,
+        replace: bool = False,
+        progress: ProgressCallback | None = None,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> RestoreResult:
+        """Create the `keyspaces` of a backup (default: all) with their settings and keys.
+
+            await db.restore("/var/backups/kv", keyspaces=["users"], at="10m", rename="users-before")
+
+        The default is the newest complete `backup`. `at` is an instant that the backups cover, in any form of `as_of`.
+        `rename` is a new name for the only keyspace. Keyspaces get as many `replicas` as before, if there are enough
+        nodes. An empty keyspace of the same name is dropped; one with keys only with `replace`, after the backup was
+        verified. `progress` and `timeout` are as in `backup`.
+
+        Raises BackupError, KeyspaceExists, UnknownKeyspace, InvalidRequest or Unavailable. The keyspaces that were
+        created are dropped again then.
+        """
+        from kvstore.client.backup.restore import RestoreOptions, restore_backup
+
+        names, count = _check_names(keyspaces), check_count("replicas", replicas)
+        options = RestoreOptions(backup, names, at, rename, count, replace, seconds_of(timeout), progress)
+        return await restore_backup(self._runtime, target, options)
+
     # --- cluster ------------------------------------------------------------------------------------------------------
 
     @property
@@ -406,3 +473,9 @@ class AsyncClient(AsyncSpace[bytes]):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._target}{' (closed)' if self._runtime.closed else ''}>"
+
+
+def _check_names(names: Sequence[str]) -> list[str]:
+    if isinstance(names, str) or not all(isinstance(name, str) for name in names):
+        raise InvalidRequest(f"keyspaces must be a list of names, got {names!r}")
+    return list(names)

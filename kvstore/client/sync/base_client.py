@@ -1,10 +1,13 @@
 """Generated from kvstore/client/aio/client.py by tests/conventions/regenerate.py: do not edit."""
 
+from collections.abc import Sequence
 from typing import Self
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.options import (
     AcksLevel,
+    AsOf,
     ConflictHandling,
     ReplicationMode,
     ReplicationTopology,
@@ -188,6 +191,82 @@ class BaseClient(Space[bytes]):
         set.
         """
         self._thread.run(self._inner.drop_keyspace(name, if_exists=if_exists, timeout=timeout))
+
+    def backup(
+        self,
+        target: Location,
+        *,
+        keyspaces: Sequence[str] = (),
+        incremental: bool = False,
+        follow: float | str = 0,
+        rate: int = 0,
+        share: float = 0.1,
+        progress: ProgressCallback | None = None,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> BackupInfo:
+        """Copy the `keyspaces` (default: all) as of one instant to a folder or an fsspec URL, while clients write.
+
+            info = db.backup("/var/backups/kv", incremental=True)
+            print(info.name, info.instant)
+
+        An `incremental` backup stores the changes since the newest one in the target; if there is none, it is a full
+        one. With `follow` it keeps copying writes for that long before it ends. Rows are read at `rate` bytes per
+        second at most (0: no limit), and while clients are busy for that `share` of the time. `progress` is called on
+        the client's event loop. `timeout` is how long a partition may be unavailable.
+
+        Raises BackupError, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
+        """
+        return self._thread.run(
+            self._inner.backup(
+                target,
+                keyspaces=keyspaces,
+                incremental=incremental,
+                follow=follow,
+                rate=rate,
+                share=share,
+                progress=progress,
+                timeout=timeout,
+            )
+        )
+
+    def restore(
+        self,
+        target: Location,
+        *,
+        backup: str = "",
+        keyspaces: Sequence[str] = (),
+        at: AsOf | None = None,
+        rename: str = "",
+        replicas: int = 0,
+        replace: bool = False,
+        progress: ProgressCallback | None = None,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> RestoreResult:
+        """Create the `keyspaces` of a backup (default: all) with their settings and keys.
+
+            db.restore("/var/backups/kv", keyspaces=["users"], at="10m", rename="users-before")
+
+        The default is the newest complete `backup`. `at` is an instant that the backups cover, in any form of `as_of`.
+        `rename` is a new name for the only keyspace. Keyspaces get as many `replicas` as before, if there are enough
+        nodes. An empty keyspace of the same name is dropped; one with keys only with `replace`, after the backup was
+        verified. `progress` and `timeout` are as in `backup`.
+
+        Raises BackupError, KeyspaceExists, UnknownKeyspace, InvalidRequest or Unavailable. The keyspaces that were
+        created are dropped again then.
+        """
+        return self._thread.run(
+            self._inner.restore(
+                target,
+                backup=backup,
+                keyspaces=keyspaces,
+                at=at,
+                rename=rename,
+                replicas=replicas,
+                replace=replace,
+                progress=progress,
+                timeout=timeout,
+            )
+        )
 
     @property
     def cluster(self) -> ClusterAdmin:

@@ -50,6 +50,7 @@ from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
+from kvstore.server.grpc_api.backup import BackupApi
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.server.grpc_api.maintenance import (
     NodeHandle,
@@ -81,7 +82,7 @@ CALLS = {
 """By the name of its request: the method of `AdminApi` that executes a call, and the type of its reply."""
 
 
-class AdminApi:
+class AdminApi(BackupApi):
     """Implements the calls of proto/kvstore/v1/admin.proto: `WhyNotGc` is `why_not_gc`. Every method raises KvError."""
 
     def __init__(self, host: NodeHandle) -> None:

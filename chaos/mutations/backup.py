@@ -1,0 +1,120 @@
+"""Rules of backups and restores. `python -m chaos backup --broken RULE` and tests/client/backup detect them."""
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.backup import blocks, pages, take
+from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
+from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
+from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.session_token import LOG
+from kvstore.node.backup.sources import ExecutedWrites
+from kvstore.node.node import Node
+from kvstore.server.grpc_api.backup import BackupApi
+
+Function = Callable[..., Any]
+
+
+def _at_own_stamps(in_entry: Function) -> Function:
+    def broken(self: ExecutedWrites, logged: Any) -> Any:
+        position, writes = in_entry(self, logged)
+        return position, [replace(each, committed=each.stamp) for each in writes]
+
+    return broken
+
+
+def _to_the_end(method: Function) -> Function:
+    def broken(self: Any, *args: Any) -> Any:
+        self._instant = STAMP_MAX
+        return method(self, *args)
+
+    return broken
+
+
+def _from_the_start(apply: Function) -> Function:
+    return lambda self, key, row, position, writes: apply(self, key, row, {LOG: 0}, writes)
+
+
+def _only_first(catch_up: Function) -> Function:
+    return lambda self, marks: catch_up(self, dict([*marks.items()][:1]))
+
+
+def _with_any_number(self: LeaderlessCopier, nodes: list[str], cause: object) -> None:
+    for node in nodes[: len(self.positions) - 1]:
+        self.positions.pop(node, None)
+
+
+def _without_deleted(encode: Function) -> Function:
+    def broken(page: pages.EncodedPage, start: bytes, earlier: pages.EarlierRows) -> bytes:
+        keys = {row[0] for row in pages._ROWS.decode(page.rows)}
+        rows = [row for row in earlier.between(start, page.upto) or () if row[0] in keys]
+        return bytes(encode(page, start, pages.EarlierRows(iter([pages.Page(b"", b"", rows)]))))
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "backup-has-whole-transactions",
+        "A backup includes the writes of a transaction by the stamp at which it took effect.",
+        wrap_with(ExecutedWrites, "in_entry", _at_own_stamps),
+    ),
+    Rule(
+        "backup-closes-its-instant",
+        "A backup reads each log until no write or transaction can take effect before its instant.",
+        wrap_with(BackupApi, "_mark_at_leader", lambda mark: lambda self, group, _, ms: mark(self, group, 0, ms)),
+    ),
+    Rule(
+        "backup-has-only-executed-writes",
+        "A backup leaves out the commands of a log that were refused, or are retries.",
+        replace_with(ExecutedWrites, "_was_written", lambda *_: True),
+    ),
+    Rule(
+        "backup-applies-writes-once",
+        "A restore applies to a page only the writes after its position.",
+        wrap_with(LeaderReplay, "apply", _from_the_start),
+    ),
+    Rule(
+        "backup-cuts-leader-logs",
+        "A restore of leader mode leaves out the writes after the instant.",
+        wrap_with(LeaderReplay, "writes_in", _to_the_end),
+    ),
+    Rule(
+        "backup-cuts-multileader-logs",
+        "A restore of multileader mode leaves out the commits after the instant.",
+        wrap_with(MultileaderReplay, "writes_in", _to_the_end),
+    ),
+    Rule(
+        "backup-cuts-leaderless-logs",
+        "A restore of leaderless mode leaves out the siblings after the instant.",
+        wrap_with(LeaderlessReplay, "apply", _to_the_end),
+    ),
+    Rule(
+        "backup-reads-all-leaders",
+        "A backup reads from each multileader replica the writes that the others lack.",
+        wrap_with(MultileaderCopier, "catch_up", _only_first),
+    ),
+    Rule(
+        "backup-reads-a-majority",
+        "A backup begins a leaderless partition again unless it has read a majority without a gap.",
+        replace_with(LeaderlessCopier, "_leave_out", _with_any_number),
+    ),
+    Rule(
+        "backup-reads-what-is-on-disk",
+        "A node answers a backup or a restore when its disk has all that the answer covers.",
+        replace_with(Node, "reply_when_persisted", lambda self, out, handle, answer: out.reply(handle, answer)),
+    ),
+    Rule(
+        "backup-differences-have-deletes",
+        "An incremental backup records the keys that were deleted.",
+        wrap_with(take, "encode_difference", _without_deleted),
+    ),
+    Rule(
+        "backup-blocks-are-checked",
+        "A block of a backup is used only if it has its checksum.",
+        replace_with(blocks, "crc32", lambda data: 0),
+    ),
+)

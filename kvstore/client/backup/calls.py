@@ -1,0 +1,165 @@
+"""The calls of a backup or restore to the replicas of a partition: retries, concurrency, and the throttle."""
+
+from asyncio import FIRST_EXCEPTION, Task, create_task, gather, sleep, wait
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from typing import Any, Final, TypeVar
+
+from kvstore.client.rpc.connection_pool import call_node
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core.errors import FeedCompacted, KvError, StorageFull, Unavailable
+from kvstore.v1 import admin_pb2 as pb
+
+T = TypeVar("T")
+Call = pb.BackupMarkRequest | pb.BackupPageRequest | pb.BackupLogRequest | pb.RestorePageRequest
+
+ATTEMPT_S: Final = 5.0
+RETRY_S: Final = 0.05
+GRACE_S: Final = 3.0
+"""How long to retry a replica that is not needed."""
+BUSY_OPERATIONS: Final = 200
+"""Clients count as busy for a second after this many operations within a second."""
+
+
+async def run_all(work: Callable[[T], Awaitable[object]], items: Iterable[T], at_once: int) -> None:
+    """Do the work for all items, a few at a time. The first error cancels the rest."""
+    remaining = iter(items)
+
+    async def worker() -> None:
+        for item in remaining:
+            await work(item)
+
+    await until_first_error([worker() for _ in range(at_once)])
+
+
+async def until_first_error(works: Sequence[Coroutine[Any, Any, None]]) -> None:
+    """Run all at the same time. The first error cancels the others, and is raised."""
+    tasks = [create_task(work) for work in works]
+    try:
+        await wait(tasks, return_when=FIRST_EXCEPTION)
+    finally:
+        await cancel(tasks)
+
+
+async def cancel(tasks: Sequence["Task[None]"]) -> None:
+    """Cancel tasks and wait for their end. Raises the error of the first one that has failed."""
+    for task in tasks:
+        task.cancel()
+    for result in await gather(*tasks, return_exceptions=True):
+        if isinstance(result, Exception):
+            raise result
+
+
+class Throttle:
+    """Limits the pages of a backup to a rate, and to a share of the time while clients are busy."""
+
+    def __init__(self, clock: Callable[[], float], bytes_per_s: int, share: float) -> None:
+        self._clock, self._bytes_per_s, self._share = clock, bytes_per_s, share
+        self._free_at = self._busy_until = self._counted_from = 0.0
+        self._operations = 0
+        self._served: dict[str, int] = {}
+
+    @property
+    def page_bytes(self) -> int:
+        """The size of pages that spreads a low rate evenly; 0: the largest."""
+        return min(1 << 30, -(-self._bytes_per_s // 10))
+
+    def on_reply(self, node: str, served: int, writes: int) -> None:
+        """Count the operations of clients: those that a node has served so far, and the writes in a part of a log."""
+        now = self._clock()
+        if now - self._counted_from > 1:
+            self._counted_from, self._operations = now, 0
+        self._operations += max(writes, served - self._served.get(node, served))
+        self._served[node] = served
+        if self._operations >= BUSY_OPERATIONS:
+            self._busy_until = now + 1
+
+    async def pause(self, size_bytes: int, spent_s: float) -> None:
+        """Wait after a page that took this long."""
+        now = self._clock()
+        takes_s = size_bytes / self._bytes_per_s if self._bytes_per_s else 0
+        if now < self._busy_until and self._share < 1:
+            takes_s = max(takes_s, min(spent_s, 0.2) / self._share)  # a longer time was spent on retries
+        self._free_at = max(self._free_at, now - spent_s) + takes_s
+        if self._free_at > now:
+            await sleep(self._free_at - now)
+
+
+class Calls:
+    """Sends calls to replicas. After `patience_s` without success, they raise Unavailable."""
+
+    def __init__(self, runtime: ClientRuntime, patience_s: float, throttle: Throttle | None = None) -> None:
+        self.runtime, self.patience_s, self._throttle = runtime, patience_s, throttle
+        self._failing_since: dict[str, float] = {}
+
+    def replicas_of(self, group: int) -> list[str]:
+        """Return the replicas of a partition: those that fail last, and before them the leader, which has most work."""
+        cluster_map = self.runtime.cluster_map
+        leader = cluster_map.leader_of(group)
+        return sorted(cluster_map.replicas_of(group), key=lambda node: (node in self._failing_since, node == leader))
+
+    async def attempt(self, call: Call, node: str) -> pb.BackupReply | KvError:
+        """Make one attempt. Return the error if another attempt, or another replica, may succeed; else raise it."""
+        request, began = type(call)(), self.runtime.clock()
+        request.CopyFrom(call)  # type: ignore[arg-type]  # of the same type
+        request.node = node
+        try:
+            reply: pb.BackupReply = await call_node(self.runtime, node, request, began + ATTEMPT_S)
+        except KvError as error:
+            if isinstance(error, StorageFull) or not (error.retryable or isinstance(error, FeedCompacted)):
+                raise
+            self._failing_since.setdefault(node, began)
+            return error
+        self._failing_since.pop(node, None)
+        if self._throttle is not None and reply.operations + reply.count:
+            writes = reply.count if isinstance(call, pb.BackupLogRequest) else 0
+            self._throttle.on_reply(node, reply.operations, writes)
+        return reply
+
+    async def at_any(self, call: Call, nodes: Sequence[str] = (), patience_s: float = 0) -> pb.BackupReply:
+        """Return the reply of one of the nodes; by default, of any replica.
+
+        Raises FeedCompacted if that is the answer of all, or of some while the others fail for a few seconds.
+        """
+        began = self.runtime.clock()
+        while True:
+            errors = {}
+            for node in nodes or self.replicas_of(call.group) or [""]:
+                result = await self.attempt(call, node)
+                if not isinstance(result, KvError):
+                    return result
+                errors[node] = result
+            compacted = [error for error in errors.values() if isinstance(error, FeedCompacted)]
+            waited_s = self.runtime.clock() - began
+            if len(compacted) == len(errors) or (compacted and waited_s >= GRACE_S):
+                raise compacted[0]
+            if waited_s >= (patience_s or self.patience_s):
+                raise _unavailable(errors, waited_s)
+            await sleep(RETRY_S)
+
+    async def at_each(
+        self, call: Call, nodes: Sequence[str], needed: int, patience_s: float = 0
+    ) -> dict[str, pb.BackupReply]:
+        """Return the replies of all nodes that answer within a few seconds, at least of `needed` ones."""
+        began = self.runtime.clock()
+        replies: dict[str, pb.BackupReply] = {}
+        while True:
+            asked = [node for node in nodes if node not in replies]
+            results = await gather(*(self.attempt(call, node) for node in asked))
+            errors = {}
+            for node, result in zip(asked, results, strict=True):
+                if isinstance(result, KvError):
+                    errors[node] = result
+                else:
+                    replies[node] = result
+            now = self.runtime.clock()
+            given_up = all(now - max(began - GRACE_S, self._failing_since.get(n, began)) >= GRACE_S for n in errors)
+            if len(replies) >= needed and (given_up or now - began >= GRACE_S):
+                return replies
+            if not errors or now - began >= (patience_s or self.patience_s):
+                raise _unavailable(errors, now - began)
+            await sleep(RETRY_S)
+
+
+def _unavailable(errors: dict[str, KvError], waited_s: float) -> Unavailable:
+    causes = "; ".join(f"{node}: {error}" if node else str(error) for node, error in errors.items())
+    return Unavailable(f"too few replicas have answered in {waited_s:.0f} s ({causes or 'the others were lost'})")

@@ -1,0 +1,258 @@
+"""Copiers: each reads the pages and the log of one partition, from the replicas that its mode requires.
+
+A copier is *lost* when its log has a gap. The backup then begins the partition again with a new copier.
+"""
+
+from abc import ABC, abstractmethod
+from asyncio import Lock, sleep
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from kvstore.client.backup.blocks import BlockWriter
+from kvstore.client.backup.calls import GRACE_S, RETRY_S, Calls, until_first_error
+from kvstore.client.backup.manifest import Block
+from kvstore.client.backup.pages import EncodedPage
+from kvstore.client.records import KeyspaceInfo
+from kvstore.core.causality import Context, decode_context, descends, joined
+from kvstore.core.errors import FeedCompacted, Unavailable
+from kvstore.core.session_token import LOG
+from kvstore.placement.keyspaces import majority_of
+from kvstore.replication.leaderless.range_reads import merged_pages
+from kvstore.v1 import admin_pb2 as pb
+
+POLL_S: Final = 0.1
+"""Time between two requests for a log. It grows for an idle partition, up to IDLE_POLL_S."""
+IDLE_POLL_S: Final = 0.4
+RECENT_RECORDS_MAX: Final = 20_000
+_RECORDS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
+
+
+class Copier(ABC):
+    """One attempt to copy a partition. Its methods raise FeedCompacted if it is lost, and Unavailable."""
+
+    def __init__(self, calls: Calls, writer: BlockWriter, info: KeyspaceInfo, group: int, buffer_bytes: int) -> None:
+        """`buffer_bytes` of the log are collected for one block."""
+        self._calls, self._writer, self._info, self._group = calls, writer, info, group
+        self._buffer_bytes = buffer_bytes
+        self.positions: dict[str, bytes] = {}
+        """The end of the log that was read, as in `PartitionCopy`."""
+        self.earliest = 0
+        self.log: list[Block] = []
+        self.unread: list[str] = []
+        """Replicas that may have writes which the copy lacks."""
+        self._buffer: list[bytes] = []
+        self._buffered_bytes = 0
+        self._reading: dict[str, Lock] = {}
+
+    @abstractmethod
+    async def begin(self) -> None:
+        """Note where the log begins."""
+
+    @abstractmethod
+    async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
+        """Read the next page; 0 bytes stand for the largest size."""
+
+    @abstractmethod
+    async def mark(self, closes: int) -> dict[str, pb.BackupReply]:
+        """Return the present position and time of the replicas that take writes, after closing a timestamp there."""
+
+    @abstractmethod
+    async def catch_up(self, marks: dict[str, pb.BackupReply]) -> None:
+        """Read the log at least up to these positions."""
+
+    async def follow(self) -> None:
+        """Read the log until this is cancelled."""
+        await until_first_error([self._follow(source) for source in self.positions])
+
+    async def _follow(self, source: str) -> None:
+        pause_s = POLL_S
+        while source in self.positions:
+            reply = await self._read_next(source)
+            pause_s = POLL_S if reply.count else min(IDLE_POLL_S, 1.2 * pause_s)
+            if not reply.more:
+                await sleep(pause_s)
+
+    async def _read_next(self, source: str) -> pb.BackupReply:
+        return await self._read_log(source, ())
+
+    async def _read_log(self, source: str, nodes: Sequence[str], patience_s: float = 0) -> pb.BackupReply:
+        """Read the next part of a log from one of the nodes, or from any replica."""
+        async with self._reading.setdefault(source, Lock()):
+            if source not in self.positions:
+                return pb.BackupReply()
+            call = pb.BackupLogRequest(group=self._group, after=self.positions[source])
+            reply = await self._calls.at_any(call, nodes, patience_s)
+            if source in self.positions:
+                self.positions[source] = reply.position
+            if reply.count:
+                self._buffer.append(self._without_repeated(reply.data))
+                self._buffered_bytes += len(self._buffer[-1])
+            if self._buffered_bytes >= self._buffer_bytes:
+                await self.flush()
+            return reply
+
+    def _without_repeated(self, items: bytes) -> bytes:
+        return items
+
+    async def flush(self) -> None:
+        """Store the collected part of the log as a block."""
+        parts, self._buffer, self._buffered_bytes = self._buffer, [], 0
+        if parts:
+            self.log.append(self._writer.add(msgspec.msgpack.encode(list(map(msgspec.Raw, parts)))))
+            await self._writer.write_full_files()
+
+    def _has_reached(self, position: Context) -> bool:
+        return descends(decode_context(self.positions[""]), position)
+
+    async def _page_after(self, start: bytes, bytes_max: int, after: bytes, patience_s: float = 0) -> EncodedPage:
+        call = pb.BackupPageRequest(group=self._group, start=start, bytes_max=bytes_max, after=after)
+        reply = await self._calls.at_any(call, (), patience_s)
+        self.earliest = max(self.earliest, reply.stamp)
+        return EncodedPage(reply.upto, reply.position, reply.data)
+
+
+class LeaderCopier(Copier):
+    """Reads from followers if it can. All replicas have the same log, so any of them continues."""
+
+    async def begin(self) -> None:
+        self._start = self.positions[""] = (await self.mark(0))[""].position
+
+    async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
+        return await self._page_after(start, bytes_max, self._start)
+
+    async def mark(self, closes: int) -> dict[str, pb.BackupReply]:
+        return {"": await self._calls.at_any(pb.BackupMarkRequest(group=self._group, closes=closes))}
+
+    async def catch_up(self, marks: dict[str, pb.BackupReply]) -> None:
+        goal = decode_context(marks[""].position)
+        while not self._has_reached(goal):
+            leader = self._calls.runtime.cluster_map.leader_of(self._group)  # followers apply entries later
+            nodes = sorted(self._calls.replicas_of(self._group), key=leader.__ne__)
+            if not (await self._read_log("", nodes)).more and not self._has_reached(goal):
+                await sleep(RETRY_S)
+
+
+class MultileaderCopier(Copier):
+    """Reads from any leader, and in the end from each one the writes that the others do not have yet."""
+
+    _in_pages: Context = {}  # noqa: RUF012  # never changed in place
+    """All writes that some page contains. The log must have them too, for the other pages."""
+
+    async def begin(self) -> None:
+        reply = await self._calls.at_any(pb.BackupMarkRequest(group=self._group))
+        self._start = self.positions[""] = reply.position
+
+    async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
+        try:
+            page = await self._page_after(start, bytes_max, self._start, 3 * GRACE_S)
+        except Unavailable as error:  # the only leader with some writes of the earlier pages may be gone
+            raise FeedCompacted(str(error)) from error
+        self._in_pages = joined(self._in_pages, decode_context(page.position))
+        return page
+
+    async def mark(self, closes: int) -> dict[str, pb.BackupReply]:
+        call = pb.BackupMarkRequest(group=self._group, closes=closes)
+        return await self._calls.at_each(call, self._calls.replicas_of(self._group), 1)
+
+    async def catch_up(self, marks: dict[str, pb.BackupReply]) -> None:
+        for node, mark in marks.items():
+            goal = decode_context(mark.position)
+            try:
+                while not self._has_reached(goal):
+                    if not (await self._read_log("", [node], GRACE_S)).more:
+                        break  # it has lost its disk since
+            except Unavailable:
+                continue
+        has = {node for node, mark in marks.items() if self._has_reached(decode_context(mark.position))}
+        self.unread = sorted(set(self._calls.replicas_of(self._group)) - has)
+        if not has or not self._has_reached(self._in_pages):
+            raise FeedCompacted("the leaders that the pages were read from do not answer any more")
+
+
+class LeaderlessCopier(Copier):
+    """Reads all replicas that answer, and merges their pages. Each has its own log, so a replica that fails once is
+    left out from then on. A majority must remain, because it has every write that a majority has acknowledged.
+    """
+
+    def __init__(self, calls: Calls, writer: BlockWriter, info: KeyspaceInfo, group: int, buffer_bytes: int) -> None:
+        super().__init__(calls, writer, info, group, buffer_bytes)
+        self._recent: dict[tuple[bytes, bytes], None] = {}
+        self._recent_bytes = 0
+
+    async def begin(self) -> None:
+        replicas = self._calls.replicas_of(self._group)
+        marks = await self._calls.at_each(pb.BackupMarkRequest(group=self._group), replicas, majority_of(len(replicas)))
+        self.positions = {node: marks[node].position for node in sorted(marks)}
+
+    def _leave_out(self, nodes: Sequence[str], cause: object) -> None:
+        """Stop reading these replicas. Raises FeedCompacted if too few remain."""
+        for node in nodes:
+            self.positions.pop(node, None)
+        replicas = self._calls.replicas_of(self._group)
+        self.unread = sorted(set(replicas) - set(self.positions))
+        if len(replicas) - len(self.unread) < majority_of(len(replicas)):
+            raise FeedCompacted(f"no majority of the replicas could be read without a gap: {cause}")
+
+    async def _at_each(
+        self, call: pb.BackupPageRequest | pb.BackupMarkRequest, nodes: list[str]
+    ) -> dict[str, pb.BackupReply]:
+        replies = await self._calls.at_each(call, nodes, 0)
+        silent = [node for node in nodes if node not in replies]
+        self._leave_out(silent, f"{' '.join(silent)} did not answer")
+        return replies
+
+    async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
+        replies: dict[str, pb.BackupReply] = {}
+        call = pb.BackupPageRequest(group=self._group, start=start, bytes_max=bytes_max)
+        while not replies:
+            replies = await self._at_each(call, [*self.positions][:1])
+        (first,) = replies.values()
+        call.end, call.digest = first.upto, first.digest
+        replies |= await self._at_each(call, [node for node in self.positions if node not in replies])
+        self.earliest = max(self.earliest, *(reply.stamp for reply in replies.values()))
+        rows, upto = first.data, min(filter(None, [reply.upto for reply in replies.values()]), default=b"")
+        differing = [reply.data for reply in replies.values() if reply.data]
+        if len(differing) > 1 or upto != first.upto:
+            parts = [(_RECORDS.decode(data), upto) for data in differing]
+            rows = msgspec.msgpack.encode(merged_pages(parts, lww=self._info.conflicts == "lww")[0])
+        return EncodedPage(upto, b"", rows)
+
+    async def mark(self, closes: int) -> dict[str, pb.BackupReply]:
+        return await self._at_each(pb.BackupMarkRequest(group=self._group, closes=closes), [*self.positions])
+
+    async def _read_next(self, source: str) -> pb.BackupReply:
+        try:
+            return await self._read_log(source, [source], GRACE_S)
+        except (FeedCompacted, Unavailable) as error:
+            self._leave_out([source], error)
+            return pb.BackupReply()
+
+    async def catch_up(self, marks: dict[str, pb.BackupReply]) -> None:
+        """Read each log up to its present end: a write may have reached a replica after that was closed."""
+        for node, mark in (await self.mark(0)).items():
+            await self._read_next(node)  # detects a restart
+            while node in self.positions and _index_of(self.positions[node]) < _index_of(mark.position):
+                await self._read_next(node)
+
+    def _without_repeated(self, items: bytes) -> bytes:
+        """Leave out the records that another replica has sent lately."""
+        if self._recent_bytes > 8 * self._buffer_bytes or len(self._recent) > RECENT_RECORDS_MAX:
+            self._recent, self._recent_bytes = {}, 0
+        records = [record for record in _RECORDS.decode(items) if record not in self._recent]
+        self._recent.update(dict.fromkeys(records))
+        items = msgspec.msgpack.encode(records)
+        self._recent_bytes += len(items)
+        return items
+
+
+def _index_of(position: bytes) -> int:
+    return decode_context(position).get(LOG, 0)
+
+
+COPIERS: Final[dict[str, type[Copier]]] = {
+    "leader": LeaderCopier,
+    "multileader": MultileaderCopier,
+    "leaderless": LeaderlessCopier,
+}

@@ -1,0 +1,106 @@
+"""The manifest of a backup: its keyspaces, and the blocks of each partition. It is written last.
+
+NAME/manifest.json := {"format": 1, "checksum": CRC-32 of the text of `backup`, "backup": Manifest}
+"""
+
+from typing import Final, Literal, NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from kvstore.client.backup.targets import Target
+from kvstore.core.errors import BackupError
+
+FORMAT: Final = 1
+FILE_NAME: Final = "manifest.json"
+
+Setting = str | int | bool
+
+
+class Block(NamedTuple):
+    """A part of a data file, and its CRC-32."""
+
+    file: int
+    offset: int
+    size: int
+    checksum: int
+
+
+class PartitionCopy(msgspec.Struct, frozen=True):
+    """What one backup has of a partition."""
+
+    kind: Literal["whole", "difference", "log"]
+    """`whole`: pages with all rows. `difference`: pages that change those of the parent. `log`: no pages; the log
+    continues that of the parent.
+    """
+    pages: list[Block]
+    log: list[Block]
+    positions: dict[str, bytes]
+    """Where the log ends. Leaderless: for each node that was read; otherwise one position, under ""."""
+    earliest: int
+    """A stamp that is not before any write in the pages. The partition can be restored to each stamp from then on."""
+    differences: int = 0
+    """The number of backups of the kind `difference` that it needs, including this one."""
+
+
+class KeyspaceCopy(msgspec.Struct, frozen=True):
+    id: int
+    name: str
+    settings: dict[str, Setting]
+    """Fields of `CreateKeyspaceRequest` in admin.proto."""
+    partitions: list[PartitionCopy]
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    name: str
+    cluster: str
+    timeline: int
+    instant: int
+    """The hybrid timestamp whose state the backup has."""
+    parent: str
+    files: list[int]
+    """The size of each data file."""
+    keyspaces: list[KeyspaceCopy]
+    warnings: list[str] = []
+
+    def keyspace(self, keyspace_id: int) -> KeyspaceCopy | None:
+        return next((each for each in self.keyspaces if each.id == keyspace_id), None)
+
+
+class _Format(msgspec.Struct):
+    format: int
+
+
+class _Envelope(_Format):
+    checksum: int
+    backup: msgspec.Raw
+
+
+def write_manifest(target: Target, manifest: Manifest) -> None:
+    """Raises BackupError."""
+    body = msgspec.json.encode(manifest)
+    target.write(f"{manifest.name}/{FILE_NAME}", msgspec.json.encode(_Envelope(FORMAT, crc32(body), msgspec.Raw(body))))
+
+
+def read_manifest(target: Target, name: str) -> Manifest:
+    """Raises MissingFile, or another BackupError."""
+    path = f"{name}/{FILE_NAME}"
+    data, shown = target.read(path), target.describe(path)
+    try:
+        number = msgspec.json.decode(data, type=_Format).format
+        if number != FORMAT:
+            raise BackupError(
+                f"{shown} has format {number}, and this version of kvstore reads format {FORMAT}: use the version "
+                "that wrote it"
+            )
+        envelope = msgspec.json.decode(data, type=_Envelope)
+        if crc32(envelope.backup) != envelope.checksum:
+            raise BackupError(f"{shown} is damaged: it fails its checksum")
+        manifest = msgspec.json.decode(envelope.backup, type=Manifest)
+    except msgspec.ValidationError as error:
+        raise BackupError(f"{shown} is damaged, or is not the manifest of a kvstore backup: {error}") from error
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise BackupError(f"{shown} is truncated or damaged: {error}") from error
+    if manifest.name != name:
+        raise BackupError(f"{shown} belongs to the backup {manifest.name}: its folder must have that name")
+    return manifest

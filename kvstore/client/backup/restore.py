@@ -1,0 +1,311 @@
+"""Restores a backup: creates its keyspaces, and writes their rows as they were at one instant."""
+
+from asyncio import to_thread
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+import msgspec
+
+from kvstore.client import codecs
+from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.backup.calls import Calls, run_all
+from kvstore.client.backup.catalog import Catalog, Layer, verify_backups
+from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
+from kvstore.client.backup.pages import Row
+from kvstore.client.backup.replay import expiry_of, rows_at
+from kvstore.client.backup.results import (
+    BackupProgress,
+    Location,
+    ProgressCallback,
+    RestoreResult,
+    format_stamp,
+    time_of,
+)
+from kvstore.client.backup.targets import open_target
+from kvstore.client.options import WRITE_ACKS, Acks, AsOf, Options, WriteMode, snapshot_time_of
+from kvstore.client.rpc.bulk import Bulk, WriteColumns
+from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
+from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core.commands import Kind
+from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.limits import TTL_MS_MAX
+from kvstore.core.text_format import format_names
+from kvstore.placement.keyspaces import majority_of
+from kvstore.v1 import admin_pb2 as pb
+
+PARTITIONS_AT_ONCE: Final = 4
+CLEANUP_S: Final = 10.0
+
+
+class RestoreOptions(NamedTuple):
+    """The arguments of `AsyncClient.restore`."""
+
+    backup: str
+    keyspaces: Sequence[str]
+    at: AsOf | None
+    rename: str
+    replicas: int
+    replace: bool
+    patience_s: float
+    progress: ProgressCallback | None
+
+
+class Selection(NamedTuple):
+    """What is restored."""
+
+    manifest: Manifest
+    instant: int
+    keyspaces: list[KeyspaceCopy]
+
+
+def select(catalog: Catalog, options: RestoreOptions) -> Selection:
+    """Return the named backup, or the newest one; with `at`, the oldest one that has this instant.
+
+    Raises BackupError, InvalidRequest or UnknownKeyspace.
+    """
+    catalog.check_not_empty()
+    instant = None if options.at is None else snapshot_time_of(options.at).stamp
+    found: list[Selection] = []
+    names: set[str] = set()
+    for manifest in [catalog.get(options.backup)] if options.backup else catalog.newest_first():
+        names.update(each.name for each in manifest.keyspaces)
+        keyspaces = [each for each in manifest.keyspaces if not options.keyspaces or each.name in options.keyspaces]
+        if len(keyspaces) >= len(set(options.keyspaces)):
+            found.append(Selection(manifest, manifest.instant, keyspaces))
+            if instant is None or manifest.instant < instant:
+                break
+    if not found and not names:
+        raise BackupError(f"{catalog.target} has no complete backup: all were interrupted, or are still being written")
+    if not found:
+        wanted = format_names(options.keyspaces)
+        raise UnknownKeyspace(f"no backup in {catalog.target} has {wanted}; there are {format_names(names)}")
+    if instant is None:
+        return found[0]
+    later = [each for each in found if each.instant >= instant]
+    for selection in reversed(later):
+        if _earliest(selection) <= instant:
+            return selection._replace(instant=instant)
+    nearest = [each.instant for each in found if each.instant < instant] + [_earliest(each) for each in later[-1:]]
+    raise InvalidRequest(
+        f"{catalog.target} does not have the state of {format_stamp(instant)}; the nearest that it has: "
+        f"{' and '.join(map(format_stamp, nearest))}. `kvstore backup list` shows the times of each backup"
+    )
+
+
+def _earliest(selection: Selection) -> int:
+    return max((copy.earliest for keyspace in selection.keyspaces for copy in keyspace.partitions), default=0)
+
+
+def fitted_settings(keyspace: KeyspaceCopy, nodes: Sequence[str], replicas: int) -> dict[str, Setting]:
+    """Return the settings of a keyspace for a cluster with these nodes. `replicas` 0: as many as before, at most."""
+    settings, before = dict(keyspace.settings), int(keyspace.settings["replicas"])
+    count = settings["replicas"] = replicas or min(before, len(nodes))
+    default = 1 if settings["mode"] == "multileader" else majority_of(before)
+    for name in ("read_quorum", "write_quorum"):
+        settings[name] = 0 if settings[name] == default else min(int(settings[name]), count)
+    settings["sloppy"] = settings["sloppy"] and count > 1
+    settings["hub"] = settings["hub"] if settings["hub"] in nodes else ""
+    return settings
+
+
+async def restore_backup(runtime: ClientRuntime, location: Location, options: RestoreOptions) -> RestoreResult:
+    """See `AsyncClient.restore`."""
+    catalog = await to_thread(lambda: Catalog(open_target(location)))
+    selection = await to_thread(select, catalog, options)
+    if options.rename and len(selection.keyspaces) != 1:
+        raise InvalidRequest("a new name needs exactly one keyspace: choose it")
+    await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
+    return await RestoreRun(runtime, catalog, selection, options).run(location)
+
+
+class RestoreRun:
+    """One restore in progress."""
+
+    def __init__(self, runtime: ClientRuntime, catalog: Catalog, selection: Selection, options: RestoreOptions) -> None:
+        self._runtime, self._catalog, self._selection, self._options = runtime, catalog, selection, options
+        self._calls = Calls(runtime, options.patience_s)
+        self._names = {each.id: options.rename or each.name for each in selection.keyspaces}
+        self._warnings = list(selection.manifest.warnings)
+        self._layers: dict[tuple[int, int], list[Layer]] = {}
+        self._keys = self._done_bytes = self._total_bytes = 0
+        self._wall_offset_ms = 0.0
+        """The time of the cluster minus the clock of the client."""
+
+    @property
+    def _deadline(self) -> float:
+        return self._runtime.clock() + self._options.patience_s
+
+    async def run(self, location: Location) -> RestoreResult:
+        manifest, instant, keyspaces = self._selection
+        await to_thread(self._find_layers)
+        stamp = (await self._calls.at_any(pb.BackupMarkRequest())).stamp
+        self._wall_offset_ms = wall_of(Stamp(stamp)) - 1000 * self._runtime.clock()
+        await fetch_ring(self._runtime, self._deadline, latest=True)
+        requests = list(map(self._request_for, keyspaces))
+        if await self._check_existing():  # they are dropped next, so the backup must be usable
+            for info in await to_thread(verify_backups, location, manifest.name):
+                if info.problems:
+                    raise BackupError(f"{info.problems[0]}; nothing was changed")
+        created: list[str] = []
+        try:
+            for request in requests:
+                await self._drop(request.name, self._deadline)
+                created.append(request.name)
+                made = await call_admin(self._runtime, request, self._deadline, repeatable=True)
+                self._runtime.cluster_map.add_keyspace(made)
+            await run_all(
+                self._fill, [(each, n) for each in keyspaces for n in range(len(each.partitions))], PARTITIONS_AT_ONCE
+            )
+        except BaseException as error:
+            outcome = await self._clean_up(created)
+            if isinstance(error, KvError):
+                raise type(error)(f"the restore failed: {error}; {outcome}", **error.facts) from error
+            raise
+        names, warnings = tuple(self._names.values()), tuple(self._warnings)
+        return RestoreResult(manifest.name, time_of(instant), names, self._keys, self._done_bytes, warnings)
+
+    def _find_layers(self) -> None:
+        for keyspace in self._selection.keyspaces:
+            for number in range(len(keyspace.partitions)):
+                layers = self._catalog.layers(self._selection.manifest, keyspace.id, number)
+                self._layers[keyspace.id, number] = layers
+                self._total_bytes += _size_of(layers)
+
+    def _request_for(self, keyspace: KeyspaceCopy) -> pb.CreateKeyspaceRequest:
+        """Raises BackupError or InvalidRequest."""
+        name, nodes = self._names[keyspace.id], list(self._runtime.cluster_map.nodes)
+        if self._options.replicas > len(nodes):
+            raise InvalidRequest(f"{self._options.replicas} replicas: the cluster has only {len(nodes)} nodes")
+        settings = fitted_settings(keyspace, nodes, self._options.replicas)
+        for setting in ("replicas", "sloppy", "hub"):
+            if settings[setting] != keyspace.settings[setting] and not (
+                self._options.replicas and setting == "replicas"
+            ):
+                self._warnings.append(f"{name}: {setting} is {settings[setting]!r}, not {keyspace.settings[setting]!r}")
+        try:
+            return pb.CreateKeyspaceRequest(name=name, if_absent=True, **settings)  # type: ignore[arg-type]
+        except ValueError as error:
+            raise BackupError(f"{keyspace.name} has a setting of a newer version of kvstore: {error}") from error
+
+    async def _check_existing(self) -> bool:
+        """Return whether a keyspace of the same name has keys. Raises KeyspaceExists unless it may be replaced."""
+        used = []
+        for name in sorted(set(self._names.values()) & set(self._runtime.cluster_map.names)):
+            space = AsyncSpace(self._runtime, name, b"", codecs.stored, Options(timeout_s=self._options.patience_s))
+            if [record async for record in space.scan_records(limit=1)]:
+                used.append(name)
+        if used and not self._options.replace:
+            raise KeyspaceExists(
+                f"the cluster has keys in {format_names(used)}; nothing was changed. Restore into a new cluster or "
+                "under another name, or replace them"
+            )
+        return bool(used)
+
+    async def _drop(self, name: str, deadline: float) -> None:
+        with suppress(UnknownKeyspace):
+            await call_admin(self._runtime, pb.DropKeyspaceRequest(name=name), deadline, repeatable=True)
+        route = self._runtime.cluster_map.remove_keyspace(name)
+        if route is not None:
+            route.is_valid = False
+
+    async def _clean_up(self, created: list[str]) -> str:
+        """Drop the keyspaces of a failed restore, so that a part is not taken for the whole. Return the outcome."""
+        try:
+            for name in created:
+                await self._drop(name, self._runtime.clock() + CLEANUP_S)
+        except KvError:
+            return f"these keyspaces may be incomplete, so replace or drop them: {format_names(created)}"
+        return f"its keyspaces were dropped again: {format_names(created)}" if created else "no keyspace was created"
+
+    async def _fill(self, partition: tuple[KeyspaceCopy, int]) -> None:
+        keyspace, number = partition
+        route, layers = self._runtime.cluster_map.route(self._names[keyspace.id]), self._layers[keyspace.id, number]
+        loader = _LOADERS[route.info.mode](self._calls, route, route.groups[number], self._wall_offset_ms)
+        chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
+        size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
+        while (chunk := await to_thread(next, chunks, None)) is not None:
+            rows, completes_page = chunk
+            if rows:
+                written = await loader.write(rows)
+                self._keys += written
+            if completes_page:
+                share, pages = size // pages, pages - 1
+                size, self._done_bytes = size - share, self._done_bytes + share
+            if self._options.progress is not None:
+                self._options.progress(BackupProgress(self._done_bytes, self._total_bytes, self._done_bytes))
+        await loader.finish()
+
+
+def _size_of(layers: Sequence[Layer]) -> int:
+    return sum(block.size for layer in layers for block in layer.copy.pages + layer.copy.log)
+
+
+# ── writes, by mode ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class Loader:
+    """Writes the rows of one partition in leader mode, as puts. They get new stamps, and keep their times of expiry."""
+
+    def __init__(self, calls: Calls, route: Route, group: int, wall_offset_ms: float) -> None:
+        self._calls, self._route, self._group, self._wall_offset_ms = calls, route, group, wall_offset_ms
+
+    async def write(self, rows: list[Row]) -> int:
+        """Write rows. Return their number, without those that have expired."""
+        runtime = self._calls.runtime
+        wall = int(self._wall_offset_ms + 1000 * runtime.clock())
+        rows = [row for row in rows if len(row) == 3 or not 0 < expiry_of(row) <= wall]
+        ttls = {
+            at: (int(Kind.PUT), 0, 0, b"", min(TTL_MS_MAX, row[3] - wall))
+            for at, row in enumerate(rows)
+            if len(row) > 3 and row[3]
+        }
+        columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], ttls, {})
+        bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
+        for outcome in await bulk.write(columns, WriteMode(WRITE_ACKS[Acks.MAJORITY])) if rows else ():
+            if isinstance(outcome, KvError):
+                raise outcome
+        return len(rows)
+
+    async def finish(self) -> None:
+        """Wait until readers find all rows."""
+
+
+class LeaderlessLoader(Loader):
+    """Sends the records to all replicas. Those that are down get them by repair."""
+
+    async def write(self, rows: list[Row]) -> int:
+        replicas = self._calls.replicas_of(self._group)
+        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows))
+        await self._calls.at_each(call, replicas, max(majority_of(len(replicas)), self._route.info.write_quorum))
+        return len(rows)
+
+
+class MultileaderLoader(Loader):
+    """Sends all records to the same leader: a retry at another one would write them twice."""
+
+    _node, _position = "", b""
+
+    async def write(self, rows: list[Row]) -> int:
+        if not self._node:
+            leaders = sorted(await self._leaders())
+            self._node = leaders[self._group % len(leaders)]
+        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows), after=self._position)
+        self._position = (await self._calls.at_any(call, [self._node])).position
+        return len(rows)
+
+    async def _leaders(self) -> list[str]:
+        """Return the leaders that are up."""
+        call, needed = pb.BackupMarkRequest(group=self._group), self._route.info.write_quorum
+        return list(await self._calls.at_each(call, self._calls.replicas_of(self._group), needed))
+
+    async def finish(self) -> None:
+        if self._node:
+            leaders = await self._leaders()
+            call = pb.BackupPageRequest(group=self._group, end=b"\0", after=self._position)
+            await self._calls.at_each(call, leaders, len(leaders))
+
+
+_LOADERS: Final = {"leader": Loader, "leaderless": LeaderlessLoader, "multileader": MultileaderLoader}

@@ -1,0 +1,75 @@
+"""Results of backups and restores, and their progress."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from os import PathLike
+from typing import Literal
+
+from kvstore.core.hybrid_clock import Stamp, wall_of
+
+
+@dataclass(frozen=True, slots=True)
+class BackupInfo:
+    """One backup in a target. Only `name` and `problems` are known of a backup without a valid manifest."""
+
+    name: str
+    state: Literal["complete", "incomplete", "damaged"]
+    """`incomplete`: it is still being written, or was interrupted."""
+    cluster: str = ""
+    instant: datetime | None = None
+    """The time whose state it has."""
+    earliest: datetime | None = None
+    """A restore may choose any time from this one up to `instant`."""
+    parent: str = ""
+    """The backup that an incremental one needs; empty for a full one."""
+    keyspaces: tuple[str, ...] = ()
+    size_bytes: int = 0
+    """Of its own files."""
+    warnings: tuple[str, ...] = ()
+    """Replicas that could not be read."""
+    problems: tuple[str, ...] = ()
+    """Why it cannot be restored; each names a file."""
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreResult:
+    """What a restore has written."""
+
+    backup: str
+    instant: datetime
+    keyspaces: tuple[str, ...]
+    keys: int
+    """Without a single leader, this includes deleted keys that still have tombstones."""
+    size_bytes: int
+    warnings: tuple[str, ...] = ()
+    """Those of the backup, and settings that were changed to fit the cluster."""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupProgress:
+    """The progress of a backup, a restore or a verification."""
+
+    done: int
+    total: int
+    """`done` grows up to this. A backup counts partitions, the others count bytes."""
+    size_bytes: int
+    """Bytes copied or checked so far."""
+
+
+Location = str | PathLike[str]
+"""A folder, or a URL of fsspec."""
+ProgressCallback = Callable[[BackupProgress], None]
+
+
+def time_of(stamp: int) -> datetime:
+    """Return the time of a hybrid stamp, to the millisecond."""
+    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=wall_of(Stamp(stamp)))
+
+
+def format_stamp(stamp: int) -> str:
+    """
+    >>> format_stamp(1_500 << 16)
+    '1970-01-01T00:00:01.500Z'
+    """
+    return time_of(stamp).isoformat(timespec="milliseconds").replace("+00:00", "Z")

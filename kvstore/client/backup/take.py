@@ -1,0 +1,305 @@
+"""Takes a backup: runs a copier for each partition, and chooses the instant. The package describes the procedure."""
+
+from asyncio import Event, Task, create_task, sleep, to_thread
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final, Literal, NamedTuple
+
+from kvstore.client.aio.group_watch import KEYSPACE as WATCH_GROUPS
+from kvstore.client.backup.blocks import BlockWriter
+from kvstore.client.backup.calls import Calls, Throttle, cancel, run_all, until_first_error
+from kvstore.client.backup.catalog import Catalog, info_of, name_of
+from kvstore.client.backup.copiers import COPIERS, Copier
+from kvstore.client.backup.manifest import Block, KeyspaceCopy, Manifest, PartitionCopy, Setting, write_manifest
+from kvstore.client.backup.pages import EarlierRows, encode_difference, encode_whole, read_pages
+from kvstore.client.backup.results import BackupInfo, BackupProgress, Location, ProgressCallback
+from kvstore.client.backup.targets import open_target
+from kvstore.client.records import KeyspaceInfo
+from kvstore.client.rpc.connection_pool import fetch_ring
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, Unavailable
+from kvstore.core.hybrid_clock import Stamp, last_stamp_at, wall_of
+from kvstore.v1 import admin_pb2 as pb
+
+SCANS_AT_ONCE: Final = 3
+MARKS_AT_ONCE: Final = 32
+ATTEMPTS_MAX: Final = 8
+"""How often a partition is begun before the backup fails."""
+DIFFERENCES_MAX: Final = 30
+"""After this many differences a partition is stored whole again, because a restore reads all of them."""
+LOG_BUFFERS_BYTES: Final = 16 << 20
+"""Memory for the logs of all partitions; each has 4 KiB to 1 MiB."""
+
+
+class BackupOptions(NamedTuple):
+    """The arguments of `AsyncClient.backup`."""
+
+    keyspaces: Sequence[str]
+    incremental: bool
+    follow_s: float
+    bytes_per_s: int
+    share: float
+    patience_s: float
+    progress: ProgressCallback | None
+
+
+class PartitionJob:
+    """One partition in the backup, through all attempts."""
+
+    def __init__(self, info: KeyspaceInfo, number: int, group: int, before: PartitionCopy | None) -> None:
+        self.info, self.number, self.group, self.before = info, number, group, before
+        self.copier: Copier | None = None
+        """None until the partition is begun, and when its copier is lost."""
+        self.follower: Task[None] | None = None
+        self.kind: Literal["whole", "difference", "log"] = "whole"
+        self.pages: list[Block] = []
+        self.marks: dict[str, pb.BackupReply] = {}
+        self.attempts = 0
+        self.last_loss = ""
+
+    def __str__(self) -> str:
+        return f"partition {self.number} of {self.info.name}"
+
+    def result(self) -> PartitionCopy:
+        copier = self.copier
+        assert copier is not None, "all partitions are complete"
+        differences = 0 if self.before is None or self.kind == "whole" else self.before.differences
+        differences += self.kind == "difference"
+        return PartitionCopy(self.kind, self.pages, copier.log, copier.positions, copier.earliest, differences)
+
+
+async def take_backup(runtime: ClientRuntime, location: Location, options: BackupOptions) -> BackupInfo:
+    """See `AsyncClient.backup`."""
+    if not 0 < options.share <= 1 or options.bytes_per_s < 0:
+        raise InvalidRequest("the share of a backup is above 0 and at most 1, and its rate is not negative")
+    if WATCH_GROUPS in options.keyspaces:
+        raise InvalidRequest(f"{WATCH_GROUPS} has positions in the logs of this cluster, which no restore can use")
+    catalog = await to_thread(lambda: Catalog(open_target(location)))
+    await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
+    throttle = Throttle(runtime.clock, options.bytes_per_s, options.share)
+    calls = Calls(runtime, options.patience_s, throttle)
+    began = (await calls.at_any(pb.BackupMarkRequest())).stamp
+    newest = await to_thread(_newest, catalog, is_needed=options.incremental)
+    if newest is not None and newest.cluster != runtime.cluster_map.cluster:
+        raise BackupError(
+            f"{catalog.target} has backups of the cluster {newest.cluster!r}, and this is "
+            f"{runtime.cluster_map.cluster!r}: give each cluster a target of its own"
+        )
+    if newest is not None:
+        began = max(began, newest.instant + 1)
+    continues = options.incremental and newest is not None and newest.timeline == runtime.cluster_map.timeline
+    name = name_of(began, runtime.rng.getrandbits(16))
+    return await BackupRun(calls, throttle, catalog, name, newest if continues else None, options).run(began)
+
+
+def _newest(catalog: Catalog, *, is_needed: bool) -> Manifest | None:
+    """Return the newest complete backup. Raises BackupError if a manifest is missing or damaged that is needed."""
+    try:
+        newest = next(catalog.newest_first(), None)
+        if newest is not None and is_needed and newest.parent:
+            catalog.get(newest.parent)
+    except BackupError as error:
+        if is_needed:
+            raise BackupError(f"{error}; take a full backup") from error
+        return None
+    return newest
+
+
+class BackupRun:
+    """One backup in progress."""
+
+    def __init__(
+        self,
+        calls: Calls,
+        throttle: Throttle,
+        catalog: Catalog,
+        name: str,
+        parent: Manifest | None,
+        options: BackupOptions,
+    ) -> None:
+        self._calls, self._throttle, self._catalog, self._runtime = calls, throttle, catalog, calls.runtime
+        self._name, self._parent, self._options = name, parent, options
+        self._writer = BlockWriter(catalog.target, name)
+        self._keyspaces: dict[int, list[PartitionJob]] = {}
+        self._scanning = 0
+        self._failure: Exception | None = None
+        """The error that has ended the task of a log."""
+        self._has_failed = Event()
+
+    @property
+    def _jobs(self) -> list[PartitionJob]:
+        return [job for jobs in self._keyspaces.values() for job in jobs]
+
+    async def run(self, began: int) -> BackupInfo:
+        self._instant = began
+        try:
+            await until_first_error([self._copy(), self._raise_failure()])
+        finally:
+            await cancel([job.follower for job in self._jobs if job.follower is not None])
+        for job in self._jobs:
+            assert job.copier is not None, "all partitions are complete"
+            await job.copier.flush()
+        await self._writer.close()
+        manifest = self._manifest()
+        await to_thread(write_manifest, self._catalog.target, manifest)
+        return info_of(manifest)
+
+    async def _raise_failure(self) -> None:
+        await self._has_failed.wait()
+        if self._failure is not None:
+            raise self._failure
+
+    async def _copy(self) -> None:
+        """Copy until one instant is closed in all partitions, and all logs reach it."""
+        follow_until = self._runtime.clock() + self._options.follow_s
+        await self._update_keyspaces()
+        while True:
+            await run_all(self._begin, [job for job in self._jobs if job.copier is None], SCANS_AT_ONCE)
+            if self._runtime.clock() < follow_until:
+                await sleep(min(1.0, follow_until - self._runtime.clock()))
+                self._report()
+            elif await self._close():
+                break
+            await self._update_keyspaces()
+        for job in self._jobs:  # the copies are complete: a later gap in a log does not matter
+            if job.follower is not None:
+                job.follower.cancel()
+        self._has_failed.set()
+
+    async def _close(self) -> bool:
+        """Choose the instant and read the logs up to it. Return whether all partitions have reached it."""
+        await self._for_all(lambda job, copier: self._mark(job, copier, 0))
+        stamps = [mark.stamp for job in self._jobs for mark in job.marks.values()]
+        stamps += [job.copier.earliest for job in self._jobs if job.copier is not None]
+        self._instant = last_stamp_at(wall_of(Stamp(max(self._instant, *stamps, 0))))
+        await self._for_all(lambda job, copier: self._mark(job, copier, self._instant))
+        await self._for_all(lambda job, copier: copier.catch_up(job.marks))
+        await self._update_keyspaces()  # a transaction before the instant may have written to a new keyspace
+        return all(job.copier is not None for job in self._jobs)
+
+    @staticmethod
+    async def _mark(job: PartitionJob, copier: Copier, closes: int) -> None:
+        job.marks = await copier.mark(closes)
+
+    async def _for_all(self, work: Callable[[PartitionJob, Copier], Awaitable[None]]) -> None:
+        async def for_one(job: PartitionJob) -> None:
+            if (copier := job.copier) is not None:
+                with self._handling_errors(job, copier):
+                    await work(job, copier)
+
+        await run_all(for_one, self._jobs, MARKS_AT_ONCE)
+
+    @contextmanager
+    def _handling_errors(self, job: PartitionJob, copier: Copier) -> Iterator[None]:
+        """Drop a copier that is lost, or whose keyspace was dropped. Other errors end the backup."""
+        try:
+            yield
+        except (FeedCompacted, InvalidRequest) as error:
+            if job.copier is copier:
+                job.copier, job.last_loss = None, str(error)
+        except Unavailable as error:
+            if job.copier is copier:
+                raise Unavailable(f"{job} cannot be read, and the backup is incomplete: {error}") from error
+
+    async def _update_keyspaces(self) -> None:
+        """Add the keyspaces that were created, and leave out those that were dropped. Raises UnknownKeyspace."""
+        cluster_map = self._runtime.cluster_map
+        await fetch_ring(self._runtime, self._runtime.clock() + self._options.patience_s, latest=True)
+        names = self._options.keyspaces or [name for name in cluster_map.names if name != WATCH_GROUPS]
+        routes = {route.info.id: route for route in map(cluster_map.route, names)}
+        for dropped in self._keyspaces.keys() - routes.keys():
+            await cancel([job.follower for job in self._keyspaces.pop(dropped) if job.follower is not None])
+        for keyspace_id, route in routes.items():
+            if keyspace_id in self._keyspaces:
+                for job in self._keyspaces[keyspace_id]:
+                    job.info = route.info
+                continue
+            before = self._parent.keyspace(keyspace_id) if self._parent is not None else None
+            self._keyspaces[keyspace_id] = [
+                PartitionJob(route.info, number, group, before.partitions[number] if before else None)
+                for number, group in enumerate(route.groups)
+            ]
+        for job in self._jobs:
+            if job.before is not None and not job.attempts:
+                await self._continue(job, job.before)
+
+    async def _new_copier(self, job: PartitionJob) -> Copier:
+        if job.attempts == ATTEMPTS_MAX:
+            raise Unavailable(
+                f"{job} was begun {job.attempts} times, and the backup is incomplete: {job.last_loss}. Try again when "
+                "its nodes are stable, or when there are fewer writes"
+            )
+        if job.follower is not None:
+            await cancel([job.follower])
+        buffer_bytes = min(1 << 20, max(4 << 10, LOG_BUFFERS_BYTES // sum(map(len, self._keyspaces.values()))))
+        job.attempts, job.pages, job.follower = job.attempts + 1, [], None
+        job.copier = COPIERS[job.info.mode](self._calls, self._writer, job.info, job.group, buffer_bytes)
+        return job.copier
+
+    async def _continue(self, job: PartitionJob, before: PartitionCopy) -> None:
+        """Continue the log of the parent. If that fails, the partition is begun again."""
+        copier = await self._new_copier(job)
+        job.kind, copier.positions, copier.earliest = "log", dict(before.positions), before.earliest
+        job.follower = create_task(self._follow(job, copier))
+
+    async def _follow(self, job: PartitionJob, copier: Copier) -> None:
+        try:
+            with self._handling_errors(job, copier):
+                await copier.follow()
+        except Exception as error:
+            self._failure = error
+            self._has_failed.set()
+
+    async def _begin(self, job: PartitionJob) -> None:
+        """Begin the log of a partition, and copy all its pages."""
+        copier, earlier = await self._new_copier(job), None
+        if self._parent is not None and job.before is not None and job.before.differences < DIFFERENCES_MAX:
+            layers = await to_thread(self._catalog.layers, self._parent, job.info.id, job.number)
+            earlier = EarlierRows(read_pages(self._catalog.target, layers))
+        job.kind = "whole" if earlier is None else "difference"
+        self._scanning += 1
+        with self._handling_errors(job, copier):
+            await copier.begin()
+            job.follower = create_task(self._follow(job, copier))
+            await self._copy_pages(job, copier, earlier)
+        self._scanning -= 1
+        self._report()
+
+    async def _copy_pages(self, job: PartitionJob, copier: Copier, earlier: EarlierRows | None) -> None:
+        start = b""
+        while job.copier is copier:
+            began = self._runtime.clock()
+            page = await copier.page(start, self._throttle.page_bytes)
+            block = encode_whole(page) if earlier is None else await to_thread(encode_difference, page, start, earlier)
+            job.pages.append(self._writer.add(block))
+            await self._throttle.pause(len(page.rows), self._runtime.clock() - began)
+            await self._writer.write_full_files()
+            self._report()
+            if not (start := page.upto):
+                return
+
+    def _report(self) -> None:
+        if self._options.progress is not None:
+            jobs = self._jobs
+            done = max(0, sum(job.copier is not None for job in jobs) - self._scanning)
+            self._options.progress(BackupProgress(done, len(jobs), self._writer.size_bytes))
+
+    def _manifest(self) -> Manifest:
+        keyspaces, warnings = [], []
+        for jobs in sorted(self._keyspaces.values(), key=lambda jobs: jobs[0].info.name):
+            info = jobs[0].info
+            keyspaces.append(KeyspaceCopy(info.id, info.name, _settings_of(info), [job.result() for job in jobs]))
+            unread = sorted({node for job in jobs if job.copier is not None for node in job.copier.unread})
+            if unread:
+                names = " ".join(unread)
+                warnings.append(f"{info.name}: {names} could not be read; writes that no other node has are missing")
+        needs_parent = any(job.kind != "whole" for job in self._jobs)
+        parent = self._parent.name if self._parent is not None and needs_parent else ""
+        cluster, timeline = self._runtime.cluster_map.cluster, self._runtime.cluster_map.timeline
+        return Manifest(self._name, cluster, timeline, self._instant, parent, self._writer.files, keyspaces, warnings)
+
+
+def _settings_of(info: KeyspaceInfo) -> dict[str, Setting]:
+    """Return the arguments with which the keyspace can be created again."""
+    fields = pb.CreateKeyspaceRequest.DESCRIPTOR.fields_by_name
+    return {name: getattr(info, name) for name in fields if name != "name" and hasattr(info, name)}

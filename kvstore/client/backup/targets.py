@@ -1,0 +1,161 @@
+"""Targets: the places where backups are stored. A target has a folder of files for each backup.
+
+All methods block, and raise BackupError with the name of the file.
+"""
+
+import os
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+from kvstore.client.backup.results import Location
+from kvstore.core.errors import BackupError, InvalidRequest
+
+
+class MissingFile(BackupError, definite=True):
+    """A file of the backup does not exist."""
+
+
+class Target(ABC):
+    """Files by their paths relative to the target."""
+
+    def __init__(self, location: str) -> None:
+        self._location = re.sub(r"(?<=://)[^/]*@", "", location).rstrip("/")  # without a password
+
+    def __str__(self) -> str:
+        return self._location
+
+    def describe(self, path: str) -> str:
+        """Return the name of a file for messages."""
+        return f"{self}/{path}" if path else str(self)
+
+    def names(self) -> list[str]:
+        """Return the names directly in the target, sorted; none if it does not exist."""
+        try:
+            with self._translating("", "listed"):
+                return sorted(self._names())
+        except MissingFile:
+            return []
+
+    def read(self, path: str, start: int = 0, size: int | None = None) -> bytes:
+        """Return a part of a file, or all of it. The result is shorter if the file ends before."""
+        with self._translating(path, "read"):
+            return self._read(path, start, size)
+
+    def size(self, path: str) -> int:
+        with self._translating(path, "read"):
+            return self._size(path)
+
+    def write(self, path: str, data: bytes) -> None:
+        """Write a file durably. It is never visible in part."""
+        with self._translating(path, "written"):
+            self._write(path, data)
+
+    @contextmanager
+    def _translating(self, path: str, action: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # the storage clients behind fsspec have no common base class
+            if isinstance(error, FileNotFoundError) and action != "written":
+                raise MissingFile(f"{self.describe(path)} is missing") from error
+            cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
+            raise BackupError(f"{self.describe(path)} cannot be {action}: {cause}") from error
+
+    @abstractmethod
+    def _names(self) -> list[str]: ...
+
+    @abstractmethod
+    def _read(self, path: str, start: int, size: int | None) -> bytes: ...
+
+    @abstractmethod
+    def _size(self, path: str) -> int: ...
+
+    @abstractmethod
+    def _write(self, path: str, data: bytes) -> None: ...
+
+
+class FolderTarget(Target):
+    """A folder of this machine. Only its owner may read new backups, like the data directory of a node."""
+
+    def __init__(self, location: str) -> None:
+        super().__init__(location)
+        self._root = Path(location).expanduser().absolute()
+
+    def _names(self) -> list[str]:
+        return os.listdir(self._root)
+
+    def _read(self, path: str, start: int, size: int | None) -> bytes:
+        with (self._root / path).open("rb") as file:
+            file.seek(start)
+            return file.read(size)
+
+    def _size(self, path: str) -> int:
+        return (self._root / path).stat().st_size
+
+    def _write(self, path: str, data: bytes) -> None:
+        final = self._root / path
+        partial = final.with_name(f"{final.name}.part")
+        created = [folder for folder in final.parents if not folder.exists()]
+        final.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        try:
+            with partial.open("wb") as file:
+                file.write(data)
+                file.flush()
+                os.fsync(file.fileno())
+            partial.replace(final)
+        finally:
+            with suppress(OSError):
+                partial.unlink()
+        for folder in (final.parent, *(each.parent for each in created)):
+            descriptor = os.open(folder, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
+
+
+class FsspecTarget(Target):
+    """A URL. Object stores show an object only when it is complete; elsewhere the checksums detect a partial file."""
+
+    def __init__(self, location: str) -> None:
+        super().__init__(location)
+        try:
+            import fsspec
+        except ImportError:
+            raise InvalidRequest(
+                f"{self} is a URL, which needs the package fsspec: pip install 'kvstore[fsspec]', and for S3 also s3fs"
+            ) from None
+        try:
+            found = fsspec.url_to_fs(location)
+        except (ImportError, ValueError, OSError) as error:
+            raise InvalidRequest(f"{self} cannot be opened: {error}") from error
+        self._files: Any = found[0]
+        self._root: str = found[1].rstrip("/")
+
+    def _names(self) -> list[str]:
+        self._files.invalidate_cache()
+        return [each.rstrip("/").rpartition("/")[2] for each in self._files.ls(self._root, detail=False)]
+
+    def _read(self, path: str, start: int, size: int | None) -> bytes:
+        end = None if size is None else start + size
+        return bytes(self._files.cat_file(f"{self._root}/{path}", start=start or None, end=end))
+
+    def _size(self, path: str) -> int:
+        return int(self._files.size(f"{self._root}/{path}"))
+
+    def _write(self, path: str, data: bytes) -> None:
+        final = f"{self._root}/{path}"
+        self._files.makedirs(final.rpartition("/")[0], exist_ok=True)
+        self._files.pipe_file(final, data)
+
+
+def open_target(location: Location) -> Target:
+    """Raises InvalidRequest."""
+    text = os.fspath(location) if isinstance(location, str | os.PathLike) else ""
+    if not text:
+        raise InvalidRequest(f"the target of a backup is a folder or a URL such as s3://bucket/path, not {location!r}")
+    folder = text.removeprefix("file://")
+    return FsspecTarget(text) if "://" in folder else FolderTarget(folder)

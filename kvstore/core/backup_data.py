@@ -1,0 +1,39 @@
+"""The data that nodes send to a backup. A backup stores these bytes as they arrive.
+
+              rows of a page                      items of a log                      position (a context)
+leader        [key, stamp, value, expires?]       `LoggedWrite`                       {LOG: index of an entry}
+multileader   [key, versions]                     an encoded commit                   the vector of a leader
+leaderless    [key, versions]                     [key, versions]                     an index in one replica's log
+
+Both are MessagePack arrays. `versions` are those of `core.causality.encode`, with all siblings and tombstones.
+"""
+
+import msgspec
+
+
+class LoggedWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A command that a partition in leader mode has executed."""
+
+    key: bytes
+    index: int
+    """The position of its log entry."""
+    stamp: int
+    committed: int
+    """When it took effect: its own stamp, or that of its transaction or atomic batch."""
+    kind: int
+    """A `core.commands.Kind`."""
+    value: bytes
+    expires: int
+
+
+class BackupAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The answer of a node to any request of a backup; `BackupReply` in admin.proto describes the fields."""
+
+    position: bytes = b""
+    stamp: int = 0
+    data: bytes = b""
+    count: int = 0
+    upto: bytes = b""
+    more: bool = False
+    digest: bytes = b""
+    operations: int = 0

@@ -1,0 +1,106 @@
+"""Writes the records of a backup to a replica, with their siblings, stamps and times of expiry.
+
+A leaderless replica merges them, like records of another replica. A multileader replica must not have writes that its
+vector does not cover, so it writes each sibling anew, under a dot of its own, and sends that to the other leaders.
+Both may get the same records again without harm.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core import causality
+from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions
+from kvstore.core.commands import check_key
+from kvstore.core.crdt import deltas
+from kvstore.core.crdt.maps import Fields
+from kvstore.core.crdt.state import merge_states
+from kvstore.core.crdt.updates import Type
+from kvstore.core.errors import Corruption, InvalidRequest, WrongMode
+from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at
+from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.open_requests import check_partition
+from kvstore.node.replica_factory import AnyPartition
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
+from kvstore.replication.events import TimePassed
+from kvstore.replication.multileader.change_sets import Change
+
+_RECORDS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
+
+
+def load(out: StepOutput, host: AnyPartition, place: Place, rows: bytes) -> None:
+    """Write encoded records. If this raises KvError, nothing was written."""
+    if isinstance(host, LeaderPartition):
+        raise WrongMode(f"{place.keyspace.name} is in leader mode, where puts restore the rows")
+    merges = place.keyspace.settings.merges
+    try:
+        records = _RECORDS.decode(rows)
+        decoded = {key: _checked(key, record, merges=merges) for key, record in records}
+    except (msgspec.DecodeError, Corruption) as error:
+        raise InvalidRequest(f"these are not the rows of a backup of {place.keyspace.name}: {error}") from error
+    check_partition(list(decoded), place)
+    if isinstance(host, MultileaderPartition):
+        _write_anew(out, host, decoded, merges=merges)
+    else:
+        host.replica.merge(records)
+    host.step_replica(out, TimePassed())  # the end of a step logs the changes
+
+
+def _checked(key: bytes, record: bytes, *, merges: bool) -> Versions:
+    check_key(key)
+    versions = causality.decode(record)
+    for each in versions.siblings:
+        if min(each.client, each.sequence, each.stamp) < 0 or each.stamp > STAMP_MAX:
+            raise Corruption("a sibling has a number out of range")
+    if merges:
+        merge_states(versions)
+    return versions
+
+
+def _write_anew(out: StepOutput, host: MultileaderPartition, records: dict[bytes, Versions], *, merges: bool) -> None:
+    """Write the keys that the leader does not have."""
+    host.check_can_serve()
+    replica, counter = host.replica, host.replica.counter
+    changes: list[Change] = []
+    for key, versions in records.items():
+        if replica.table.record(key):
+            continue
+        if merges:
+            siblings = list(_crdt_writes(key, versions, (replica.actor, counter), stamp_at(out.now.wall)))
+        else:
+            values = enumerate([each for each in versions.siblings if each.value is not None], counter + 1)
+            siblings = [replace(each, actor=replica.actor, counter=number) for number, each in values]
+        changes += [Change(key, sibling) for sibling in siblings]
+        counter += len(siblings)
+    key, known = b"", EMPTY_VERSIONS
+    for change in changes:
+        known = replica.settings.policy.after(known if change.key == key else EMPTY_VERSIONS, change)
+        key = change.key
+        replica.step_log.write(replica, change, known)
+
+
+def _crdt_writes(key: bytes, versions: Versions, last: tuple[int, int], stamp: int) -> Iterator[Sibling]:
+    """Yield writes with the dots after `last` that create a CRDT: one, and more for registers with several values."""
+    (actor, counter), fields = last, merge_states(versions).fields
+    while fields:
+        counter, rest = counter + 1, _further_values(fields)
+        added = deltas.with_single_dot(deltas.without(fields, rest), (actor, counter))
+        try:
+            yield Sibling(actor, counter, stamp, deltas.encode(deltas.Delta({}, added)))
+        except OverflowError:
+            raise InvalidRequest("a counter in the backup exceeds 64 bits", key=key) from None
+        fields = rest
+
+
+def _further_values(fields: Fields) -> Fields:
+    """Return all values but the first of each register that holds several."""
+    rest: Fields = {}
+    for kind, store in fields.items():
+        if kind == Type.MULTI_REGISTER:
+            rest[kind] = dict(sorted(store.items())[1:])
+        elif kind == Type.MAP:
+            rest[kind] = {name: further for name, below in store.items() if (further := _further_values(below))}
+    return {kind: store for kind, store in rest.items() if store}

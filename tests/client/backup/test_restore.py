@@ -1,0 +1,147 @@
+"""What a restore brings back, in all modes: from simulated clusters into others of another size."""
+
+import pytest
+
+from kvstore import codecs, errors, list_backups
+from kvstore.core.merge_functions.functions import BUILT_IN
+from kvstore.testing import SimCluster
+
+UNION = next(f"merge:{each}" for each in BUILT_IN if "json-union" in str(each))
+CAUSAL = ("leaderless", "multileader")
+KEYSPACES = {
+    "books": {"partitions": 2, "history_versions": 3, "acks": "all", "transactions": "pessimistic"},
+    "leaderless": {"mode": "leaderless", "read_quorum": 3, "write_quorum": 1, "sloppy": True},
+    "multileader": {"mode": "multileader", "topology": "star", "hub": "n3"},
+    **{f"{mode}-crdt": {"mode": mode, "conflicts": "crdt"} for mode in CAUSAL},
+    **{f"{mode}-union": {"mode": mode, "conflicts": UNION} for mode in CAUSAL},
+}
+PLAIN = ("books", *CAUSAL)
+
+
+@pytest.fixture(scope="module")
+def before(tmp_path_factory):
+    """A backup, and what the clients of its cluster have kept."""
+    kept = {"target": tmp_path_factory.mktemp("backups")}
+    with SimCluster(3, seed="before") as cluster:
+        db = cluster.client()
+        for name, settings in KEYSPACES.items():
+            db.create_keyspace(name, **settings)
+        cluster.partition(["n1"])
+        for number, near in enumerate(("n1", "n2"), 1):
+            for mode in CAUSAL:
+                side = cluster.client(near=near, write="one")
+                side.keyspace(mode).put("both", b"%d" % number, ttl=number * 1000)
+                side.keyspace(f"{mode}-union").put("list", b"[%d]" % number)
+                side.keyspace(f"{mode}-crdt").counter("count").add(number)
+                side.keyspace(f"{mode}-crdt").set("set").add(number)
+                side.keyspace(f"{mode}-crdt").multi_register("register").assign(number)
+        cluster.heal()
+        cluster.sleep(2)
+        db.keyspace("books").counter("count").add(7)
+        for name in PLAIN:
+            space = db.keyspace(name)
+            with space.watch() as events, space.session() as session:
+                session.put("kept", b"value")
+                kept[name] = {"cursor": str(next(events).cursor), "token": session.token, "record": space.read("kept")}
+            space.put("deleted", b"value")
+            space.delete("deleted")
+            space.put("expiring", b"value", ttl=500)
+            kept[name] |= {"expires": space.read("expiring").expires, "both": space.read("both")}
+        with db.keyspace("books").watch(group="mailer"):
+            kept["info"] = db.backup(kept["target"])
+    return kept
+
+
+@pytest.fixture(scope="module")
+def after(before):
+    with SimCluster(2, seed="after") as cluster:
+        db = cluster.client()
+        yield cluster, db, db.restore(before["target"])
+
+
+def test_settings_are_kept_as_far_as_the_nodes_allow(after):
+    _, db, result = after
+    books, leaderless, multileader = map(db.describe_keyspace, PLAIN)
+    assert (books.replicas, books.partitions, books.history_versions, books.acks) == (2, 2, 3, "all")
+    assert books.transactions == "pessimistic"
+    assert (leaderless.read_quorum, leaderless.write_quorum, leaderless.sloppy) == (2, 1, True)
+    assert (multileader.topology, multileader.hub) == ("star", "")
+    assert "books: replicas is 2, not 3" in result.warnings and "multileader: hub is '', not 'n3'" in result.warnings
+
+
+def test_positions_of_consumer_groups_are_left_out(before, after):
+    assert set(after[2].keyspaces) == set(before["info"].keyspaces) == {"default", *KEYSPACES}
+
+
+@pytest.mark.parametrize("name", PLAIN)
+def test_values_deletes_and_times_of_expiry(before, after, name):
+    space = after[1].keyspace(name)
+    assert space.get("kept") == b"value" and space.get("deleted") is None
+    assert abs((space.read("expiring").expires - before[name]["expires"]).total_seconds()) < 0.05
+
+
+@pytest.mark.parametrize("mode", CAUSAL)
+def test_siblings_keep_their_times_and_can_be_resolved(before, after, mode):
+    cluster, db, _ = after
+    record = db.keyspace(mode).read("both")
+    assert len(record.siblings) == 2
+    for now, then in zip(record.siblings, before[mode]["both"].siblings, strict=True):
+        assert (now.value, now.written, now.expires) == (then.value, then.written, then.expires)
+    db.keyspace(mode).put("both", b"one", context=record, write="all")
+    assert [cluster.client(near=node).keyspace(mode).get("both") for node in cluster.nodes] == [b"one", b"one"]
+
+
+@pytest.mark.parametrize("mode", CAUSAL)
+def test_values_that_merge_can_be_updated(after, mode):
+    space = after[1].keyspace(f"{mode}-crdt")
+    assert space.set("set").value() == {1, 2} and sorted(space.multi_register("register").value()) == [1, 2]
+    space.counter("count").add(10)
+    space.set("set").remove(1)
+    space.multi_register("register").assign(3)
+    assert space.counter("count").value() == 13 and space.set("set").value() == {2}
+    assert space.multi_register("register").value() == [3]
+    assert after[1].keyspace(f"{mode}-union").space(codec=codecs.json).get("list") == [1, 2]
+
+
+@pytest.mark.parametrize("name", PLAIN)
+def test_tokens_of_the_old_timeline_are_refused(before, after, name):
+    space, kept = after[1].keyspace(name), before[name]
+    with pytest.raises(errors.WrongTimeline):
+        space.put("kept", b"new", **{"if_version" if name == "books" else "context": str(kept["record"].version)})
+    with pytest.raises(errors.WrongTimeline):
+        space.session(kept["token"]).get("kept")
+    with pytest.raises(errors.WrongTimeline), space.watch(since=kept["cursor"]) as events:
+        next(events)
+
+
+def test_a_keyspace_with_keys_is_replaced_only_on_request(before, after):
+    db, target = after[1], before["target"]
+    assert db.restore(target, keyspaces=["books"], rename="copy", replicas=1).keys == 3
+    db.keyspace("copy").put("later", b"value")
+    with pytest.raises(errors.KeyspaceExists, match="has keys in copy; nothing was changed"):
+        db.restore(target, keyspaces=["books"], rename="copy")
+    db.restore(target, keyspaces=["books"], rename="copy", replace=True)
+    assert db.keyspace("copy").get("later") is None and db.keyspace("copy").counter("count").value() == 7
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"keyspaces": ["nothing"]}, "has nothing; there are books"),
+        ({"keyspaces": "books"}, "list of names"),
+        ({"rename": "other"}, "exactly one keyspace"),
+        ({"replicas": 3}, "only 2 nodes"),
+        ({"backup": "yesterday"}, "has no backup yesterday"),
+        ({"at": 1.0}, "does not have the state of 1970-01-01T00:00:01.000Z; the nearest"),
+    ],
+)
+def test_wrong_options_are_refused(before, after, options, message):
+    with pytest.raises((errors.InvalidRequest, errors.BackupError), match=message):
+        after[1].restore(before["target"], **options)
+
+
+def test_an_incremental_backup_of_another_timeline_is_a_full_one(before, after, tmp_path):
+    name = before["info"].name
+    (tmp_path / name).symlink_to(before["target"] / name)
+    info = after[1].backup(tmp_path, keyspaces=["books"], incremental=True)
+    assert info.parent == "" and [each.name for each in list_backups(tmp_path)] == [name, info.name]

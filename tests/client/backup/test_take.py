@@ -1,0 +1,224 @@
+"""Backups of simulated clusters: increments, earlier instants, and faults at chosen moments."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from chaos.simulation.backup_run import run_backup_seed
+from kvstore import errors, list_backups
+from kvstore.client.backup import pages
+from kvstore.client.backup.catalog import Catalog
+from kvstore.client.backup.targets import open_target
+from kvstore.client.rpc.connection_pool import call_node
+from kvstore.core import format_levels
+from kvstore.sim.faults import SlowDisk
+from kvstore.testing import SimCluster
+from kvstore.v1 import admin_pb2
+
+MODES = ("leader", "multileader", "leaderless")
+ROWS = {b"key%03d" % number: b"%0100d" % number for number in range(60)}
+
+
+def restored(db, target, **options):
+    db.restore(target, keyspaces=["default"], rename="restored", replace=True, **options)
+    return dict(db.keyspace("restored").scan())
+
+
+def kinds(target, info):
+    (keyspace,) = Catalog(open_target(target)).get(info.name).keyspaces
+    return {copy.kind for copy in keyspace.partitions}
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_the_log_between_two_backups_gives_each_instant(tmp_path, mode):
+    with SimCluster(1, mode=mode, partitions=2) as cluster:
+        db = cluster.client()
+        db.put_many(ROWS)
+        full, states = db.backup(tmp_path), []
+        for write in (lambda: db.put("new", b"1"), lambda: db.delete("key007"), lambda: db.delete("new")):
+            cluster.sleep(0.1)
+            write()
+            states.append((db.put(f"step{len(states)}", b""), dict(db.scan())))
+        if mode == "leader":
+            with pytest.raises(errors.PreconditionFailed):
+                db.put("key001", b"refused", if_absent=True)
+        info = db.backup(tmp_path, incremental=True)
+        assert info.parent == full.name and kinds(tmp_path, info) == {"log"} and info.size_bytes < full.size_bytes / 5
+        assert restored(db, tmp_path) == states[-1][1]
+        assert restored(db, tmp_path, backup=full.name) == ROWS
+        for version, state in states[:2]:
+            assert restored(db, tmp_path, at=version) == state
+
+
+def test_without_the_log_an_increment_has_the_rows_that_differ(tmp_path):
+    with SimCluster(1, mode="leaderless") as cluster:
+        db = cluster.client()
+        db.put_many(ROWS)
+        full = db.backup(tmp_path, rate=5_000)
+        for number in range(2):
+            db.delete(f"key01{number}")
+            lost = db.put(f"new{number}", b"value")
+            cluster.sleep(120)  # the tombstone is collected
+            cluster.stop(1)
+            cluster.start(1)
+            info = db.backup(tmp_path, incremental=True, rate=9_000)
+            assert kinds(tmp_path, info) == {"difference"} and info.size_bytes < full.size_bytes / 5
+        assert restored(db, tmp_path) == dict(db.scan())
+        with pytest.raises(errors.InvalidRequest, match=r"the nearest that it has: .* and "):
+            restored(db, tmp_path, at=lost)
+
+
+def test_a_range_with_many_earlier_pages_is_not_collected_in_memory():
+    count = 3 * pages.EARLIER_PAGES_MAX
+    keys = [b"%03d" % number for number in range(count)]
+    earlier = pages.EarlierRows(
+        iter([pages.Page(upto, b"", [(key, 1)]) for key, upto in zip(keys, [*keys[1:], b""], strict=True)])
+    )
+    assert earlier.between(b"", keys[2]) == [(keys[0], 1), (keys[1], 1)]
+    assert earlier.between(keys[2], keys[-2]) is None
+    assert earlier.between(keys[-2], b"") == [(keys[-2], 1), (keys[-1], 1)]
+
+
+def test_writes_of_leaders_that_are_cut_off_from_each_other_are_included(tmp_path):
+    with SimCluster(3, mode="multileader") as cluster:
+        cluster.partition(["n3"])
+        cluster.client(near="n3").put("alone", b"3")
+        cluster.client(near="n1").put("together", b"1")
+        cluster.sleep(2)
+        db = cluster.client()
+        assert db.backup(tmp_path / "all").warnings == ()
+        cluster.kill("n3")
+        assert db.backup(tmp_path / "some").warnings[0].startswith("default: n3 could not be read")
+        cluster.start("n3", wait=False)
+        cluster.heal()
+        assert restored(db, tmp_path / "all") == {b"alone": b"3", b"together": b"1"}
+        assert restored(db, tmp_path / "some") == {b"together": b"1"}
+
+
+def test_a_leaderless_partition_is_begun_again_when_a_majority_has_restarted(tmp_path):
+    with SimCluster(3, mode="leaderless") as cluster:
+
+        async def main():
+            db = cluster.async_client(timeout=30)
+            await db.put_many(ROWS)
+            backup = asyncio.create_task(db.backup(tmp_path, follow=6))
+            await asyncio.sleep(0.5)
+            cluster.kill("n1", "n2")
+            cluster.start("n1")
+            cluster.start("n2")
+            await asyncio.sleep(2)
+            cluster.partition(["n3"])
+            await cluster.async_client(near="n1", timeout=30).put("late", b"value")
+            await backup
+            cluster.heal()
+
+        cluster.run(main())
+        assert restored(cluster.client(), tmp_path) == {**ROWS, b"late": b"value"}
+
+
+def test_a_transaction_that_is_being_decided_at_the_instant_is_whole(tmp_path):
+    with SimCluster(3, partitions=1) as cluster:
+
+        async def transfer(db):
+            async with db.transaction() as transaction:
+                await transaction.counter("count").add(1)
+                await transaction.keyspace("other").counter("count").add(-1)
+
+        async def main():
+            db = cluster.async_client()
+            await db.create_keyspace("other", partitions=1)
+            stop = asyncio.Event()
+
+            async def transfers():
+                while not stop.is_set():
+                    with suppress(errors.TransactionConflict):
+                        await transfer(db)
+
+            task = asyncio.create_task(transfers())
+            infos = [await db.backup(tmp_path, incremental=True) for _ in range(12)]
+            stop.set()
+            await task
+            return infos
+
+        infos = cluster.run(main())
+    with SimCluster(1, seed=1) as cluster:
+        db = cluster.client()
+        for info in infos:
+            db.restore(tmp_path, backup=info.name, replace=True)
+            assert db.counter("count").value() + db.keyspace("other").counter("count").value() == 0
+        assert db.counter("count").value() > 5
+
+
+def test_a_node_names_a_position_only_when_its_disk_has_it():
+    with SimCluster(1, mode="multileader") as cluster:
+
+        async def position(db):
+            (partition,) = await db.partitions()
+            call = admin_pb2.BackupMarkRequest(group=partition.group)
+            return (await call_node(db._runtime, "n1", call, cluster.now + 5)).position
+
+        async def main():
+            db, writer = cluster.async_client(), cluster.async_client()
+            await writer.put("first", b"value")
+            await position(db)
+            cluster.inject(SlowDisk("n1", 500_000, 500_000))
+            put = asyncio.create_task(writer.put("second", b"value"))
+            await asyncio.sleep(0.05)
+            began = cluster.now
+            await position(db)
+            waited_s = cluster.now - began
+            await put
+            return waited_s
+
+        assert cluster.run(main()) > 0.2
+
+
+def test_keyspaces_that_are_created_and_dropped_meanwhile(tmp_path):
+    with SimCluster(1) as cluster:
+
+        async def main():
+            db = cluster.async_client()
+            await db.create_keyspace("dropped", mode="multileader")
+            backup = asyncio.create_task(cluster.async_client().backup(tmp_path, follow=1))
+            await asyncio.sleep(0.3)
+            await db.drop_keyspace("dropped")
+            await db.create_keyspace("created")
+            return await backup
+
+        assert cluster.run(main()).keyspaces == ("created", "default")
+
+
+def test_the_rate_is_kept_and_a_failed_backup_is_never_restored(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvstore.client.backup.blocks.FILE_BYTES", 1_000)
+    with SimCluster(1, partitions=1) as cluster:
+        db, seen = cluster.client(), []
+        db.put_many(ROWS)
+        began = cluster.now
+        info = db.backup(tmp_path / "slow", rate=5_000, progress=seen.append)
+        assert info.size_bytes / 5_000 * 0.8 < cluster.now - began < info.size_bytes / 5_000 * 1.2
+        assert (seen[0].done, seen[-1].done, seen[-1].total) == (0, 1, 1)
+
+        def kill(progress):
+            if progress.size_bytes > 3_000 and cluster.state(1) == "up":
+                cluster.kill(1)
+
+        with pytest.raises(errors.Unavailable, match="partition 0 of default cannot be read"):
+            db.backup(tmp_path / "failed", rate=5_000, progress=kill, timeout=2)
+        cluster.start(1)
+        assert [each.state for each in list_backups(tmp_path / "failed")] == ["incomplete"]
+        with pytest.raises(errors.BackupError, match="no complete backup"):
+            db.restore(tmp_path / "failed")
+        assert db.backup(tmp_path / "failed", incremental=True).parent == ""
+
+
+def test_format_level_1_has_no_backups(tmp_path, monkeypatch):
+    monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 1)
+    with SimCluster(1, partitions=1) as cluster, pytest.raises(errors.NotYetAvailable, match="format level 2"):
+        cluster.client().backup(tmp_path)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_seed_of_the_simulator():
+    report = run_backup_seed(0)
+    assert report.violations == [] and report.faults > 0 and report.states > 10
