@@ -166,7 +166,7 @@ class BackupSimulation:
         for name in BANKS:
             await db.create_keyspace(name, partitions=PARTITIONS, history_versions=rng.choice((0, 2, 16)))
         for chain in self.chains:
-            await db.create_keyspace(chain.mode, mode=chain.mode, partitions=PARTITIONS, **chain.settings)  # type: ignore[arg-type]
+            await db.create_keyspace(chain.mode, mode=chain.mode, partitions=PARTITIONS, **chain.settings)
         await db.drop_keyspace("default")
         for node in cluster.nodes if self.skew_s else ():
             cluster.inject(ClockJump(NodeId(node), rng.randint(-SKEW_MS, SKEW_MS)))

@@ -176,7 +176,10 @@ class RestoreRun:
 
     def _request_for(self, keyspace: KeyspaceCopy) -> pb.CreateKeyspaceRequest:
         """Raises BackupError or InvalidRequest."""
-        name, nodes = self._names[keyspace.id], list(self._runtime.cluster_map.nodes)
+        name, nodes = (
+            self._names[keyspace.id],
+            [node.id for node in self._runtime.cluster_map.nodes.values() if node.is_member],
+        )
         if self._options.replicas > len(nodes):
             raise InvalidRequest(f"{self._options.replicas} replicas: the cluster has only {len(nodes)} nodes")
         settings = fitted_settings(keyspace, nodes, self._options.replicas)

@@ -63,6 +63,7 @@ def _checked(key: bytes, record: bytes, *, merges: bool) -> Versions:
 def _write_anew(out: StepOutput, host: MultileaderPartition, records: dict[bytes, Versions], *, merges: bool) -> None:
     """Write the keys that the leader does not have."""
     host.check_can_serve()
+    host.replica.check_serving()
     replica, counter = host.replica, host.replica.counter
     changes: list[Change] = []
     for key, versions in records.items():

@@ -51,7 +51,7 @@ DAMAGES = {
     "missing": (FIRST, lambda path: path.unlink(), "is missing"),
     "foreign": (FIRST, lambda path: path.write_bytes(b"PK\3\4" * 2_000), "not a file of a kvstore backup"),
     "swapped": (FIRST, lambda path: shutil.copy(path.with_name("000002.data"), path), "a copy of another file"),
-    "manifest changed": ("manifest.json", lambda path: change(path, lambda data: data.replace(b"whole", b"W")), "checksum"),
+    "manifest changed": ("manifest.json", lambda path: change(path, lambda it: it.replace(b"whole", b"W")), "checksum"),
     "manifest truncated": ("manifest.json", lambda path: change(path, lambda data: data[:50]), "is truncated"),
     "manifest foreign": ("manifest.json", lambda path: path.write_text('{"name": "app"}'), "is not the manifest of a"),
     "manifest newer": ("manifest.json", lambda path: path.write_text('{"format": 2}'), "has format 2"),
