@@ -11,6 +11,7 @@ from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.session_token import LOG
+from kvstore.node.backup.service import BackupService
 from kvstore.node.backup.sources import ExecutedWrites
 from kvstore.node.node import Node
 from kvstore.server.grpc_api.backup import BackupApi
@@ -36,6 +37,10 @@ def _to_the_end(method: Function) -> Function:
 
 def _from_the_start(apply: Function) -> Function:
     return lambda self, key, row, position, writes: apply(self, key, row, {LOG: 0}, writes)
+
+
+def _without_closing(execute: Function) -> Function:
+    return lambda self, out, call: execute(self, out, replace(call, closes=0) if hasattr(call, "closes") else call)
 
 
 def _only_first(catch_up: Function) -> Function:
@@ -66,6 +71,11 @@ RULES = (
         "backup-closes-its-instant",
         "A backup reads each log until no write or transaction can take effect before its instant.",
         wrap_with(BackupApi, "_mark_at_leader", lambda mark: lambda self, group, _, ms: mark(self, group, 0, ms)),
+    ),
+    Rule(
+        "backup-closes-clocks",
+        "A backup sets the clocks of multileader and leaderless replicas beyond its instant.",
+        wrap_with(BackupService, "_execute", _without_closing),
     ),
     Rule(
         "backup-has-only-executed-writes",

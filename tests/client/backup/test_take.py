@@ -1,7 +1,6 @@
 """Backups of simulated clusters: increments, earlier instants, and faults at chosen moments."""
 
 import asyncio
-from contextlib import suppress
 
 import pytest
 
@@ -12,7 +11,7 @@ from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.targets import open_target
 from kvstore.client.rpc.connection_pool import call_node
 from kvstore.core import format_levels
-from kvstore.sim.faults import SlowDisk
+from kvstore.sim.faults import ClockJump, SlowDisk
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2
 
@@ -117,37 +116,50 @@ def test_a_leaderless_partition_is_begun_again_when_a_majority_has_restarted(tmp
         assert restored(cluster.client(), tmp_path) == {**ROWS, b"late": b"value"}
 
 
-def test_a_transaction_that_is_being_decided_at_the_instant_is_whole(tmp_path):
+def test_a_transaction_is_whole_from_the_stamp_of_its_commit_on(tmp_path):
     with SimCluster(3, partitions=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("other", partitions=1)
+        db.backup(tmp_path)
+        cluster.sleep(0.1)
+        with db.transaction() as transaction:
+            transaction.counter("count").add(1)
+            transaction.put("second", b"value")
+            transaction.keyspace("other").counter("count").add(-1)
+        committed = db.read("count").version.stamp
+        cluster.sleep(0.1)
+        db.backup(tmp_path, incremental=True)
+        for at, count in ((committed - 1, 0), (committed, 1)):
+            db.restore(tmp_path, at=at, replace=True)
+            assert db.counter("count").value() == -db.keyspace("other").counter("count").value() == count
+            assert db.exists("second") == count
 
-        async def transfer(db):
-            async with db.transaction() as transaction:
-                await transaction.counter("count").add(1)
-                await transaction.keyspace("other").counter("count").add(-1)
+
+def test_updates_between_the_start_and_a_page_count_once(tmp_path):
+    with SimCluster(1, partitions=1) as cluster:
 
         async def main():
             db = cluster.async_client()
-            await db.create_keyspace("other", partitions=1)
-            stop = asyncio.Event()
+            await db.put_many(ROWS)
+            backup = asyncio.create_task(db.backup(tmp_path, rate=5_000))
+            await asyncio.sleep(0.5)
+            for key in ("before all pages", "last page"):
+                await db.counter(key).add(1)
+            await backup
 
-            async def transfers():
-                while not stop.is_set():
-                    with suppress(errors.TransactionConflict):
-                        await transfer(db)
+        cluster.run(main())
+        assert restored(cluster.client(), tmp_path) == {**ROWS, b"before all pages": b"1", b"last page": b"1"}
 
-            task = asyncio.create_task(transfers())
-            infos = [await db.backup(tmp_path, incremental=True) for _ in range(12)]
-            stop.set()
-            await task
-            return infos
 
-        infos = cluster.run(main())
-    with SimCluster(1, seed=1) as cluster:
-        db = cluster.client()
-        for info in infos:
-            db.restore(tmp_path, backup=info.name, replace=True)
-            assert db.counter("count").value() + db.keyspace("other").counter("count").value() == 0
-        assert db.counter("count").value() > 5
+@pytest.mark.parametrize("mode", MODES)
+def test_later_writes_are_after_the_instant_although_a_clock_is_behind(tmp_path, mode):
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        slow = cluster.client().partitions()[0].leader or "n1"
+        for node in set(cluster.nodes) - {slow}:
+            cluster.inject(ClockJump(node, 2_000))
+        db = cluster.client(near=slow)
+        instant = db.backup(tmp_path).instant
+        assert db.put("later", b"value").wall > round(instant.timestamp() * 1000)
 
 
 def test_a_node_names_a_position_only_when_its_disk_has_it():
