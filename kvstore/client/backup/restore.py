@@ -1,6 +1,6 @@
 """Restores a backup: creates its keyspaces, and writes their rows as they were at one instant."""
 
-from asyncio import to_thread
+from asyncio import Lock, to_thread
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -31,13 +31,15 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.commands import Kind
 from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.limits import TTL_MS_MAX
+from kvstore.core.limits import TTL_MS_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import majority_of
 from kvstore.v1 import admin_pb2 as pb
 
 PARTITIONS_AT_ONCE: Final = 4
 CLEANUP_S: Final = 10.0
+SET_LAST: Final = ("ttl_ms", "quota_bytes")
+"""Settings that would change or refuse the restored rows. They are set after the rows."""
 
 
 class RestoreOptions(NamedTuple):
@@ -130,6 +132,8 @@ class RestoreRun:
         self._names = {each.id: options.rename or each.name for each in selection.keyspaces}
         self._warnings = list(selection.manifest.warnings)
         self._layers: dict[tuple[int, int], list[Layer]] = {}
+        self._last_settings: dict[str, dict[str, Setting]] = {}
+        self._altering = Lock()
         self._keys = self._done_bytes = self._total_bytes = 0
         self._wall_offset_ms = 0.0
         """The time of the cluster minus the clock of the client."""
@@ -159,6 +163,9 @@ class RestoreRun:
             await run_all(
                 self._fill, [(each, n) for each in keyspaces for n in range(len(each.partitions))], PARTITIONS_AT_ONCE
             )
+            for name, settings in self._last_settings.items():
+                if settings:
+                    await self._alter(name, settings)
         except BaseException as error:
             outcome = await self._clean_up(created)
             if isinstance(error, KvError):
@@ -188,6 +195,7 @@ class RestoreRun:
                 self._options.replicas and setting == "replicas"
             ):
                 self._warnings.append(f"{name}: {setting} is {settings[setting]!r}, not {keyspace.settings[setting]!r}")
+        self._last_settings[name] = {each: value for each in SET_LAST if (value := settings.pop(each, 0))}
         try:
             return pb.CreateKeyspaceRequest(name=name, if_absent=True, **settings)  # type: ignore[arg-type]
         except ValueError as error:
@@ -206,6 +214,17 @@ class RestoreRun:
                 "under another name, or replace them"
             )
         return bool(used)
+
+    async def _alter(self, name: str, settings: dict[str, Setting]) -> None:
+        request = pb.AlterKeyspaceRequest(name=name, **settings)  # type: ignore[arg-type]
+        await call_admin(self._runtime, request, self._deadline, repeatable=True)
+
+    async def _lift_value_limit(self, name: str, limit: Setting) -> None:
+        """Allow the values that were written before the limit of their keyspace was lowered."""
+        async with self._altering:
+            if "value_bytes_max" not in self._last_settings[name]:
+                await self._alter(name, {"value_bytes_max": VALUE_BYTES_MAX})
+                self._last_settings[name]["value_bytes_max"] = limit
 
     async def _drop(self, name: str, deadline: float) -> None:
         with suppress(UnknownKeyspace):
@@ -231,6 +250,8 @@ class RestoreRun:
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
         while (chunk := await to_thread(next, chunks, None)) is not None:
             rows, completes_page = chunk
+            if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
+                await self._lift_value_limit(route.info.name, keyspace.settings["value_bytes_max"])
             if rows:
                 written = await loader.write(rows)
                 self._keys += written

@@ -47,6 +47,7 @@ def before(tmp_path_factory):
             space.delete("deleted")
             space.put("expiring", b"value", ttl=500)
             kept[name] |= {"expires": space.read("expiring").expires, "both": space.read("both")}
+        db.alter_keyspace("books", value_bytes_max=4, ttl="1h", quota_bytes=1 << 30)
         with db.keyspace("books").watch(group="mailer"):
             kept["info"] = db.backup(kept["target"])
     return kept
@@ -64,6 +65,7 @@ def test_settings_are_kept_as_far_as_the_nodes_allow(after):
     books, leaderless, multileader = map(db.describe_keyspace, PLAIN)
     assert (books.replicas, books.partitions, books.history_versions, books.acks) == (2, 2, 3, "all")
     assert books.transactions == "pessimistic"
+    assert (books.value_bytes_max, books.ttl_ms, books.quota_bytes) == (4, 3_600_000, 1 << 30)
     assert (leaderless.read_quorum, leaderless.write_quorum, leaderless.sloppy) == (2, 1, True)
     assert (multileader.topology, multileader.hub) == ("star", "")
     assert "books: replicas is 2, not 3" in result.warnings and "multileader: hub is '', not 'n3'" in result.warnings
@@ -76,7 +78,7 @@ def test_positions_of_consumer_groups_are_left_out(before, after):
 @pytest.mark.parametrize("name", PLAIN)
 def test_values_deletes_and_times_of_expiry(before, after, name):
     space = after[1].keyspace(name)
-    assert space.get("kept") == b"value" and space.get("deleted") is None
+    assert space.get("kept") == b"value" and space.read("kept").expires is None and space.get("deleted") is None
     assert abs((space.read("expiring").expires - before[name]["expires"]).total_seconds()) < 0.05
 
 
@@ -117,7 +119,7 @@ def test_tokens_of_the_old_timeline_are_refused(before, after, name):
 def test_a_keyspace_with_keys_is_replaced_only_on_request(before, after):
     db, target = after[1], before["target"]
     assert db.restore(target, keyspaces=["books"], rename="copy", replicas=1).keys == 3
-    db.keyspace("copy").put("later", b"value")
+    db.keyspace("copy").put("later", b"new")
     with pytest.raises(errors.KeyspaceExists, match="has keys in copy; nothing was changed"):
         db.restore(target, keyspaces=["books"], rename="copy")
     db.restore(target, keyspaces=["books"], rename="copy", replace=True)

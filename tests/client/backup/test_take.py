@@ -154,7 +154,7 @@ def test_updates_between_the_start_and_a_page_count_once(tmp_path):
 @pytest.mark.parametrize("mode", MODES)
 def test_later_writes_are_after_the_instant_although_a_clock_is_behind(tmp_path, mode):
     with SimCluster(3, mode=mode, partitions=1) as cluster:
-        slow = cluster.client().partitions()[0].leader or "n1"
+        slow = cluster.client().read("key").receipt.node
         for node in set(cluster.nodes) - {slow}:
             cluster.inject(ClockJump(node, 2_000))
         db = cluster.client(near=slow)
