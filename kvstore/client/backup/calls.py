@@ -16,6 +16,8 @@ ATTEMPT_S: Final = 5.0
 RETRY_S: Final = 0.05
 GRACE_S: Final = 3.0
 """How long to retry a replica that is not needed."""
+AVOID_S: Final = 20.0
+"""How long a replica that has failed is tried last."""
 BUSY_OPERATIONS: Final = 200
 """Clients count as busy for a second after this many operations within a second."""
 
@@ -93,7 +95,8 @@ class Calls:
 
     def replicas_of(self, group: int) -> list[str]:
         """Return the replicas of a partition: those that fail last, and before them the leader, which has most work."""
-        cluster_map = self.runtime.cluster_map
+        cluster_map, now = self.runtime.cluster_map, self.runtime.clock()
+        self._failing_since = {node: since for node, since in self._failing_since.items() if now - since < AVOID_S}
         leader = cluster_map.leader_of(group)
         return sorted(cluster_map.replicas_of(group), key=lambda node: (node in self._failing_since, node == leader))
 
@@ -107,7 +110,8 @@ class Calls:
         except KvError as error:
             if isinstance(error, StorageFull) or not (error.retryable or isinstance(error, FeedCompacted)):
                 raise
-            self._failing_since.setdefault(node, began)
+            if not error.facts.get("is_behind"):
+                self._failing_since.setdefault(node, began)
             return error
         self._failing_since.pop(node, None)
         if self._throttle is not None and reply.operations + reply.count:

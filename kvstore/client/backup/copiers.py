@@ -117,7 +117,8 @@ class LeaderCopier(Copier):
     """Reads from followers if it can. All replicas have the same log, so any of them continues."""
 
     async def begin(self) -> None:
-        self._start = self.positions[""] = (await self.mark(0))[""].position
+        reply = await self._calls.at_any(pb.BackupPageRequest(group=self._group, end=b"\0"))  # a mark is the leader's
+        self._start = self.positions[""] = reply.position
 
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
         return await self._page_after(start, bytes_max, self._start)

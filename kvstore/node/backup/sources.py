@@ -55,7 +55,7 @@ class Source(ABC):
     def check_applied(self, after: bytes) -> None:
         """Raise NotReady unless the replica has reached a position."""
         if after and not descends(self._position, decode_position(after)):
-            raise NotReady(f"{self._me} has not yet applied all writes that the backup has seen")
+            raise NotReady(f"{self._me} has not yet applied all writes that the backup has seen", is_behind=1)
 
     def page(self, request: BackupPageRequest) -> BackupAnswer:
         """Return the next rows; only their digest if the client has them from another replica. Raises NotReady."""
@@ -98,7 +98,9 @@ class RaftSource(Source):
 
     def __init__(self, host: LeaderPartition, me: NodeId, place: Place) -> None:
         state, group = host.state, host.carrier.state
-        if state is None or group is None or not state.is_consistent or state.has_applied(group.applied.index + 1):
+        if state is None or group is None or not host.carrier.is_healthy:  # without a leader it may fall far behind
+            raise NotReady(f"the replica on {me} has no leader, or is catching up with it")
+        if not state.is_consistent or state.has_applied(group.applied.index + 1):
             raise _catching_up(me)
         super().__init__(me, {LOG: state.applied.index}, state.stamp)
         self._host, self._state, self._writes = host, state, ExecutedWrites(host, me, place)
