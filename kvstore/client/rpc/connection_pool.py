@@ -314,7 +314,7 @@ async def call_admin(runtime: "ClientRuntime", request: Message, deadline: float
 
 async def call_node(runtime: "ClientRuntime", node: str, request: Message, deadline: float) -> Any:
     """Make one attempt of a call of admin.proto: at this node if it is reachable, else at any other."""
-    transport, _ = await _open_transport(runtime, node, "", deadline)
+    transport, _ = await _open_transport(runtime, node, "", (), deadline)
     return await transport.call_admin(request, deadline - runtime.clock())
 
 
