@@ -11,7 +11,7 @@ take from all keyspaces alike: keys are hashed, so a node that has its share of 
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import product
 from typing import Final, NamedTuple
@@ -25,6 +25,8 @@ PARTITION_BYTES: Final = 1 << 20
 """The cost of an empty partition. It makes small partitions count by their number."""
 TOLERANCE: Final = 0.05
 """A node is balanced if it is within this fraction of its share."""
+NEW_NODE_SHARE: Final = 0.25
+"""A node with less than this fraction of its share counts as new."""
 GROUPS_PER_NODE_MAX: Final = 3
 """Bundles are not split for balance beyond this number in a pool: every group has a log, which costs CPU."""
 _EPSILON: Final = 1e-3
@@ -257,27 +259,39 @@ class _Pool:
         return [swap for swap, overlap in overlaps.items() if overlap == least < self._overlap(row)]
 
     def balance(self) -> None:
-        """Move replicas from the fullest nodes to the emptiest. Each move lowers the sum of the squared loads."""
+        """Move replicas from the fullest nodes to the emptiest. Each move lowers the sum of the squared loads.
+
+        If there are new nodes, only these receive: a join does not also copy between the others.
+        """
+        unit = min(item.cost for bundle in self._bundles for item in bundle.items)
+        if not self._fill({node for node, share in self._share.items() if share >= unit and self._is_new(node)}):
+            self._fill(self._share)
+
+    def _fill(self, takers: Container[NodeId]) -> bool:
+        """Move replicas to these nodes as long as that is possible. Return whether any has moved."""
         failed: set[tuple[NodeId, NodeId]] = set()
-        has_moved = False
+        moves = moves_before = 0
         while True:
-            pair = next((pair for pair in self._uneven_pairs() if pair not in failed), None)
-            if pair is None and not has_moved:
-                return
+            pair = next((pair for pair in self._uneven_pairs(takers) if pair not in failed), None)
+            if pair is None and moves == moves_before:
+                return moves > 0
             if pair is None:
-                failed, has_moved = set(), False
+                failed, moves_before = set(), moves
             elif self._shift(*pair):
-                has_moved = True
+                moves += 1
             else:
                 failed.add(pair)
 
-    def _uneven_pairs(self) -> Iterator[tuple[NodeId, NodeId]]:
+    def _is_new(self, node: NodeId) -> bool:
+        return self._load[node] - self._copies[node] < NEW_NODE_SHARE * self._share[node]
+
+    def _uneven_pairs(self, takers: Container[NodeId]) -> Iterator[tuple[NodeId, NodeId]]:
         """Yield a node above its share with one below it, if at least one of them is beyond the tolerance."""
         ordered = sorted(self._nodes, key=self._fullness)
         uneven = {node for node in ordered if abs(self._excess(node)) > self._goal.tolerance * self._share[node]}
         givers = [node for node in reversed(ordered) if self._excess(node) > _EPSILON]
         for taker in ordered:
-            if self._excess(taker) < -_EPSILON:
+            if taker in takers and self._excess(taker) < -_EPSILON:
                 yield from ((giver, taker) for giver in givers if giver in uneven or taker in uneven)
 
     def _shift(self, giver: NodeId, taker: NodeId) -> bool:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.core.errors import InvalidRequest, KvError
+from kvstore.core.errors import InvalidRequest, QuorumNotMet
 from kvstore.testing import SimCluster
 from tests.sim.changing_cluster import MODES, ChangingCluster
 
@@ -80,16 +80,18 @@ def test_a_drained_node_leads_nothing_until_it_is_undrained():
 
 
 def test_a_node_that_leaves_takes_no_hints():
-    with SimCluster(3, mode="leaderless", partitions=1, replicas=2, write_quorum=2, sloppy=True) as cluster:
+    settings = {"partitions": 1, "replicas": 2, "read_quorum": 1, "write_quorum": 2, "sloppy": True}
+    with SimCluster(3, mode="leaderless", **settings) as cluster:
         db = cluster.client(timeout=2)
         first, second = db.partitions()[0].replicas
         (fallback,) = set(cluster.nodes) - {first, second}
         db.cluster.pause()
         db.cluster.leave(fallback)
         db.cluster.commit()
-        cluster.sleep(0.5)
         cluster.kill(second)
-        cluster.sleep(1.5)
-        with pytest.raises(KvError):
-            db.put("key", "value")
-        assert not list(cluster._cluster.machines[fallback].node.groups.hint_stores)
+        cluster.sleep(2)
+        with pytest.raises(QuorumNotMet):
+            db.put("key", b"value")
+        db.cluster.cancel()
+        cluster.sleep(0.5)
+        db.put("key", b"value")

@@ -67,6 +67,16 @@ def test_a_new_node_gets_its_share_of_each_keyspace():
     assert set(cluster.copied) == {"n4", "n5"}
 
 
+def test_a_join_copies_nothing_between_the_other_nodes():
+    cluster = ModelCluster(30, zones=3)
+    cluster.create("default", partitions=256)
+    cluster.join()
+    cluster.step()
+    plan = cluster.show()
+    assert {move.target for move in plan.moves if move.bytes} == {"n31"}
+    assert plan.members[-1].replicas_after == pytest.approx(256 / 11, rel=0.1)
+
+
 def test_a_new_node_takes_replicas_only_from_its_zone():
     cluster = cluster_with(zones=3)
     cluster.join()
@@ -84,6 +94,7 @@ def test_the_first_node_of_another_zone_gets_a_replica_of_everything():
 def test_replicas_and_voters_avoid_nodes_of_the_same_machine():
     cluster = cluster_with([NodeInfo(f"n{number}", machine=f"m{number % 3}") for number in range(1, 10)], MODES)
     cluster.join(zone="", machine="m1")
+    cluster.commit(Leave("n2"), Leave("n3"))
     cluster.settle()
     machines = {node.id: node.machine for node in cluster.metadata.nodes}
     for keyspace in cluster.metadata.keyspaces:
@@ -362,10 +373,13 @@ def test_the_settings_have_the_larger_number_of_replicas_while_partitions_differ
 def test_a_keyspace_that_is_created_in_a_shrinking_group_keeps_its_replicas():
     cluster = cluster_with()
     for name in "ab":
-        cluster.create(name)
-    cluster.commit(SetReplicas("leader", 1), SetReplicas("a", 1), SetReplicas("b", 1))
+        cluster.create(name, partitions=1)
+    cluster.commit(SetReplicas("a", 1))
+    cluster.down |= {"n2", "n3"}
     cluster.step()
     cluster.create("late")
+    assert cluster.ring.keyspace("late").partitions[0].carrier == cluster.ring.keyspace("a").partitions[0].carrier
+    cluster.down.clear()
     cluster.settle()
     assert cluster.held("late") == {"n1": 8, "n2": 8, "n3": 8}
 
