@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis, NodeId, TimelineId
+from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis, NodeId, TimelineId, has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import NODE_LEVEL, ClusterFormation, NodeHeartbeat
@@ -117,7 +117,7 @@ class MemberTracker:
     def on_member_list(self, out: StepOutput, sender: NodeId | None, listed: MemberList) -> None:
         """Handle the list of another node. `sender` is None for the answer to a `JoinRequest`."""
         identity, timeline = self._identity, self._timeline
-        if timeline not in (0, listed.timeline):
+        if timeline and not has_same_origin(timeline, listed.timeline):
             self._on_foreign_list(out, sender)
         elif listed.epoch <= identity.members_epoch:
             return

@@ -104,7 +104,7 @@ def call_on(cluster: FakeCluster, name: str, timeline: int) -> None:
     run(scenario())
 
 
-@pytest.mark.parametrize(("name", "timeline"), [("mine", TIMELINE), ("mine", 0), (CLUSTER, TIMELINE + 1)])
+@pytest.mark.parametrize(("name", "timeline"), [("mine", TIMELINE), ("mine", 0), (CLUSTER, TIMELINE ^ 1 << 20)])
 def test_another_cluster_at_the_same_addresses_is_refused(name: str, timeline: int) -> None:
     """Also one of the same name: it was founded at another time."""
     cluster = FakeCluster()

@@ -205,7 +205,7 @@ def test_refusals_change_nothing():
     good = JoinRequest("sim", new, Incarnation(5), 0, 2, ["json-union@1"])
     cases = [
         ({"cluster": "other"}, {}, "WrongCluster", "correct the address, or cluster.id"),
-        ({"timeline": sim.ring.timeline + 1}, {}, "ForeignData", "join with an empty directory"),
+        ({"timeline": sim.ring.timeline ^ 1 << 20}, {}, "ForeignData", "join with an empty directory"),
         ({"newest_level": 1}, {}, "VersionSkew", "start the newer version"),
         ({"functions": []}, {}, "UnknownMergeFunction", "needs the merge function json-union@1"),
         ({}, {"id": "n2"}, "InvalidRequest", "has a node n2 already"),
@@ -281,6 +281,16 @@ def test_an_older_list_does_not_bring_a_removed_node_back():
     first.receive(MemberListArrived(NodeId("n2"), older))
     sim.run_for(MILLI)
     assert "n4" not in first.node.liveness.peers
+
+
+def test_a_list_from_after_a_recovery_belongs_to_the_same_cluster():
+    sim = started()
+    joined(sim)
+    first = sim.machines["n1"]
+    listed = first.member_list
+    later = msgspec.structs.replace(listed, epoch=listed.epoch + 100, timeline=listed.timeline ^ 1)
+    first.receive(MemberListArrived(NodeId("n2"), later))
+    wait(sim, lambda: first.member_list == later)
 
 
 def test_the_metadata_follows_the_addresses_of_a_restarted_node():

@@ -18,6 +18,7 @@ from kvstore.core.errors import (
     VersionSkew,
     WrongCluster,
 )
+from kvstore.core.ids import has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import MEMBERS_MAX
 from kvstore.node.liveness import Liveness
@@ -81,7 +82,7 @@ def _check_cluster(metadata: Metadata, request: JoinRequest) -> None:
             f"the node at that address belongs to cluster {metadata.cluster!r}, this node to {request.cluster!r}: "
             "correct the address, or cluster.id"
         )
-    if request.timeline not in (0, metadata.timeline):
+    if request.timeline and not has_same_origin(request.timeline, metadata.timeline):
         raise ForeignData(
             f"the data directory of {request.node.id} belongs to another cluster with the id {request.cluster!r}, "
             "which it founded when it was started without --join: join with an empty directory"
