@@ -9,11 +9,11 @@ from kvstore.sim.faults import MoveReplicas
 
 SHAPES: Final[dict[str, tuple[str, ...]]] = {
     "leader": ("replace", "replace several", "reorder", "add", "remove"),
-    "leaderless": (),
+    "leaderless": ("replace", "replace", "replace several", "reorder", "add", "remove"),
     "multileader": ("replace", "replace several", "reorder", "add", "remove"),
 }
 """By mode: the changes that are drawn, of `replace`, `replace several`, `reorder`, `add` and `remove`. Group 0 changes
-as groups of mode leader do. The checkers of mode leaderless compare quorums with a fixed number of replicas.
+as groups of mode leader do.
 """
 
 CANCELLED_SHARE: Final = 0.2

@@ -289,6 +289,9 @@ class SimNemesis(Nemesis):
         if mode == "multileader":  # clients may ask for as many disks as the keyspace was created with
             limits = (config.keyspace.replicas, config.keyspace.replicas + config.extra_leaders)
             return draw_move(rng, mode, group, replicas.replicas, nodes, *limits)
+        if place is not None and mode == "leaderless":  # clients count with the replicas in the settings
+            limits = (config.replicas_min, place.keyspace.settings.replicas)
+            return draw_move(rng, mode, group, replicas.replicas, nodes, *limits)
         return draw_move(rng, mode, group, replicas.replicas, nodes, config.replicas_min)
 
     async def _change_members(self) -> None:
