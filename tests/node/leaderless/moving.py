@@ -45,7 +45,9 @@ class Moving:
         return list(self.ring.replica_set(self.group).replicas)
 
     def node(self, name):
-        return self.simulator.machines[name].node
+        machine = self.simulator.machines[name]
+        assert not machine.failure, machine.failure
+        return machine.node
 
     def host(self, name):
         return self.node(name).groups.leaderless_partition(self.group)

@@ -214,6 +214,7 @@ def test_a_new_replica_recognises_the_retry_of_a_write_that_was_replaced():
     cluster = ChangingCluster("1", "2", lww=True)
     cluster.write("n1", b"k", b"old", needed=1, sequence=1)
     cluster.write("n1", b"k", b"new", needed=1, sequence=2)
+    cluster.settle()
     cluster.reach(END)
     lose_hints(cluster, "n2")
     cluster.write("n2", b"k", b"old", needed=1, sequence=1)
