@@ -11,6 +11,7 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.ids import NodeId
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.metadata import replica_changes, state
 from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
@@ -155,6 +156,11 @@ RULES = (
         "old-rings-are-not-used",
         "A replica that lost its disk takes no part until its node has recovered the metadata.",
         wrap_with(LeaderlessPartition, "_read_ring", _always_current),
+    ),
+    _rule(
+        "dead-replicas-replace-none",
+        "A change is cancelled if its new replicas are dead.",
+        combine(*(replace_with(module, "must_cancel", return_false) for module in (replica_changes, state))),
     ),
     _rule(
         "hints-before-the-replica",

@@ -22,7 +22,7 @@ def test_a_counter_is_exact_after_its_only_replica_has_moved(tmp_path):
         db.create_keyspace("hits", mode="leaderless", conflicts="crdt", replicas=1, partitions=1)
         hits = db.keyspace("hits")
         (partition,) = hits.partitions()
-        others = [name for name in ("n1", "n2", "n3") if name not in partition.replicas]
+        others = [name for name in ("n1", "n2", "n3") if name not in partition.replicas][:1]
         db.cluster.set_balancing(False)
         hits.counter("before").add(7)
         db.cluster.move(partition.group, others)

@@ -1,10 +1,13 @@
 """Translates between the metadata's changes of replicas (`placement/replica_change.py`) and leaderless replicas."""
 
+from collections.abc import Iterable
+
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.replica_change import ReplicaSet
+from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.replica_change import Kind, ReplicaChange, ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.configuration import ChangeStep, Configuration, quorum_of
 from kvstore.replication.leaderless.handoff import fallback_nodes_of
@@ -44,8 +47,24 @@ def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
         )
 
 
-def check_no_loss(settings: Settings, replicas: ReplicaSet) -> None:
-    """Raise InvalidRequest if acknowledged writes may be on dead replicas alone."""
+def must_cancel(change: ReplicaChange, nodes: Iterable[NodeInfo]) -> bool:
+    """Return whether a leaderless change would delete old replicas whose records have reached only dead nodes.
+
+    If all new replicas are dead, no read queries them, and so the change can be cancelled at any step.
+    """
+    if change.kind != Kind.LEADERLESS or change.is_cancelled:
+        return False
+    dead = {node.id for node in nodes if not node.is_member}
+    return dead.issuperset(change.after) or (change.present_step.can_cancel and not dead.isdisjoint(change.arriving))
+
+
+def check_direct_move(settings: Settings, replicas: ReplicaSet, after: int) -> None:
+    """Check a change to `after` replicas that is no part of a plan. Raises InvalidRequest."""
+    if after > max(settings.replicas, len(replicas.replicas)):
+        raise InvalidRequest(
+            f"clients compute quorums from the {settings.replicas} replicas of {settings.name}: for more, use "
+            f"`keyspace alter {settings.name} -n {after}`; nothing was changed"
+        )
     if len(replicas.dead) >= quorum_of(settings.write_quorum, len(replicas.replicas)):
         names = format_names(sorted(replicas.dead))
         raise InvalidRequest(

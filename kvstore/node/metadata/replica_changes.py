@@ -6,7 +6,7 @@ Reports are in memory only; a new leader gets them again.
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.leaderless.replica_changes import check_no_loss
+from kvstore.node.leaderless.replica_changes import check_direct_move, must_cancel
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import AdvanceChange, BeginChange, CancelChange, Metadata, apply_change
@@ -38,7 +38,7 @@ class ChangeCoordinator:
             raise NotYetAvailable("the replicas of partitions in this mode cannot change yet")
         place, present = metadata.keyspaces.place_of(target), metadata.ring().replica_set(target)
         if change is not None and change.kind == Kind.LEADERLESS and place is not None and present is not None:
-            check_no_loss(place.keyspace.settings, present)
+            check_direct_move(place.keyspace.settings, present, len(change.after))
         if change is not None and (down := [node for node in change.arriving if not self._is_up(node)]):
             raise Unavailable(f"{', '.join(down)} is down, and cannot get a replica: start it, and try again")
         group.propose(out, handle, begin)
@@ -80,6 +80,9 @@ class ChangeCoordinator:
         return reasons
 
     def _advance(self, out: StepOutput, group: MetadataGroup, change: ReplicaChange) -> bool:
+        if group.can_propose and must_cancel(change, group.metadata.nodes):
+            group.propose(out, 0, CancelChange(change.number))
+            return True
         if not group.can_propose or self.waits_for(group.metadata, change):
             return False
         values = {node: each.value for node, each in self.reports_of(change).items() if each.is_done and each.value}

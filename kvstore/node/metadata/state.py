@@ -25,7 +25,7 @@ from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PAR
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.config import LimitsConfig
-from kvstore.node.leaderless.replica_changes import check_quorums_overlap
+from kvstore.node.leaderless.replica_changes import check_quorums_overlap, must_cancel
 from kvstore.node.metadata.plan_state import DropGroup, PlanState, SetPlan, with_plan, without_group
 from kvstore.node.metadata.recovery import Recover, recovered
 from kvstore.placement.alteration import altered, check_alteration
@@ -563,8 +563,10 @@ def _with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
 
 def _with_cancellation(state: Metadata, number: int) -> Metadata:
     change = next((each for each in state.changes if each.number == number), None)
-    if change is None or not change.present_step.can_cancel:
+    if change is None or not (change.present_step.can_cancel or must_cancel(change, state.nodes)):
         return state
+    if change.present_step.is_switched:
+        state = _with_replicas(state, change.group, change.before)
     return _replace_change(state, msgspec.structs.replace(change, step=change.cancelled_step))
 
 

@@ -91,3 +91,8 @@ class Moving:
     def move(self, *replicas):
         self.begin(*replicas)
         self.finish()
+
+    def set_replicas(self, count):
+        self.client.cluster.set_replicas("moving", count)
+        self.client.cluster.commit()
+        self.client.cluster.wait(timeout=60)

@@ -21,16 +21,18 @@ def test_all_replicas_move_and_the_old_ones_are_deleted():
 def test_one_replica_becomes_three_and_one_again():
     with Moving(nodes=3, replicas=1) as moving:
         moving.db.put("a", b"1")
-        moving.move(*moving.old, *moving.spare)
+        moving.set_replicas(3)
         moving.db.put("b", b"2")
         assert sum(moving.values_on(name, "b") == [b"2"] for name in moving.cluster.nodes) >= 2
-        moving.move(moving.spare[0])
+        moving.set_replicas(1)
+        assert len(moving.replicas) == 1
         assert (moving.db.get("a"), moving.db.get("b")) == (b"1", b"2")
 
 
-def test_more_replicas_than_the_quorums_cover_are_refused():
-    with Moving(nodes=4, read_quorum=2, write_quorum=2) as moving:
-        with pytest.raises(InvalidRequest, match="at most 3 replicas"):
+@pytest.mark.parametrize(("quorum", "why"), [(2, "at most 3 replicas"), (0, "keyspace alter moving -n 4")])
+def test_more_replicas_than_the_quorums_cover_are_refused(quorum, why):
+    with Moving(nodes=4, read_quorum=quorum, write_quorum=quorum) as moving:
+        with pytest.raises(InvalidRequest, match=why):
             moving.begin(*moving.old, *moving.spare)
         assert moving.step is None
 
@@ -117,7 +119,7 @@ def test_a_replica_on_an_older_disk_takes_no_part_until_it_has_the_present_metad
         moving.db.put("k", b"v")
         cluster.sleep(6)
         cluster.inject(CopyDisk(first))
-        moving.move(first, *moving.spare[:2])
+        moving.set_replicas(3)
         cluster.inject(RestoreDisk(first))
         cluster.inject(Restart((first,)))
         moving.wait(lambda: moving.node(first) and moving.host(first) and moving.host(first).replica.is_recovering)
@@ -149,3 +151,17 @@ def test_a_dead_node_is_replaced_and_tombstones_are_collected_again():
         assert sorted(moving.replicas) == sorted(moving.old[1:] + moving.spare)
         assert moving.values_on(moving.spare[0], "kept") == [b"v"]
         moving.wait(lambda: not any(moving.host(name).state.record(b"deleted") for name in moving.replicas))
+
+
+@pytest.mark.parametrize("step", ["copying", "switching"])
+def test_the_old_replica_stays_if_the_only_new_one_is_declared_dead(step):
+    with Moving(nodes=4, replicas=1) as moving:
+        moving.db.put("k", b"v")
+        moving.begin(moving.spare[0])
+        moving.wait(lambda: moving.step == step)
+        moving.cluster.kill(moving.spare[0])
+        moving.cluster.sleep(2)
+        moving.client.cluster.leave(moving.spare[0])
+        moving.client.cluster.commit(force=True)
+        moving.client.cluster.wait(timeout=60)
+        assert moving.db.get("k") == b"v"
