@@ -10,6 +10,7 @@
     python -m bench embedded      get and put of an embedded database, beside the fsync
     python -m bench idle          memory and CPU of idle nodes, with few and with many keyspaces
     python -m bench fill          cost per put, longest stall, disk space and memory while a keyspace grows
+    python -m bench members       time, copied bytes and the clients' latency of a join, a replacement and a split
     python -m bench soak          memory over time under mixed load
     python -m bench simulator     the CPU time of a simulated cluster, beside that of another checkout
     python -m bench floor         the cost of fsync, LMDB, TCP and gRPC on this machine
@@ -60,6 +61,7 @@ Method, so that the figures can be compared:
     embedded.py                  `bench embedded`
     idle.py                      `bench idle`
     fill.py                      `bench fill`
+    members.py                   `bench members`
     soak.py                      `bench soak`
     simulator.py                 `bench simulator`
     simulated_load.py            the program that it measures; a separate process

@@ -19,6 +19,7 @@ COMMANDS = {
     "idle": ("bench.idle", "Measure memory and CPU of idle nodes, with few and many keyspaces."),
     "fill": ("bench.fill", "Measure cost, stalls and disk space while a keyspace grows."),
     "backup": ("bench.backup", "Measure backup and restore beside cp and etcd, and their cost for clients."),
+    "members": ("bench.members", "Measure a join, a replacement and a split under load."),
     "soak": ("bench.soak", "Measure the memory of nodes over time, under mixed load."),
     "simulator": ("bench.simulator", "Measure the CPU time of a simulated cluster."),
     "floor": ("bench.baseline", "Measure fsync, LMDB, TCP and gRPC on this machine."),
