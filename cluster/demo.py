@@ -2,7 +2,7 @@
 
 It uses the harness of `python -m chaos live` with a fixed script and workloads in all three modes at once. In mode
 leader, names of characters are imported and registers are compared and set. In mode leaderless, replicas keep siblings.
-In mode multileader, carts are filled in three zones and on a laptop that is offline.
+In mode multileader, carts are filled in three zones and on a laptop that is offline. One node joins, another leaves.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import replace
 from pathlib import Path
@@ -48,7 +48,9 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import read_topology
 from kvstore.local.clusters import unused_name
 from kvstore.local.embedded import open_database_async
-from kvstore.sim.faults import Crash, Fault, Partition, Pause, Restart, between
+from kvstore.placement.cluster_plan import Member
+from kvstore.placement.nodes import MembershipState
+from kvstore.sim.faults import AddNode, Crash, Fault, Partition, Pause, RemoveNode, Restart, between
 
 TOPOLOGY: Final = Path(__file__).with_name("five.toml")
 REPLICAS: Final = 3
@@ -57,7 +59,7 @@ FAULT_DURATION_S: Final = 4.0
 DRAWN_FAULTS: Final = ("kill", "pause", "partition")
 DRAWN_FAULT_S: Final = 5.0
 """Seconds for each drawn fault, including the pause before it."""
-SCRIPT_DURATION_S: Final = 45.0
+SCRIPT_DURATION_S: Final = 60.0
 """Approximate seconds of the fixed part of the demo."""
 SEARCH_TIMEOUT_S: Final = 120.0
 REQUEST_TIMEOUT_S: Final = 30.0
@@ -115,6 +117,7 @@ class Demo:
                 joined = await open_database_async(folder, join=url, keyspace=keyspace, name="laptop")
                 self.laptop = await stack.enter_async_context(joined)
                 await self.cut_the_network()
+                await self.join_and_leave(store, victim)
                 await self.inject_drawn_faults(drawn, store)
                 report("a pause without faults; then everything is read back")
 
@@ -186,6 +189,23 @@ class Demo:
         while not is_back.is_set():
             await self.carts.turn(me)
             await asyncio.sleep(self.carts.pause_s)
+
+    async def join_and_leave(self, store: AsyncClient, leaving: NodeId) -> None:
+        """Let a sixth node join and get its share of the replicas; then let another one leave."""
+        new = NodeId(f"n{len(self.testbed.machines) + 1}")
+        await self.injector.inject(AddNode(new))
+        await self.await_plan(store, lambda members: new in members and members[new].replicas > 0)
+        await self.injector.inject(RemoveNode(leaving))
+        await self.await_plan(store, lambda members: leaving not in members)
+
+    async def await_plan(self, store: AsyncClient, is_reached: Callable[[dict[NodeId, Member]], bool]) -> None:
+        """Wait until the members are as expected and no moves are due. Print the replicas of each."""
+        async for plan in store.cluster.progress(timeout=SEARCH_TIMEOUT_S):
+            members = {each.node: each for each in plan.members if each.state is not MembershipState.GONE}
+            if plan.is_settled and is_reached(members):
+                counts = ", ".join(f"{node} {member.replicas}" for node, member in members.items())
+                self.progress.print_line(f"  all moves have ended; replicas of partitions: {counts}")
+                return
 
     async def inject_drawn_faults(self, count: int, store: AsyncClient) -> None:
         """Inject some drawn faults; the seed determines them."""
