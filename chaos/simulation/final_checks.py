@@ -45,6 +45,7 @@ class FinalChecks:
     def __init__(self, config: RunConfig, traffic: Traffic, invariants: Invariants) -> None:
         self._cluster, self._config, self._traffic, self._invariants = traffic.cluster, config, traffic, invariants
         self._run_for = traffic.testbed.run_for
+        self._last_error = "no response"
         election = config.cluster.raft.election_timeout_ms_max
         self.timeout = 30 * SECOND + 40 * election * MILLI
         """Timeout of each step, in microseconds. It leaves time for elections, slow snapshot chunks and a recovering
@@ -57,6 +58,8 @@ class FinalChecks:
         self._replace_bad_disks()
         self._check_with_minority_down()
         cluster.inject(Heal())
+        if self._config.is_causal and any(machine.is_retired for machine in cluster.machines.values()):
+            self._await_changes()  # quorums may need every replica
         self._check_progress("after the last fault")
         self._await_changes()
         if self._config.is_causal:  # the history names a tombstone only when the call of its delete has ended
@@ -105,13 +108,13 @@ class FinalChecks:
         traffic = self._traffic
         if not self._run_for(self.timeout, lambda: traffic.is_set_up):
             raise Violation("progress", f"{when}: the keyspace could not be created")
+        traffic.reconnect_if_stranded()
         waiting = {f"group {group} {kind}" for group in traffic.groups for kind in ("write", "read")}
         for group in traffic.groups:
             traffic.start(self._probe(group, waiting))
         if not self._run_for(self.timeout, lambda: not waiting):
-            raise Violation(
-                "progress", f"{when}: {', '.join(sorted(waiting))} did not succeed; {self._describe_cluster()}"
-            )
+            failed = f"{', '.join(sorted(waiting))} did not succeed ({self._last_error})"
+            raise Violation("progress", f"{when}: {failed}; {self._describe_cluster()}")
 
     def _await_changes(self) -> None:
         """Replace a lost machine, and wait until all changes of members and replicas have ended. Raises Violation."""
@@ -161,14 +164,14 @@ class FinalChecks:
         await self._until_done(lambda: db.exists(key))
         waiting.discard(f"group {group} read")
 
-    @staticmethod
-    async def _until_done(request: Callable[[], Awaitable[object]]) -> None:
+    async def _until_done(self, request: Callable[[], Awaitable[object]]) -> None:
         """Repeat a request until it succeeds."""
         while True:
             try:
                 await request()
                 return
-            except KvError:
+            except KvError as error:
+                self._last_error = f"{type(error).__name__}: {error}"
                 await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def _write_probe(self, db: AsyncSpace[bytes], key: str) -> None:
@@ -275,7 +278,9 @@ class FinalChecks:
         parts: list[str] = []
         for machine in self._cluster.machines.values():
             if machine.node is None:
-                parts.append(f"{machine.name} is down {machine.failure}")
+                parts.append(
+                    f"{machine.name} is {'down' if machine in self._cluster.in_service() else 'gone'} {machine.failure}"
+                )
                 continue
             if not machine.node.identity.founded:
                 parts.append(f"{machine.name} is not founded")

@@ -116,6 +116,12 @@ class Traffic:
         self.is_set_up = True
         self._start_clients()
 
+    def reconnect_if_stranded(self) -> None:
+        """Give `admin` new addresses if all nodes that it began with were removed: it may know no others."""
+        serving = self.testbed.nodes
+        if set(serving).isdisjoint(self.cluster.names[: self.config.cluster.nodes]):
+            self.admin = self._client(f"admin at {self.cluster.now}", serving[0])
+
     def _find_keyspace(self) -> Keyspace | None:
         ring = self.cluster.ring
         return next((each for each in ring.keyspaces if each.name == KEYSPACE), None) if ring is not None else None
