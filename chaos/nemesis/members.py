@@ -46,7 +46,8 @@ def pending_replacement(members: Members) -> ReplaceNode | None:
 def draw_member_fault(rng: Random, members: Members, nodes_min: int) -> Fault | None:
     """Return the next change; None if the drawn one is not possible now.
 
-    The caller must check that a machine may lose its disk before it injects a `LoseNode`.
+    `nodes_min` is the smallest size of the cluster. It is below three if partitions have fewer replicas: then no
+    machine is lost. The caller must check that a machine may lose its disk before it injects a `LoseNode`.
     """
     if (replacement := pending_replacement(members)) is not None:
         return replacement

@@ -15,7 +15,7 @@ from typing import Any, Final
 from chaos.nemesis.catalog import ClusterState, parse_choices
 from chaos.nemesis.limits import FaultLimits, members_of
 from chaos.nemesis.members import draw_member_fault
-from chaos.nemesis.moves import CANCELLED_SHARE, TOLERANT_REPLICAS, draw_move
+from chaos.nemesis.moves import CANCELLED_SHARE, draw_move
 from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.runner.sim_cluster import SimTestbed
@@ -297,13 +297,12 @@ class SimNemesis(Nemesis):
     async def _change_members(self) -> None:
         """Let nodes join, leave, be lost and replaced, and be drained, whatever other faults are active."""
         rng, config = self._cluster.streams.stream("members"), self._config
-        nodes_min = max(config.keyspace.replicas, min(config.cluster.nodes, TOLERANT_REPLICAS))
         while True:
             await asyncio.sleep(rng.expovariate(1 / config.member_pause_ms) / 1000)
             ring = self._placement.ring
             if ring is None or ring.level < GROUPS_LEVEL or not self._traffic.is_set_up:
                 continue
-            fault = draw_member_fault(rng, members_of(self._cluster, ring), nodes_min)
+            fault = draw_member_fault(rng, members_of(self._cluster, ring), config.keyspace.replicas)
             if isinstance(fault, LoseNode) and not (self.may_inject() and self._limits.may_lose(fault.node)):
                 continue
             if fault is not None:
