@@ -32,7 +32,7 @@ class MoveSender:
         self._next_chunk_at: dict[NodeId, float] = {}
         self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
         self._histories: dict[NodeId, _History] = {}
-        self._chunk_bytes, self._readers = chunk_bytes, 0
+        self.chunk_bytes, self._readers = throttle.chunk_bytes(chunk_bytes), 0
         self._change = 0
         self._copied_bytes = 0
         """What this replica has sent to the learners of that change."""
@@ -77,7 +77,7 @@ class MoveSender:
             return part
         if history is None or history.mark != part.mark or history.reader.has_begun:
             entries = log.between(log.start.index, part.mark.index)
-            reader = HistoryReader(group.group, entries, group.log_spans(), group.archive, self._chunk_bytes)
+            reader = HistoryReader(group.group, entries, group.log_spans(), group.archive, self.chunk_bytes)
             self._readers += 1
             history = self._histories[peer] = _History(part.mark, b"%b%d" % (HISTORY_CURSOR, self._readers), reader)
         return part._replace(next_cursor=history.prefix + b":0", done=False)

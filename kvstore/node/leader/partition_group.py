@@ -302,14 +302,14 @@ class PartitionGroup(RaftGroup):
         for wanted in list(self.moves.delayed.values()):
             self._read_chunk(out, wanted)
 
-    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest, chunk_bytes: int = 0) -> Part | None:
         is_move = wanted.peer in self.raft.configuration.learners
         if is_move and self.moves.delays(out.now.monotonic, wanted):
             return None
         if wanted.cursor.startswith(HISTORY_CURSOR):
             part: Part | None = self.moves.history_part(wanted)
         else:
-            part = super()._read_part(out, wanted)
+            part = super()._read_part(out, wanted, self.moves.chunk_bytes if is_move else chunk_bytes)
             if part is not None and is_move:
                 part = self.moves.with_history(wanted.peer, part)
         if part is not None and is_move:

@@ -295,10 +295,14 @@ class RaftGroup:
                 out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done)
             )
 
-    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest, chunk_bytes: int = 0) -> Part | None:
         try:
             return self._snapshots.read(
-                self.group, wanted, self.group_metadata.data, with_partitions=self.carries_partitions
+                self.group,
+                wanted,
+                self.group_metadata.data,
+                with_partitions=self.carries_partitions,
+                chunk_bytes=chunk_bytes,
             )
         except Corruption as error:
             self.on_damaged_read(out, error)

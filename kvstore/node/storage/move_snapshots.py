@@ -28,8 +28,12 @@ GROUP_BYTES_MAX: Final = 16 << 20
 """Limits for the history that moves. The receiver keeps it in memory until it installs the snapshot."""
 WORK_PER_PART: Final = 256
 """Limit for the log entries or partitions that one step examines, which takes a few milliseconds."""
+SKIPPING_SPEED: Final = 4
+"""An entry without wanted writes counts as this many times smaller."""
 ROW_BYTES: Final = 64
 """Counted for each entry in addition to its batches."""
+CHUNKS_PER_S: Final = 128
+"""A node serves no client while it reads a chunk. So those of a throttled move are small."""
 
 Extension = tuple[GroupId, int, list[LoggedWrites]]
 _PARTS = msgspec.msgpack.Decoder(list[Extension])
@@ -88,13 +92,14 @@ class HistoryReader:
         """Yield the bytes examined and the items found, for each entry and then for each partition."""
         for entry in reversed(entries):
             if self._open and entry.payload:
-                yield len(entry.payload), self._in_entry(entry)
+                found = self._in_entry(entry)
+                yield len(entry.payload) // (1 if found else SKIPPING_SPEED), found
         for partition in list(self._open):
             while not self._archive.is_stored(partition):
                 yield self._part_bytes, []  # ends the part; the disk has it by one of the next
             before = self._size_bytes
-            found = self._in_archive(partition)
-            yield self._size_bytes - before, [found]
+            found = [self._in_archive(partition)]
+            yield self._size_bytes - before, found
 
     def _in_entry(self, entry: Entry) -> list[Extension]:
         def is_wanted(partition: GroupId) -> bool:
@@ -173,6 +178,10 @@ class MoveThrottle:
         self._bytes_per_s, self._burst_ms = bytes_per_s, burst_ms
         self._paid_until = 0.0
         self.sent_bytes = 0
+
+    def chunk_bytes(self, bytes_max: int) -> int:
+        """Return the size of chunks."""
+        return min(bytes_max, 1 + self._bytes_per_s // CHUNKS_PER_S) if self._bytes_per_s else bytes_max
 
     def charge(self, now: Millis, size_bytes: int) -> float:
         """Count a chunk. Return when its transfer may send the next one."""

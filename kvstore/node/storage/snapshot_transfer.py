@@ -92,6 +92,7 @@ class _OutgoingSnapshot(NamedTuple):
     """The time of the log at the mark, in a group that carries many partitions."""
     number: bytes
     """Identifies the engine's snapshot; empty for a group with a single partition."""
+    chunk_bytes: int
 
 
 class SnapshotStore:
@@ -113,10 +114,16 @@ class SnapshotStore:
     # ── sending ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def read(
-        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, *, with_partitions: bool = False
+        self,
+        group: GroupId,
+        wanted: SnapshotChunkRequest,
+        data: int,
+        *,
+        with_partitions: bool = False,
+        chunk_bytes: int = 0,
     ) -> Part | None:
         """Return the part after the cursor, from a new snapshot if the requested one is closed; None if it is too old
-        yet. `with_partitions`: the group carries many.
+        yet. `with_partitions`: the group carries many. `chunk_bytes`: if not 0, the size of a new one's parts.
 
         Raises Corruption if a row of it is damaged: nothing of this part may be sent, and the snapshot is closed.
         """
@@ -130,7 +137,7 @@ class SnapshotStore:
                 self.close(group, wanted.peer)
                 raise
         self.close(group, wanted.peer)
-        return self._first_part(group, wanted, data, with_partitions)
+        return self._first_part(group, wanted, data, with_partitions, chunk_bytes or self.chunk_bytes)
 
     def _next_part(self, group: GroupId, wanted: SnapshotChunkRequest, outgoing: _OutgoingSnapshot) -> Part:
         """Raises Unavailable if the transfer cannot continue."""
@@ -155,7 +162,7 @@ class SnapshotStore:
         return self._snapshots_taken.to_bytes(4, "big")
 
     def _first_part(
-        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, with_partitions: bool
+        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, with_partitions: bool, chunk_bytes: int
     ) -> Part | None:
         snapshot = self._engine.snapshot()
         try:
@@ -166,7 +173,7 @@ class SnapshotStore:
                 if not 0 < row.dropped_at <= mark.index  # later entries may need those
             ]
             stamp, number = (load_meta(snapshot, data).stamp, self._number()) if with_partitions else (0, b"")
-            outgoing = _OutgoingSnapshot(mark, snapshot, data, partitions, stamp, number)
+            outgoing = _OutgoingSnapshot(mark, snapshot, data, partitions, stamp, number, chunk_bytes)
             part = self._part(outgoing, b"") if outgoing.mark.index >= max(1, wanted.mark_min) else None
         except Corruption:
             snapshot.close()
@@ -183,7 +190,7 @@ class SnapshotStore:
         after = cursor[len(outgoing.number) :]
         is_new = not cursor.startswith(outgoing.number)
         for row, value in self._rows_after(outgoing, after, repeat_partition=is_new):
-            if size >= self.chunk_bytes or partitions >= PARTITIONS_PER_PART:
+            if size >= outgoing.chunk_bytes or partitions >= PARTITIONS_PER_PART:
                 return Part(
                     outgoing.mark, cursor, msgspec.msgpack.encode(rows), outgoing.number + rows[-1][0], done=False
                 )
