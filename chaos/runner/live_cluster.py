@@ -22,10 +22,7 @@ class LiveTestbed:
 
     def __init__(self, cluster: ProcessCluster) -> None:
         self._cluster, self._began = cluster, time.monotonic_ns()
-
-    @property
-    def machines(self) -> Sequence[NodeId]:
-        return [NodeId(node) for node in self._cluster.nodes]
+        self.machines: Sequence[NodeId] = [NodeId(node) for node in cluster.nodes]
 
     @property
     def nodes(self) -> Sequence[NodeId]:
@@ -40,6 +37,7 @@ class LiveTestbed:
 
     async def inject(self, fault: Fault) -> None:
         await asyncio.to_thread(self._cluster.inject, fault)
+        self.machines = [NodeId(node) for node in self._cluster.nodes]
 
     async def wait_ready(self) -> None:
         await asyncio.to_thread(self._cluster.wait_ready)
