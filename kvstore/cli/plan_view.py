@@ -153,18 +153,18 @@ def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> l
     blocks = [
         *paragraphs("committed", [str(each) for each in plan.committed], "strong", width),
         *paragraphs("staged", [str(each) for each in plan.staged], "strong", width),
-    ][1:] or [
-        StyledLine("no change is staged" + ("; the cluster moves replicas" if has_moves else ", and nothing moves"))
-    ]
+    ][1:] or [StyledLine("no change is staged" + ("; these moves are due" if has_moves else ", and nothing moves"))]
     if has_moves or plan.staged or plan.committed:
         blocks += [StyledLine(), _change_table(plan)]
         blocks += _move_blocks(plan, with_all=with_all) if plan.running or plan.moves else []
         blocks += [StyledLine(), StyledLine(summary(plan) if has_moves else "no data moves", "strong")]
-    switches = ["moves are paused: kvstore cluster resume"] * plan.is_paused
+    is_preview = bool(plan.staged) and not (plan.committed or plan.running)
+    waiting = [] if is_preview else obstacles(plan)
+    switches = ["moves are paused: kvstore cluster resume"] * (plan.is_paused and "paused" not in "".join(waiting))
     switches += ["automatic balancing is off: kvstore cluster balance on"] * (not plan.is_balancing)
     return [
         *blocks,
-        *paragraphs("waiting", obstacles(plan), "warn", width),
+        *paragraphs("waiting", waiting, "warn", width),
         *paragraphs("less safe until the moves end", plan.less_safe, "warn", width),
         *paragraphs("warnings", [*plan.warnings, *switches], "warn", width),
         *paragraphs("needs --force", plan.needs_force, "bad", width),

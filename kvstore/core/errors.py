@@ -237,7 +237,7 @@ class ValueTooLarge(InvalidRequest, definite=True, exit_code=2):
     def default_message(cls, facts: dict[str, Any]) -> str:
         return (
             f"the value has {facts.get('size')} bytes, this keyspace allows {facts.get('limit')}: "
-            "split it, or create a keyspace with a higher value_bytes_max"
+            "split it, or raise the value_bytes_max of the keyspace"
         )
 
 

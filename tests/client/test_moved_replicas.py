@@ -7,7 +7,7 @@ from kvstore.core import change_feed
 from kvstore.core.errors import FeedCompacted
 from kvstore.testing import SimCluster
 
-MODES = ["leaderless"]
+MODES = ["leader", "leaderless", "multileader"]
 
 
 def move(cluster, db, count=1):
@@ -23,9 +23,10 @@ def move(cluster, db, count=1):
     assert set(db.partitions()[0].replicas) == set(after)
 
 
-def keys_until(watch, last):
+def keys_until(watch, *wanted):
+    """Return the keys of the next events, until they include these."""
     keys = set()
-    while last not in keys:
+    while not keys >= set(wanted):
         event = next(watch)
         keys |= {event.key} if event.kind is EventKind.PUT else set()
     return keys
@@ -41,9 +42,9 @@ def test_watches_cursors_and_sessions_continue(mode):
             move(cluster, db)
             assert session.get("before") == b"1"
             session.put("after", b"2")
-            assert keys_until(watch, b"after") == {b"before", b"after"}
+            assert keys_until(watch, b"before", b"after") == {b"before", b"after"}
         with db.watch(since=first_cursor) as resumed:
-            assert keys_until(resumed, b"after") == {b"before", b"after"}
+            assert keys_until(resumed, b"before", b"after") == {b"before", b"after"}
 
 
 def test_a_leaderless_watch_outlives_all_replicas_that_it_began_with(monkeypatch):
@@ -71,3 +72,29 @@ def test_a_leaderless_watch_reports_the_gap_if_all_replicas_move_at_once(is_resu
                 next(db.watch(since=watch.cursor) if is_resumed else watch)
             kinds = [next(restarting).kind for _ in range(4)]
             assert EventKind.COMPACTED in kinds and EventKind.SNAPSHOT in kinds
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader"])
+def test_a_client_outlives_all_nodes_of_its_url(mode):
+    with SimCluster(nodes=1, seed=4, mode=mode, partitions=2) as cluster:
+        db = cluster.client()
+        with db.watch() as watch, db.session() as session:
+            session.put("before", b"1")
+            assert keys_until(watch, b"before") == {b"before"}
+            cluster.add_node()
+            cluster.sleep(2)  # until it is no longer joining
+            db.cluster.leave("n1")
+            db.cluster.commit()
+            db.cluster.wait(timeout=60)
+            cluster.sleep(3)
+            assert [node.id for node in db.nodes()] == ["n2"]
+            assert session.get("before") == b"1"
+            session.put("after", b"2")
+            assert keys_until(watch, b"after") == {b"after"}
+        runtime = db._inner._runtime
+        attempts = {each.address: each.failures for each in runtime.pool.connections}
+        for number in range(20):
+            db.put(f"k{number}", b"v")
+            db.status()
+            cluster.sleep(0.2)
+        assert {each.address: each.failures for each in runtime.pool.connections} == attempts

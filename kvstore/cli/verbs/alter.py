@@ -126,7 +126,8 @@ def _options() -> tuple[Option, ...]:
     planned = (
         replace(each, help=force if each.name == "force" else f"-n: {each.help}") for each in members.PLAN_OPTIONS
     )
-    return (*options[: -len(FIXED)], strict, *planned, *options[-len(FIXED) :])
+    options.insert(1 + next(at for at, each in enumerate(options) if each.group), strict)
+    return (*options[: -len(FIXED)], *planned, *options[-len(FIXED) :])
 
 
 COMMANDS = (
@@ -142,7 +143,7 @@ COMMANDS = (
             Example("keyspace alter carts --read-quorum 1 --write-quorum 3"),
             Example("keyspace alter users -n 5"),
         ),
-        about="Settings that are not given stay as they are. A leaderless keyspace with r + w > n keeps that\n"
+        about="Settings that are not given stay as they are. Leaderless reads that find every write still do so\n"
         "during the change: a smaller quorum needs all nodes, and a smaller read quorum a repair first. That may\n"
         "take up to 60 s, or --timeout.\n"
         "Exit code 5: a node was down or the repair was incomplete; run the command again.",

@@ -13,11 +13,13 @@ from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, span
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
+from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 
 if TYPE_CHECKING:
     from kvstore.placement.cluster_plan import ClusterPlan, Member
 
 REFUSED, INCOMPLETE, INTERRUPTED = 1, 5, 130
+DRAIN_S = 30
 SECTION = "inspection and repair"
 FOLLOW = "kvstore cluster plan --wait shows the progress"
 Outcome = Callable[["ClusterPlan"], str]
@@ -48,7 +50,11 @@ def _follow(context: Context, is_done: Callable[["ClusterPlan"], bool] = lambda 
                 if is_done(plan):
                     break
                 if plan.is_paused and not plan.running and not plan.is_settled:
-                    raise CommandRefused("the moves are paused", "kvstore cluster resume continues them", INCOMPLETE)
+                    raise CommandRefused(
+                        "the change is committed, but moves are paused",
+                        "kvstore cluster resume continues them",
+                        INCOMPLETE,
+                    )
                 if not plan.is_settled:
                     show(plan)
     except KeyboardInterrupt:
@@ -70,12 +76,13 @@ def apply_change(context: Context, parsed: Parsed, stage: Callable[[], "ClusterP
             "add --stage and run kvstore cluster commit for all of them, or discard them with kvstore cluster clear",
             REFUSED,
         )
-    from kvstore.core.errors import InvalidRequest
-
+    own = None
     try:
-        plan = _review_and_commit(context, parsed, stage())
+        own = stage()
+        plan = _review_and_commit(context, parsed, own)
     except (CommandRefused, InvalidRequest, KeyboardInterrupt):
-        context.client.cluster.clear()
+        if own is None or context.client.cluster.plan().version == own.version:  # else another client has staged more
+            context.client.cluster.clear()
         raise
     return _finish(context, parsed, plan, outcome)
 
@@ -83,9 +90,11 @@ def apply_change(context: Context, parsed: Parsed, stage: Callable[[], "ClusterP
 def _review_and_commit(context: Context, parsed: Parsed, plan: "ClusterPlan") -> "ClusterPlan":
     force = parsed.flag("force")
     if plan.refusals:
-        raise CommandRefused("; ".join(plan.refusals), "nothing was changed", REFUSED)
+        raise CommandRefused("\n  ".join(["nothing was changed:", *plan.refusals]), exit_code=REFUSED)
     if plan.needs_force and not force:
-        raise CommandRefused("; ".join(plan.needs_force), "nothing was changed; --force accepts this", REFUSED)
+        raise CommandRefused(
+            "\n  ".join(["nothing was changed; --force accepts this:", *plan.needs_force]), "", REFUSED
+        )
     if context.is_for_people and not context.settings.quiet:
         blocks = [*plan_view.plan_blocks(plan, context.terminal.width), StyledLine()]
         context.renderer().show(ReportResult(blocks=blocks, document=None))
@@ -99,7 +108,7 @@ def _finish(context: Context, parsed: Parsed, plan: "ClusterPlan", outcome: Outc
     if parsed.flag("no_wait"):
         return _done(f"committed; {FOLLOW}", plan)
     began = time.monotonic()
-    plan = _follow(context)
+    plan = _follow(context, lambda each: not each.committed and (each.is_settled or not each.running))
     return _done(f"{outcome(plan)} ({span(max(1, round(time.monotonic() - began)))})", plan)
 
 
@@ -136,6 +145,8 @@ def weight(context: Context, parsed: Parsed) -> CliResult:
 
     def outcome(plan: "ClusterPlan") -> str:
         member = _member(plan, node)
+        if member.weight != wanted:
+            raise cancelled(f"{node} has weight {member.weight}")
         return f"{node} has weight {member.weight} and {format_count(member.replicas, 'replica')}"
 
     return apply_change(context, parsed, lambda: context.client.cluster.set_weight(node, wanted), outcome)
@@ -144,7 +155,7 @@ def weight(context: Context, parsed: Parsed) -> CliResult:
 def balance(context: Context, parsed: Parsed) -> CliResult:
     cluster, action = context.client.cluster, parsed.text("action")
     if action == "now":
-        return apply_change(context, parsed, cluster.rebalance, lambda _: "the cluster is balanced")
+        return apply_change(context, parsed, cluster.rebalance, lambda _: "the round of balancing has ended")
     if parsed.flag("stage"):
         raise CommandRefused("--stage is for balance now; on and off take effect at once")
     plan = cluster.plan() if action is None else cluster.set_balancing(action == "on")
@@ -154,10 +165,12 @@ def balance(context: Context, parsed: Parsed) -> CliResult:
 
 
 def commit(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.placement.cluster_plan import Leave, Replace
+
     plan = context.client.cluster.plan()
     if not plan.staged:
         raise CommandRefused("no change is staged", "stage one, as in: kvstore cluster leave NODE --stage", REFUSED)
-    leaving = [each.node for each in plan.staged if hasattr(each, "node") and not hasattr(each, "weight")]
+    leaving = [each.node for each in plan.staged if isinstance(each, Leave | Replace)]
 
     def outcome(settled: "ClusterPlan") -> str:
         return "all moves have ended" + (f"; {_have_left(leaving, settled)}" if leaving else "")
@@ -215,14 +228,14 @@ def members(context: Context, parsed: Parsed) -> CliResult:
 
 
 def drain(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.core.errors import ChangeIncomplete
-
     node, cluster = str(parsed.word("node")), context.client.cluster
     plan = cluster.drain(node)
     if parsed.flag("no_wait"):
         return _done(f"{node} transfers its leaderships; kvstore cluster members shows how many are left", plan)
     try:
-        plan = next(p for p in cluster.progress(timeout=context.settings.timeout or 30) if not _member(p, node).leads)
+        plan = next(
+            p for p in cluster.progress(timeout=context.settings.timeout or DRAIN_S) if not _member(p, node).leads
+        )
     except ChangeIncomplete:
         raise CommandRefused(
             f"{node} still leads {format_count(_member(cluster.plan(), node).leads, 'group')}: no other replica has "
@@ -334,7 +347,7 @@ COMMANDS = (
         options=(_NO_WAIT,),
         examples=(Example("cluster drain n2"),),
         about="The node keeps its replicas. It stays drained after restarts, until cluster undrain.\n"
-        "Exit code 5: it still leads after 30 s, or --timeout.",
+        f"Exit code 5: it still leads after {DRAIN_S} s, or --timeout.",
     ),
     _verb("undrain", "let a drained node lead again", undrain, arguments=(_NODE,)),
     _verb(
