@@ -82,6 +82,7 @@ class Witness:
 
 sys.meta_path.insert(0, Witness())
 assert main(["node", "run", "--config", "nowhere.toml"]) != 0
+import kvstore.server.main  # as with a file that exists
 print(*Witness.seen)
 """
     environment = {name: value for name, value in os.environ.items() if name != "GRPC_EXPERIMENTS"}

@@ -1,6 +1,8 @@
 """Changes of a keyspace's settings, by the real client on simulated clusters."""
 
+from contextlib import suppress
 from itertools import product
+from random import Random
 
 import pytest
 
@@ -62,6 +64,28 @@ def test_history_and_limits_change_on_all_replicas_and_survive_hand_overs_and_re
             db.put("a", b"x" * 11)
         with pytest.raises(ValueTooLarge):
             other.set("tags").add("y")
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_replicas_have_the_same_settings_after_changes_during_moves_and_crashes(seed):
+    rng = Random(seed)
+    with SimCluster(nodes=4, seed=seed, partitions=2) as cluster:
+        db = cluster.client(timeout=60)
+        for number in range(6):
+            partition = rng.choice(db.partitions())
+            with suppress(KvError):  # the previous move has not ended
+                db.cluster.move(partition.group, rng.sample(cluster.nodes, 3), timeout=0.1)
+            node = rng.choice(cluster.nodes)
+            db.put(f"k{number}", b"v")
+            db.alter_keyspace("default", history_versions=rng.choice((0, 2, 16)), history_seconds=number + 1)
+            cluster.sleep(rng.choice((0.001, 0.5)))
+            cluster.kill(node)
+            cluster.start(node)
+        db.cluster.wait(timeout=120)
+        cluster.sleep(1)
+        states = [each for node in nodes_of(cluster) for each in node.groups.leader_partitions()]
+        found = {(each.group, each.state.altered) for each in states}
+        assert len(states) == 6 and [altered.revision for _, altered in found] == [6, 6]
 
 
 def test_a_partition_with_a_group_of_its_own_is_altered_by_its_log():
