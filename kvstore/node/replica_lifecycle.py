@@ -339,6 +339,8 @@ class ReplicaLifecycle:
         """Close a replica, and answer its open requests with this error."""
         self._replicas.remove(out, host, error)
         self._snapshots.close_all(host.group)
+        if isinstance(host, SharedGroup):  # only its receiver knows the partitions of an incomplete snapshot
+            host.group_metadata = host.receiver.discard(out.batch, host.group_metadata)
 
     @staticmethod
     def _was_emptied(metadata: Metadata, group: GroupId) -> bool:

@@ -316,3 +316,18 @@ def test_a_replica_from_an_earlier_time_is_not_promoted(monkeypatch):
     cluster.run(3_000)
     assert replicas(cluster) == (late,) and raft_of(cluster, late).is_leader
     assert read(cluster, late) == b"first"
+
+
+def test_a_cancelled_move_leaves_no_part_of_its_snapshot():
+    cluster = founded(move_bytes_per_s=20_000)
+    (new,) = others(cluster)
+
+    def values():
+        return [value for _, value in cluster.engines[new].scan(VALUE, VALUE + b"\xff") if len(value) > 1_000]
+
+    begin(cluster, [*replicas(cluster), new])
+    run_until(cluster, values)
+    begin(cluster, [])
+    finish(cluster)
+    cluster.run(1_500)
+    assert not values()

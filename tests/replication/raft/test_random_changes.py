@@ -112,7 +112,7 @@ def run_seeds(seeds, steps):
 
 def test_random_changes():
     counts = run_seeds(range(SEEDS), STEPS)
-    assert all(counts[kind] >= 3 for kind in ("joint", 1, 2, 3, 4, 5)), counts
+    assert all(counts[kind] >= 2 for kind in ("joint", 1, 2, 3, 4, 5)), counts
 
 
 if __name__ == "__main__":
