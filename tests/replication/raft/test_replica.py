@@ -122,6 +122,7 @@ def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
         "peer": N2,
         "leader": N2,
         "changes": (),
+        "version": 0,
         "sender": N2,
         "message": TermQuery(1),
     }
@@ -132,6 +133,9 @@ def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
         cluster = RaftCluster()
         if leads:
             cluster.elect("n1")
+        if kind is effects.VoterForced:  # it requires that the other voters are lost
+            cluster.crash("n2")
+            cluster.crash("n3")
         known = event if not isinstance(event, typing.get_args(messages.Message)) else Received(N2, event)
         if leads and isinstance(event, (AppendRequest, Heartbeat, messages.SnapshotChunk)):
             with pytest.raises(AssertionError, match="both lead term 1"):
@@ -139,7 +143,7 @@ def test_every_event_and_message_is_handled_in_every_role(kind: type) -> None:
             continue
         cluster.step("n1", known)
         cluster.run(3_000)
-        assert any(node.alive.is_leader for node in cluster.nodes.values())
+        assert any(node.replica and node.replica.is_leader for node in cluster.nodes.values())
 
 
 def test_an_unsolicited_reply_is_ignored() -> None:
