@@ -13,6 +13,7 @@ of its groups, with the state that it has applied. One rule connects messages an
     conflict_ledger.py   values that conflicts dropped           liveness.py         heartbeats, peers that are up
     status.py            status report                           member_tracker.py   peers follow the members
     config.py            configuration of a node                 config_schema.py    checks of its values
+    ledger_hand_over.py  the ledger of a node that leaves
 
     leader/       partitions in leader mode, transactions
     leaderless/   partitions in leaderless mode, hints

@@ -149,7 +149,9 @@ class RaftConfig(Section):
     """Appends to one follower that are in flight."""
     snapshot_chunk_bytes: Annotated[int, Meta(ge=KIB, le=16 * MIB)] = MIB
     move_bytes_per_s: Annotated[int, Meta(ge=0, le=TIB)] = 16 * MIB
-    """Limit for all snapshots that this node sends to new replicas; 0: none."""
+    """Limit for all snapshots that this node sends to new replicas, and for all that its new multileader replicas
+    fetch; 0: none.
+    """
     quiesce_after_ms: Annotated[int, Meta(ge=0, le=HOUR_MS)] = 5_000
     """A group without work for this time stops its heartbeats; 0: never."""
     log_bytes_max: Annotated[int, Meta(ge=MIB, le=TIB)] = 16 * MIB

@@ -92,17 +92,27 @@ class ConflictLedger:
 
     def record(self, out: StepOutput) -> None:
         """Record the values that replicas dropped in this step."""
-        before = self.size_bytes
-        for group, lost in out.lost:
+        for lost in self._add(out, out.lost):
+            self.counts[lost.reason] += 1
+
+    def adopt(self, out: StepOutput, entries: list[LedgerEntry]) -> None:
+        """Record the entries of a node that leaves. They get new stamps, and are not counted again."""
+        self._add(out, [(entry.group, entry.lost) for entry in entries])
+
+    def _add(self, out: StepOutput, values: list[tuple[GroupId, DroppedValue]]) -> list[DroppedValue]:
+        """Record values. Return those that are new."""
+        before, added = self.size_bytes, []
+        for group, lost in values:
             log = self.refused if lost.reason.is_refusal else self.dropped
             expires = lost.loser.expires
             if 0 < expires <= out.now.wall or log.get(lost.id) is not None:
                 continue  # expired, so that no client could read it, or recorded already
             row = seal(_ENCODER.encode((group, lost)))
             log.put(out.batch, self._clock.reserve(out.now.wall, 1), lost.id, row)
-            self.counts[lost.reason] += 1
+            added.append(lost)
         if self.size_bytes > before:
             self.sweep(out, SWEEP_BYTES + self.size_bytes - before)
+        return added
 
     def sweep(self, out: StepOutput, bytes_max: int = SWEEP_BYTES) -> None:
         """Remove outdated entries, and the oldest if there are too many; up to this many bytes."""
@@ -134,8 +144,22 @@ class ConflictLedger:
                 found.append(entry.without_values() if request.brief else entry)
             size += len(row[1])
             if count >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX or len(found) >= request.limit > 0:
-                return LedgerPage(found, parse_conflict_key(row[0])[0])
+                return LedgerPage(found, _stamp_of(row))
         return LedgerPage(found, 0)
+
+    def has_entries_after(self, stamp: int) -> bool:
+        return any(log.entries and log.latest > stamp for log in (self.dropped, self.refused))
+
+    def read_after(self, out: StepOutput, stamp: int) -> LedgerPage:
+        """Return a page of the entries after a stamp, oldest first. Its `upto` is the stamp of its last row."""
+        found: list[LedgerEntry | None] = []
+        size = 0
+        for row in merge(self.dropped.oldest_first(stamp), self.refused.oldest_first(stamp), key=_stamp_of):
+            found.append(_decode_entry(out, row))
+            stamp, size = _stamp_of(row), size + len(row[1])
+            if len(found) >= PAGE_ROWS_MAX or size >= PAGE_BYTES_MAX:
+                break
+        return LedgerPage([entry for entry in found if entry is not None], stamp)
 
     def _rows(self, request: ConflictsRequest) -> Iterable[Row]:
         """Return the rows, newest first."""
@@ -143,7 +167,11 @@ class ConflictLedger:
         if request.operation is not None:
             return filter(None, [log.get(request.operation) for log in logs])
         rows = [log.newest_first(request.before) for log in logs]
-        return merge(*rows, key=lambda row: parse_conflict_key(row[0])[0], reverse=True)
+        return merge(*rows, key=_stamp_of, reverse=True)
+
+
+def _stamp_of(row: Row) -> int:
+    return parse_conflict_key(row[0])[0]
 
 
 def _decode_entry(out: StepOutput, row: Row) -> LedgerEntry | None:
@@ -224,7 +252,7 @@ class _BoundedLog:
             return
         outdated = stamp_at(Millis(max(0, wall - self._kept_ms)))
         entries = size = 0
-        for key, row in self._oldest_first():
+        for key, row in self.oldest_first():
             stamp, operation = parse_conflict_key(key)
             is_in_time = stamp >= outdated
             if (is_in_time and self.size_bytes - size <= self._bytes_max) or size >= bytes_max:
@@ -253,9 +281,12 @@ class _BoundedLog:
         recent = [row for row in reversed(self._recent_rows.values()) if row[0] < end]
         return chain(recent, self._engine.scan(self._start, max(self._start, end), reverse=True))
 
-    def _oldest_first(self) -> Iterator[Row]:
+    def oldest_first(self, after: int = 0) -> Iterator[Row]:
+        """Return all rows, or those recorded after this stamp, oldest first."""
         self._drop_stored_rows()
-        return chain(self._engine.scan(self._start, self._end), list(self._recent_rows.values()))
+        start = max(self._start, conflict_key(self._number, after + 1))
+        recent = [row for row in self._recent_rows.values() if row[0] >= start]
+        return chain(self._engine.scan(start, self._end), recent)
 
     @property
     def _start(self) -> bytes:
@@ -277,7 +308,7 @@ class _BoundedLog:
         try:
             entries, size = _TOTALS.unpack(unseal(record))
         except Corruption:
-            sizes = [_size(key, row) for key, row in self._oldest_first()]
+            sizes = [_size(key, row) for key, row in self.oldest_first()]
             return len(sizes), sum(sizes)
         return entries, size
 

@@ -42,6 +42,7 @@ from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
+from kvstore.node.ledger_hand_over import LedgerHandOver
 from kvstore.node.liveness import Identity, PeerChange
 from kvstore.node.member_tracker import MemberTracker, create_liveness
 from kvstore.node.metadata.group import EpochWaiters
@@ -121,6 +122,7 @@ class Node:
         self.quota_meter = QuotaMeter(engine, self.groups, self.open_requests.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.backups = BackupService(self)
+        self.ledger_hand_over = LedgerHandOver(self)
         self.clock_rejections = ClockRefusals()
         self.damage: list[str] = []
         self.refused_peers: dict[NodeId, str] = {}
@@ -213,6 +215,7 @@ class Node:
             self.open_requests.needs_space = False
             self.clock_rejections.report_lost(out, groups)
             self.ledger.sweep(out)
+            self.ledger_hand_over.on_heartbeat(out)
             self.feeds.on_heartbeat(out, groups.partition)
         if out.lost:
             self.ledger.record(out)

@@ -74,7 +74,7 @@ class NodeReporter:
             leads=sum(host.raft.is_leader for host in node.groups.raft_groups()),
             is_leaving=me.standing is MembershipState.LEAVING,
             hint_stores=sum(1 for _ in node.groups.hint_stores),
-            ledger_entries=node.ledger.entries,
+            ledger_entries=0 if node.ledger_hand_over.is_complete else node.ledger.entries,
         )
         if not self._is_due and now < self._report_at and report == self._last:
             return None

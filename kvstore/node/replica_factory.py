@@ -80,6 +80,7 @@ class ReplicaFactory:
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
         self._archive_headers: Headers = {}
         self.move_throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
+        self._copy_throttle = MoveThrottle(config.raft.move_bytes_per_s, burst_ms=0)
         self._context = GroupContext(
             snapshots, self._limits, clock, config.raft.lease_reads, self.archive_of, self.move_throttle
         )
@@ -130,7 +131,7 @@ class ReplicaFactory:
         if where.keyspace.settings.mode == "leaderless":
             return self._create_leaderless_partition(batch, group, group_metadata, where, ring)
         if where.keyspace.settings.mode == "multileader":
-            return self._create_multileader_partition(batch, group, group_metadata, where, ring)
+            return self._create_multileader_partition(batch, group, group_metadata, where, ring, now)
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         settings = partition_settings(where.keyspace)
 
@@ -214,7 +215,7 @@ class ReplicaFactory:
         )
 
     def _create_multileader_partition(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
     ) -> MultileaderPartition:
         """Create a multileader replica. With a damaged log it has lost acknowledged writes, and starts empty and
         RECOVERING.
@@ -222,18 +223,22 @@ class ReplicaFactory:
         replica_set = ring.replica_set(group)
         assert replica_set is not None, "a multileader partition has replicas of its own"
         try:
-            return self._open_multileader_partition(group, group_metadata, where, replica_set)
+            return self._open_multileader_partition(group, group_metadata, where, replica_set, now)
         except Corruption:
             if replica_set.replicas == (self._me,) and not Membership.of(replica_set).leaving:
                 raise
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
         return self._open_multileader_partition(
-            group, self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined), where, replica_set
+            group,
+            self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined),
+            where,
+            replica_set,
+            now,
         )
 
     def _open_multileader_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, replica_set: ReplicaSet
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, replica_set: ReplicaSet, now: Instant
     ) -> MultileaderPartition:
         config = self._config.multileader
         return MultileaderPartition(
@@ -242,6 +247,7 @@ class ReplicaFactory:
             me=self._me,
             where=where,
             replica_set=replica_set,
+            now=now.monotonic,
             engine=self._engine,
             clock=self._clock,
             rng=Random(self._rng.getrandbits(64)),
@@ -254,7 +260,7 @@ class ReplicaFactory:
                 retry_ms=Millis(config.retry_ms),
                 stuck_ms=Millis(config.stuck_ms),
                 log_bytes_max=config.log_bytes_max,
-                throttle=self.throttle,
+                throttle=self._copy_throttle.charge,
             ),
             functions=self.functions,
             disk=self._liveness.identity.place,

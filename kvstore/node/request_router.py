@@ -59,6 +59,8 @@ from kvstore.node.requests import (
     HoldLevelRequest,
     InventoryRequest,
     JoinRequest,
+    LedgerPart,
+    LedgerPartStored,
     NodeReport,
     OutcomeRequest,
     PageRequest,
@@ -145,10 +147,11 @@ class Forwards:
         left = self._open_requests.remaining_ms(handle, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
-    def notify(self, out: StepOutput, request: Request, to: NodeId) -> None:
+    def notify(self, out: StepOutput, request: Request, to: NodeId, *, after_fsync: bool = False) -> None:
         """Send a request of this node whose answer does not matter."""
         self._number += 1
-        out.send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
+        send = out.send_after_fsync if after_fsync else out.send
+        send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
 
     def pop_request(self, number: int) -> Forwarded | None:
         """Remove and return the request with this number; None if it is closed already."""
@@ -279,6 +282,9 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             on_force_request(node, out, handle, request)
         case ConflictsRequest():
             out.reply(handle, AdminResult(msgspec.msgpack.encode(node.ledger.read_page(out, request))))
+        case LedgerPart() | LedgerPartStored():
+            node.ledger_hand_over.on_request(out, request)
+            out.reply(handle, AdminResult())
         case StatusRequest():
             out.reply(handle, AdminResult(msgspec.json.encode(node_status(node, out.now))))
         case _:

@@ -334,6 +334,7 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     """Whether its own metadata says so."""
     hint_stores: int = 0
     ledger_entries: int = 0
+    """The size of its conflict ledger; 0 if other nodes have all entries."""
     group: GroupId = METADATA_GROUP
 
 
@@ -429,6 +430,24 @@ class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class LedgerPart(msgspec.Struct, frozen=True, gc=False):
+    """Store entries of the conflict ledger of a node that leaves (`ledger_hand_over.py`)."""
+
+    sender: str
+    upto: int
+    """The stamp of the last entry."""
+    entries: bytes
+    """MessagePack, a list of `LedgerEntry`."""
+    group: GroupId = METADATA_GROUP
+
+
+class LedgerPartStored(msgspec.Struct, frozen=True, gc=False):
+    """Confirms that a `LedgerPart` is on disk."""
+
+    upto: int
+    group: GroupId = METADATA_GROUP
+
+
 class StatusRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the status report of `node`, as JSON."""
 
@@ -488,6 +507,8 @@ AdminRequest = (
     | WhyNotGcRequest
     | BackupRequest
     | ConflictsRequest
+    | LedgerPart
+    | LedgerPartStored
     | StatusRequest
     | RingRequest
     | HoldLevelRequest

@@ -186,3 +186,28 @@ def outside(client: Client) -> dict[str, bool]:
     return {
         leader.name: leader.connected for leader in combine_reports(client.status().nodes, healthy=True).offline_leaders
     }
+
+
+def test_an_offline_leader_follows_replicas_that_move(cluster: ProcessCluster, tmp_path: Path) -> None:
+    def move(node: str) -> None:
+        client.cluster.move(group, [node])
+        client.cluster.wait(timeout=TIMEOUT_S)
+
+    with Client(cluster.url, keyspace="moving", timeout=TIMEOUT_S) as client:
+        client.create_keyspace("moving", mode="multileader", replicas=1, partitions=1)
+        group = client.write("first", b"v").receipt.group
+        move("n1")
+        with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="moving") as laptop:
+            laptop.sync(timeout=TIMEOUT_S)
+            move("n2")
+            laptop.put("connected", b"v")
+            laptop.sync(timeout=TIMEOUT_S)
+            assert client.get("connected") == b"v"
+        move("n3")
+        cluster.kill(2)
+        client.put("closed", b"v")
+        with kvstore.open(tmp_path / "laptop", keyspace="moving") as laptop:  # its table names only n2
+            laptop.sync(timeout=TIMEOUT_S)
+            assert [key for key, _ in laptop.scan()] == [b"closed", b"connected", b"first"]
+        cluster.start(2)
+        client.drop_keyspace("moving")

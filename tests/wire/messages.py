@@ -111,6 +111,8 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.BackupPageRequest),
     drawn(requests.BackupLogRequest),
     drawn(requests.RestorePageRequest),
+    drawn(requests.LedgerPart),
+    drawn(requests.LedgerPartStored),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),
     drawn(requests.ForgetRequest),

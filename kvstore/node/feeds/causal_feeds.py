@@ -20,6 +20,7 @@ leaders may have sent one of two siblings, and only the second one sends both to
 """
 
 from collections.abc import Iterator
+from typing import Generic, TypeVar
 
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, ChangeBatch, encode_row
@@ -27,6 +28,7 @@ from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG
+from kvstore.node.causal_partition import CausalPartition
 from kvstore.node.feeds.leader_feed import DecodedEntries
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -45,12 +47,15 @@ VECTOR_SENT_KEY = -COMMANDS_OF_NEXT
 """Entry of a multileader position: how many changes of the next log entry were sent. No actor is negative."""
 ENTRIES_AT_ONCE = 64
 
+P = TypeVar("P", bound=CausalPartition)
 
-class ReplicaFeed:
-    """The feed of one replica."""
 
-    def __init__(self, partition: LeaderlessPartition, me: NodeId, where: Place) -> None:
-        self.partition, self._me, self._partition_place = partition, me, where
+class CausalFeed(Generic[P]):
+    """What the feeds of both modes have in common."""
+
+    def __init__(self, partition: P, me: NodeId, where: Place) -> None:
+        self.partition: P = partition
+        self._me, self._partition_place = me, where
         self._cache: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
 
     def check(self, now: Millis) -> None:
@@ -63,6 +68,21 @@ class ReplicaFeed:
         return self.partition.replica.persisted
 
     @property
+    def stamp(self) -> int:
+        """The stamp of the last write."""
+        return self.partition.state.stamp
+
+    def receipt(self) -> Receipt:
+        """Return the receipt for answers of this feed."""
+        place = self._partition_place
+        mode = place.keyspace.settings.mode
+        return Receipt(mode, self.partition.group, place.number, 0, self._me, index=self.end, stamp=self.stamp)
+
+
+class ReplicaFeed(CausalFeed[LeaderlessPartition]):
+    """The feed of one replica."""
+
+    @property
     def end_position(self) -> Context:
         """The position after all entries on disk."""
         return self._position(self.end)
@@ -70,23 +90,6 @@ class ReplicaFeed:
     def _position(self, index: int, delivered: int = 0) -> Context:
         return {LOG: index, ACTOR_KEY: self.partition.replica.actor} | (
             {REPLICA_SENT_KEY: delivered} if delivered else {}
-        )
-
-    @property
-    def stamp(self) -> int:
-        """The stamp of the last write."""
-        return self.partition.state.stamp
-
-    def receipt(self) -> Receipt:
-        """Return the receipt for answers of this feed."""
-        return Receipt(
-            "leaderless",
-            self.partition.group,
-            self._partition_place.number,
-            0,
-            self._me,
-            index=self.end,
-            stamp=self.stamp,
         )
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
@@ -114,22 +117,13 @@ class ReplicaFeed:
         return self._cache.put(entry.index, made, len(entry.payload))
 
 
-class VectorFeed:
+class VectorFeed(CausalFeed[MultileaderPartition]):
     """The feed of one leader."""
-
-    def __init__(self, partition: MultileaderPartition, me: NodeId, where: Place) -> None:
-        self.partition, self._me, self._partition_place = partition, me, where
-        self._cache: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
 
     def check(self, now: Millis) -> None:
         """Check that this node can serve the feed. Raises NotReady or MergeFunctionMissing."""
-        self.partition.check_can_serve()
+        super().check(now)
         self.partition.replica.check_serving()
-
-    @property
-    def end(self) -> int:
-        """A number that changes whenever an entry is on disk."""
-        return self.partition.replica.persisted
 
     @property
     def end_position(self) -> Context:
@@ -138,23 +132,6 @@ class VectorFeed:
 
     def _position(self, index: int, vector: Context) -> Context:
         return {**vector, LOG: index, ACTOR_KEY: self.partition.replica.actor}
-
-    @property
-    def stamp(self) -> int:
-        """The stamp of the last write."""
-        return self.partition.state.stamp
-
-    def receipt(self) -> Receipt:
-        """Return the receipt for answers of this feed."""
-        return Receipt(
-            "multileader",
-            self.partition.group,
-            self._partition_place.number,
-            0,
-            self._me,
-            index=self.end,
-            stamp=self.stamp,
-        )
 
     # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
 

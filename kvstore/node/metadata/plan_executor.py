@@ -99,7 +99,7 @@ class PlanExecutor:
         return None
 
     def _may_go(self, node: NodeInfo, down: Collection[NodeId]) -> bool:
-        """A node without replicas may still keep hints, which are acknowledged writes."""
+        """A node without replicas may still keep acknowledged writes: as hints, and in its conflict ledger."""
         if node.standing is MembershipState.DEAD:
             return True
         report = self.reports.get(node.id)
@@ -107,7 +107,11 @@ class PlanExecutor:
             self.waits_for.append(f"{node.id} is down: start it, or let it leave again with --force")
         elif report is not None and report.hint_stores:
             self.waits_for.append(f"{node.id} keeps hints for replicas that are down")
-        return node.id not in down and report is not None and report.is_leaving and not report.hint_stores
+        elif report is not None and report.ledger_entries:
+            self.waits_for.append(f"{node.id} hands its conflict ledger over")
+        else:
+            return report is not None and report.is_leaving
+        return False
 
     # ── when moves begin ─────────────────────────────────────────────────────────────────────────────────────────
 

@@ -78,7 +78,7 @@ def show_plan(
         bytes=left.total(),
         seconds=max(left.values(), default=0) / bytes_per_s + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
         less_safe=plan_review.less_safe(ring, down) + plan_review.less_safe_in_moves(ring, moving),
-        warnings=(*plan_review.warnings(ring, goal, target), *_lost_ledgers(ring, executor)),
+        warnings=tuple(plan_review.warnings(ring, goal, target)),
         needs_force=tuple(commit.needs_force) if commit else (),
         refusals=tuple(commit.refusals) if commit else (),
         waits_for=plan_review.shortened_list([*executor.waits_for, *waiting]),
@@ -148,9 +148,3 @@ def _members(
             bytes=size[name],
             bytes_after=size_after[name],
         )
-
-
-def _lost_ledgers(ring: Ring, executor: PlanExecutor) -> Iterator[str]:
-    for name, report in executor.reports.items():
-        if report.ledger_entries and name in ring.nodes and ring.nodes[name].standing is MembershipState.LEAVING:
-            yield f"{name} has {report.ledger_entries} values in its conflict ledger: see `conflicts` while it runs"

@@ -22,12 +22,13 @@ from kvstore.core.errors import (
     InvalidRequest,
     KvError,
     NotReady,
+    OperationExpired,
     OutsidePrefix,
     RequestTooLarge,
 )
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
-from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.limits import OUTCOME_WINDOW_MS, REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.session_token import decode_position
@@ -101,6 +102,7 @@ class MultileaderPartition(CausalPartition):
         me: NodeId,
         where: Place,
         replica_set: ReplicaSet,
+        now: Millis,
         engine: Engine,
         clock: HybridClock,
         rng: Random,
@@ -142,7 +144,7 @@ class MultileaderPartition(CausalPartition):
         )
         self.replica.down.update(filter(is_down, self.replica.links))
         self._disk, self._has_sent_heartbeat, self._is_down = disk, has_sent_heartbeat, is_down
-        self._is_starting = True
+        self._is_starting, self._opened_at = True, now
         self._engine, self._restored_up_to = engine, Index(0)
         self.session_waits = SessionWaits()
         self._persisted_vector = self.replica.vector
@@ -312,6 +314,8 @@ class MultileaderPartition(CausalPartition):
         """Serve a checked read. Raises ConsistencyNotSupported or MergeFunctionMissing."""
         if isinstance(request, OutcomeRequest):
             outcome = self.state.known_outcome(request.client, request.sequence)
+            if outcome is None:
+                self._check_remembers(out.now.monotonic)
             out.reply(handle, OutcomeFound(encode(outcome), self._receipt()))
             return
         self.check_can_serve()
@@ -331,6 +335,20 @@ class MultileaderPartition(CausalPartition):
             size = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
             self.step_replica(
                 out, PageRequested(handle, request.start, request.end, request.limit or PAGE_RECORDS_MAX, size)
+            )
+
+    def _check_remembers(self, now: Millis) -> None:
+        """Raise OperationExpired if all replicas that could know a recent operation have been removed.
+
+        A state transfer brings only the operations whose values are still there. The oldest replica answers for the
+        others. It does not know its own age after a restart.
+        """
+        joined, replicas = self.group_metadata.joined, self.replica_set
+        is_oldest = joined and joined <= min(replicas.joined_by(node) or 0 for node in replicas.replicas)
+        if is_oldest and now < self._opened_at + OUTCOME_WINDOW_MS:
+            raise OperationExpired(
+                "all replicas of the partition have moved, and the new ones do not know all earlier operations: the "
+                "write may have happened; read the key"
             )
 
     def leaders_with_older_log(self, cursor: bytes) -> tuple[NodeId, ...]:

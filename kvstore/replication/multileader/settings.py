@@ -1,25 +1,13 @@
 """Limits and times of a leader."""
 
-from typing import NamedTuple, Protocol
+from collections.abc import Callable
+from typing import NamedTuple
 
 from kvstore.core.ids import Millis
 from kvstore.core.limits import VALUE_BYTES_MAX
 from kvstore.core.merge_functions.merger import Merger
 from kvstore.placement.keyspaces import ALL_TO_ALL
 from kvstore.replication.multileader.conflict_policies import SIBLINGS, Policy
-
-
-class CopyThrottle(Protocol):
-    """Limits how fast the arriving leaders of a node fetch their states."""
-
-    @property
-    def free_at(self) -> Millis:
-        """When the next page may be requested."""
-        ...
-
-    def charge(self, now: Millis, keys: float, nbytes: int) -> None:
-        """Record a page that has arrived."""
-        ...
 
 
 class MultileaderSettings(NamedTuple):
@@ -58,4 +46,5 @@ class MultileaderSettings(NamedTuple):
     """Size of one message when the state is transferred."""
     kept_bytes_max: int = 32 << 20
     """Bytes of another leader's state that are kept in memory before they are merged."""
-    throttle: CopyThrottle | None = None
+    throttle: Callable[[Millis, int], float] = lambda now, size_bytes: now
+    """Counts a page that an arriving leader has fetched, and returns when it may request the next one."""

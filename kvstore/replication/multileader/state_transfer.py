@@ -45,6 +45,8 @@ if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica
 _LEAVES_MAX: Final = 1_024
 """If more leaves differ, all keys are fetched: nearly all would have to be inspected anyway."""
+RECORD_COST_BYTES: Final = 512
+"""A smaller record counts with this size for the throttle: it costs the clients CPU time rather than bandwidth."""
 
 
 class StateTransfer:
@@ -97,17 +99,11 @@ class StateTransfer:
         elif self.is_counting or self.throttled_until or now.monotonic - self._sent_at >= replica.settings.stuck_ms:
             self._send_request(replica, now, out)
 
-    def _must_wait(self, replica: "MultileaderReplica", now: Instant) -> bool:
-        """Return whether an arriving leader must not request a page now."""
-        self.throttled_until, throttle = None, replica.settings.throttle
-        if not replica.is_arriving:
-            return False
-        if replica.membership.may_copy and throttle is not None and throttle.free_at > now.monotonic:
-            self.throttled_until = throttle.free_at
-        return self.throttled_until is not None or not replica.membership.may_copy
-
     def _send_request(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
-        if self._must_wait(replica, now):
+        if self.throttled_until is not None and now.monotonic < self.throttled_until:
+            return
+        self.throttled_until = None
+        if replica.is_arriving and not replica.membership.may_copy:
             return
         sources = [peer for peer in replica.sources if not replica.links[peer].catching_up]
         if not sources:
@@ -176,8 +172,9 @@ class StateTransfer:
             self._base = vector
         size = sum(len(key) + len(record) for key, record in page.records)
         replica.fetched_bytes += size
-        if replica.is_arriving and replica.settings.throttle is not None:
-            replica.settings.throttle.charge(now.monotonic, len(page.records), size)
+        if replica.is_arriving:
+            free_at = replica.settings.throttle(now.monotonic, max(size, len(page.records) * RECORD_COST_BYTES))
+            self.throttled_until = Millis(int(free_at)) if page.upto else None
         self._compare(replica, page, vector)
         if replica.is_recovering or self._differing_bytes > replica.settings.kept_bytes_max:
             self._merge(replica)

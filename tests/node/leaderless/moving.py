@@ -1,4 +1,4 @@
-"""A simulated cluster with one leaderless partition, whose replicas the test moves."""
+"""A simulated cluster with one leaderless or multileader partition, whose replicas the test moves."""
 
 from kvstore.core.causality import decode
 from kvstore.node.requests import ChangeReplicasRequest, Failure
@@ -10,13 +10,15 @@ FAST = {"raft": {"heartbeat_ms": 50}}
 class Moving:
     """The partition is first on the nodes `old`; `spare` are the others."""
 
-    def __init__(self, nodes=5, replicas=3, seed=1, leaderless=None, storage=None, **keyspace):
+    def __init__(
+        self, nodes=5, replicas=3, seed=1, leaderless=None, storage=None, mode="leaderless", settings=FAST, **keyspace
+    ):
         self.cluster = SimCluster(
-            nodes, seed=seed, settings={**FAST, "leaderless": leaderless or {}, "storage": storage or {}}
+            nodes, seed=seed, settings={**settings, "leaderless": leaderless or {}, "storage": storage or {}}
         )
         self.simulator = self.cluster._cluster
         self.client = self.cluster.client()
-        self.client.create_keyspace("moving", mode="leaderless", replicas=replicas, partitions=1, **keyspace)
+        self.client.create_keyspace("moving", mode=mode, replicas=replicas, partitions=1, **keyspace)
         self.db = self.client.keyspace("moving")
         self.cluster.sleep(0.2)
         (partition,) = self.ring.keyspace("moving").partitions
@@ -50,7 +52,7 @@ class Moving:
         return machine.node
 
     def host(self, name):
-        return self.node(name).groups.leaderless_partition(self.group)
+        return self.node(name).groups.causal_partition(self.group)
 
     def values_on(self, name, key):
         record = self.host(name).state.record(key.encode())
