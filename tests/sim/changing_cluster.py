@@ -78,9 +78,9 @@ class ChangingCluster:
             assert hosts == {group for group in groups if name in self.sim.ring.replica_set(group).replicas}
 
     async def join(self, count=1):
-        """Add nodes, and wait until they are members."""
+        """Add nodes, and wait until they have caught up."""
         names = [self.cluster.add_node() for _ in range(count)]
-        while not all(name in self.sim.ring.nodes for name in names):  # noqa: ASYNC110
+        while not set(names) <= set(self.staying()):  # noqa: ASYNC110
             await asyncio.sleep(0.1)
         return names
 
@@ -173,13 +173,13 @@ def grow(nodes, modes=MODES):
 
     async def scenario(changing):
         for count in (3, 5, nodes):
-            began = changing.cluster.now()
+            began = changing.cluster.now
             await changing.join(count - len(changing.staying()))
             for keyspace in changing.sim.ring.keyspaces if count == 3 else ():
                 await changing.admin.set_replicas(keyspace.name, 3)
             members = (await changing.commit()).members
             replicas, voters = sorted(each.replicas for each in members), sum(each.is_voter for each in members)
-            print(f"{count} nodes after {changing.cluster.now() - began:.0f} s: {voters} voters, replicas {replicas}")
+            print(f"{count} nodes after {changing.cluster.now - began:.0f} s: {voters} voters, replicas {replicas}")
 
     with SimCluster(1) as cluster:
         changing = ChangingCluster(cluster, modes)
