@@ -8,6 +8,7 @@ from kvstore.core.text_format import format_names
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
 from kvstore.placement.move_plan import MovePlan
+from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import Goal
 
@@ -33,11 +34,13 @@ def too_few_nodes(ring: Ring, goal: Goal) -> list[str]:
     nodes = goal.receivers(ring)
     if not nodes:
         return ["no node would be left"]
+    joining = [name for name, node in ring.nodes.items() if node.standing is MembershipState.JOINING]
+    advice = f"wait until {format_names(joining)} has joined" if joining else "add a node"
     counts = ((each.name, goal.replicas.get(each.id, each.settings.replicas)) for each in ring.keyspaces)
     return list(
         shortened_list(
             f"keyspace {name} needs {count} nodes for its replicas, and the cluster would have {len(nodes)} "
-            f"({format_names(nodes)}): add a node, or lower the number of replicas"
+            f"({format_names(nodes)}): {advice}, or lower the number of replicas"
             for name, count in counts
             if count > len(nodes)
         )
