@@ -1,5 +1,6 @@
 """Checks of a plan: what refuses it, what it loses, and what is less safe during it or after it (pure)."""
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
@@ -106,7 +107,7 @@ def less_safe_in_moves(ring: Ring, groups: Iterable[GroupId]) -> tuple[str, ...]
 def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
     """Return what is weak in the layout after a plan."""
     nodes, domains = goal.receivers(ring), FailureDomains(ring.nodes.values())
-    lines = []
+    lines = list(_missing_replicas(ring, goal, plan, len(nodes)))
     if len(nodes) == 2:
         lines.append("a cluster of two nodes stops if either one fails: add a third")
     if len(plan.voters) > 1 and (server := _server_with_majority(ring, plan.voters)):
@@ -129,6 +130,16 @@ def warnings(ring: Ring, goal: Goal, plan: MovePlan) -> tuple[str, ...]:
         if keyspace.settings.mode == "multileader"
     ]
     return shortened_list(lines)
+
+
+def _missing_replicas(ring: Ring, goal: Goal, plan: MovePlan, nodes: int) -> Iterator[str]:
+    """Yield the keyspaces whose partitions keep fewer replicas than they should have, as after `cluster recover`."""
+    sizes = Counter((item.keyspace, len(bundle.row)) for bundle in plan.bundles for item in bundle.items)
+    for (number, size), partitions in sizes.items():
+        keyspace = ring.keyspace_by_id(number)
+        if keyspace is not None and size < (needed := goal.replicas.get(number, keyspace.settings.replicas)):
+            advice = "add nodes" if nodes < needed else "run `cluster rebalance`"
+            yield f"keyspace {keyspace.name} has only {size} of {needed} replicas in {partitions} partitions: {advice}"
 
 
 def _server_with_majority(ring: Ring, row: tuple[NodeId, ...]) -> str:

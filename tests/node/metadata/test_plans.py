@@ -370,6 +370,16 @@ def test_the_settings_have_the_larger_number_of_replicas_while_partitions_differ
     assert (cluster.held(mode).total(), cluster.held("neighbour").total()) == (8 * count, 24)
 
 
+def test_missing_replicas_are_named_and_restored(monkeypatch):
+    cluster = cluster_with()
+    monkeypatch.setattr(cluster, "_check_layout", lambda: None)
+    cluster.move(cluster.ring.keyspace("leader").partitions[0].carrier, ("n1",))
+    assert "keyspace leader has only 1 of 3 replicas in 8 partitions" in cluster.show().warnings[0]
+    cluster.commit(Rebalance())
+    cluster.settle()
+    assert (cluster.held("leader").total(), cluster.show().warnings) == (24, ())
+
+
 def test_a_keyspace_that_is_created_in_a_shrinking_group_keeps_its_replicas():
     cluster = cluster_with()
     for name in "ab":
