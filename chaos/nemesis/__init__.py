@@ -3,6 +3,8 @@
     catalog.py        every fault that can be selected by name
     descriptions.py   faults in words
     nemesis.py        draws faults from the catalog, or follows a schedule
+    moves.py          draws changes of replicas, which run beside the other faults
+    members.py        the same for nodes that join, leave, are replaced or drained
     simulated.py      the nemesis of the simulator, which can also interrupt the step of a node
     recorder.py       records what it did to a simulated cluster, and replays it
     limits.py         how much damage to disks replication must cover

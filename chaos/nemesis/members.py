@@ -47,7 +47,9 @@ def draw_member_fault(rng: Random, members: Members, nodes_min: int) -> Fault | 
     """Return the next change; None if the drawn one is not possible now.
 
     `nodes_min` is the smallest size of the cluster. It is below three if partitions have fewer replicas: then no
-    machine is lost. The caller must check that a machine may lose its disk before it injects a `LoseNode`.
+    machine is lost.
+
+    The caller must check that a machine may lose its disk before it injects a `LoseNode`.
     """
     if (replacement := pending_replacement(members)) is not None:
         return replacement

@@ -10,6 +10,7 @@
     sim_cluster.py         a simulated cluster
     cluster_state.py       leaders and replication lag, read from the nodes' status
     run.py                 the phases of a run: set-up, faults and pauses, healing, last reads
+    member_changes.py      moves of replicas and changes of members beside the faults
     parallel_runs.py       several runs at once on one cluster, with one recording
     recording_client.py    clients that record every call
     background_load.py     additional load that is measured but not checked

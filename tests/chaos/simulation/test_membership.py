@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
@@ -10,18 +11,19 @@ from chaos.mutations.patching import do_nothing, replace_with
 from chaos.nemesis.members import Members, draw_member_fault
 from chaos.nemesis.moves import draw_move
 from chaos.nemesis.recorder import RecordedFault
-from chaos.simulation.configuration_invariants import may_follow
+from chaos.simulation.configuration_invariants import ConfigurationInvariants, may_follow
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.membership_invariants import check_owners
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run import SimulationRun, config_of
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior
-from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.raft.configuration import Configuration
+from kvstore.replication.raft.configuration_log import ConfigurationLog, encode_configuration
 from kvstore.sim.cluster import SimSettings
 from kvstore.sim.faults import AddNode, LoseNode, MoveReplicas, RemoveNode, ReplaceNode
 from kvstore.sim.scheduler import SECOND
@@ -80,6 +82,27 @@ def test_configurations_whose_majorities_may_not_intersect_are_found():
     assert may_follow(Configuration(old), Configuration(NODES))
     assert not may_follow(Configuration(old), Configuration(new))
     assert not may_follow(joint, Configuration(old))
+
+
+def test_a_commit_by_one_majority_and_an_outdated_configuration_are_found():
+    entry = Entry(1, 5, encode_configuration(Configuration(("n1", "n4", "n5"), outgoing=NODES[:3]), 1))
+    raft = SimpleNamespace(
+        group=9,
+        me="n1",
+        log_start=LOG_START,
+        configuration="",
+        configurations=ConfigurationLog(Configuration(NODES[:3])),
+    )
+    invariants = ConfigurationInvariants()
+    invariants.add_committed(9, [entry])
+    with pytest.raises(Violation, match="equal configurations at equal indexes"):
+        invariants.check_replica(raft, 5)
+    raft.configurations.extend([entry])
+    invariants.check_replica(raft, 5)
+    invariants.check_commit(raft, 5, {"n1", "n2", "n4"}.__contains__)
+    for disks in ({"n1", "n2", "n3"}, {"n1", "n4", "n5"}):
+        with pytest.raises(Violation, match="commits have a quorum"):
+            invariants.check_commit(raft, 5, disks.__contains__)
 
 
 def test_runs_that_damage_disks_keep_three_replicas():
