@@ -183,7 +183,7 @@ def test_the_tab_key_of_bash(
         return [found.partition(",")[2] for found in capsys.readouterr().out.splitlines()]
 
     assert complete("kvstore ge") == ["get"]
-    assert complete("kvstore keyspace ") == ["create", "list", "describe", "spread", "drop"]
+    assert complete("kvstore keyspace ") == ["create", "list", "describe", "spread", "drop", "alter"]
     assert complete("kvstore get a --ra") == ["--raw"]
     assert complete("kvstore get a --output js") == ["json", "jsonl"]
     assert complete("kvstore completion ") == ["bash", "zsh", "fish"]
