@@ -17,7 +17,8 @@ from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import MergedValues
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.causality import Versions, decode, encode, may_expire
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.causal_partition import CausalPartition
 from kvstore.node.leaderless.merkle_tree import StateTree
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -105,7 +106,10 @@ class LeaderlessConvergence(FinalChecks):
                 found[name] = ((b"no replica is here", name.encode()),)
                 continue
             records = _all_records(host)
-            found[name] = tuple(_without_expiring(records) if isinstance(host, MultileaderPartition) else records)
+            if isinstance(host, MultileaderPartition):
+                wall = (outside.get(name) or self._cluster.machines[name]).clock.instant(self._cluster.now).wall
+                records = [each for each in _without_expiring(records) if not _is_future_tombstone(each[1], wall)]
+            found[name] = tuple(records)
         return found
 
     def _check_replicas(self, when: str) -> None:
@@ -153,6 +157,11 @@ def _all_records(host: CausalPartition) -> list[tuple[bytes, bytes]]:
         records += page
         more = bool(start)
     return records
+
+
+def _is_future_tombstone(record: bytes, wall: Millis) -> bool:
+    """Return whether a record is a tombstone from a clock that was ahead. Each leader collects it by its own clock."""
+    return all(each.value is None and wall_of(Stamp(each.stamp)) > wall for each in decode(record).siblings)
 
 
 def _without_expiring(records: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
