@@ -47,6 +47,7 @@ CHAINS: Final[dict[str, list[dict[str, Any]]]] = {
     "leaderless": [{"conflicts": "siblings"}, {"conflicts": "crdt"}, {"conflicts": "lww"}],
 }
 """The settings that a seed draws from, for the chain of each mode."""
+FAULTS: Final = ("kill", "kill all", "cut", "pause", "leader", "hand over", "move", "join")
 SKEW_MS: Final = 150
 PATIENCE_S: Final = 120.0
 EARLIER_INSTANTS: Final = 5
@@ -209,7 +210,7 @@ class BackupSimulation:
 
     async def _inject_faults(self, db: AsyncClient) -> None:
         cluster, rng = self._cluster, Random(self._rng.getrandbits(64))
-        kinds = rng.sample(("kill", "kill all", "cut", "pause", "leader", "hand over"), rng.randint(1, 3))
+        kinds = rng.sample(FAULTS, rng.randint(1, 3))
         while self._is_running:
             await asyncio.sleep(rng.uniform(0.3, 2))
             kind, node, duration = rng.choice(kinds), rng.choice(cluster.nodes), rng.choice((0.1, 0.5, 1.5, 4))
@@ -229,6 +230,13 @@ class BackupSimulation:
                 cluster.pause(node)
                 await asyncio.sleep(duration)
                 cluster.resume(node)
+            elif kind == "join":
+                if len(cluster.nodes) < 5:
+                    cluster.add_node()
+            elif kind == "move":
+                with suppress(KvError):
+                    group = rng.choice(await db.keyspace(rng.choice((*BANKS, *CHAINS))).partitions()).group
+                    await db.cluster.move(group, rng.sample(cluster.nodes, 3), timeout=3)
             else:
                 with suppress(KvError):
                     group = rng.choice(await db.keyspace(rng.choice((*BANKS, "leader"))).partitions()).group

@@ -4,9 +4,9 @@ from asyncio import FIRST_EXCEPTION, Task, create_task, gather, sleep, wait
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
-from kvstore.client.rpc.connection_pool import call_node
+from kvstore.client.rpc.connection_pool import call_admin, call_node
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.errors import FeedCompacted, KvError, StorageFull, Unavailable
+from kvstore.core.errors import FeedCompacted, KvError, StorageFull, Unavailable, UnknownKeyspace
 from kvstore.v1 import admin_pb2 as pb
 
 T = TypeVar("T")
@@ -100,6 +100,11 @@ class Calls:
         leader = cluster_map.leader_of(group)
         return sorted(cluster_map.replicas_of(group), key=lambda node: (node in self._failing_since, node == leader))
 
+    async def cluster_time(self) -> int:
+        """Return a stamp of the present, by the clock of any node. Raises NotYetAvailable below format level 2."""
+        deadline = self.runtime.clock() + self.patience_s
+        return int((await call_admin(self.runtime, pb.BackupMarkRequest(), deadline, repeatable=True)).stamp)
+
     async def attempt(self, call: Call, node: str) -> pb.BackupReply | KvError:
         """Make one attempt. Return the error if another attempt, or another replica, may succeed; else raise it."""
         request, began = type(call)(), self.runtime.clock()
@@ -127,11 +132,13 @@ class Calls:
         began = self.runtime.clock()
         while True:
             errors = {}
-            for node in nodes or self.replicas_of(call.group) or [""]:
+            for node in nodes or self.replicas_of(call.group):
                 result = await self.attempt(call, node)
                 if not isinstance(result, KvError):
                     return result
                 errors[node] = result
+            if not errors:
+                raise UnknownKeyspace("the keyspace was dropped")
             compacted = [error for error in errors.values() if isinstance(error, FeedCompacted)]
             waited_s = self.runtime.clock() - began
             if len(compacted) == len(errors) or (compacted and waited_s >= GRACE_S):
@@ -159,11 +166,13 @@ class Calls:
             given_up = all(now - max(began - GRACE_S, self._failing_since.get(n, began)) >= GRACE_S for n in errors)
             if len(replies) >= needed and (given_up or now - began >= GRACE_S):
                 return replies
+            if not nodes:
+                raise UnknownKeyspace("the keyspace was dropped")
             if not errors or now - began >= (patience_s or self.patience_s):
                 raise _unavailable(errors, now - began)
             await sleep(RETRY_S)
 
 
 def _unavailable(errors: dict[str, KvError], waited_s: float) -> Unavailable:
-    causes = "; ".join(f"{node}: {error}" if node else str(error) for node, error in errors.items())
+    causes = "; ".join(f"{node}: {error}" for node, error in errors.items())
     return Unavailable(f"too few replicas have answered in {waited_s:.0f} s ({causes or 'the others were lost'})")

@@ -145,7 +145,7 @@ class RestoreRun:
     async def run(self, location: Location) -> RestoreResult:
         manifest, instant, keyspaces = self._selection
         await to_thread(self._find_layers)
-        stamp = (await self._calls.at_any(pb.BackupMarkRequest())).stamp
+        stamp = await self._calls.cluster_time()
         self._wall_offset_ms = wall_of(Stamp(stamp)) - 1000 * self._runtime.clock()
         await fetch_ring(self._runtime, self._deadline, latest=True)
         requests = list(map(self._request_for, keyspaces))

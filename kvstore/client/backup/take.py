@@ -78,7 +78,7 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
     await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
     throttle = Throttle(runtime.clock, options.bytes_per_s, options.share)
     calls = Calls(runtime, options.patience_s, throttle)
-    began = (await calls.at_any(pb.BackupMarkRequest())).stamp
+    began = await calls.cluster_time()
     newest = await to_thread(_newest, catalog, is_needed=options.incremental)
     if newest is not None and newest.cluster != runtime.cluster_map.cluster:
         raise BackupError(
