@@ -267,9 +267,18 @@ def _state_in_files(catalog: Catalog, name: str, instant_ms: int) -> State:
     return state
 
 
-async def _restored_state(db: AsyncClient, target: Path) -> State:
-    state = State()
-    for name in (await db.restore(target)).keyspaces:
+async def _restored_state(cluster: SimCluster, target: Path, rng: Random) -> State:
+    """Restore the newest backup while a node restarts."""
+    db, state, has_begun = cluster.async_client(), State(), asyncio.Event()
+    restoring = asyncio.create_task(db.restore(target, progress=lambda _: has_begun.set()))
+    await has_begun.wait()
+    await asyncio.sleep(rng.uniform(0, 0.05))
+    cluster.kill(node := rng.choice(cluster.nodes))
+    await asyncio.sleep(0.3)
+    cluster.start(node)
+    names = (await restoring).keyspaces
+    await asyncio.sleep(2)
+    for name in names:
         records = db.keyspace(name).space(codec=codecs.stored).scan_records()
         state[name] = {record.key: [each.value for each in record.siblings] async for record in records}
     return state
@@ -289,6 +298,6 @@ def run_backup_seed(seed: int) -> BackupReport:
             for instant_ms in (last, *(rng.randint(first, last) for _ in range(EARLIER_INSTANTS))):
                 simulation.check(info, instant_ms, _state_in_files(catalog, info.name, instant_ms))
             if info is simulation.backups[-1]:
-                with SimCluster(rng.choice((1, 1, 2, 5)), seed=f"restored {seed}") as restored:
-                    simulation.check(info, last, restored.run(_restored_state(restored.async_client(), Path(folder))))
+                with SimCluster(rng.choice((1, 2, 5)), seed=f"restored {seed}") as restored:
+                    simulation.check(info, last, restored.run(_restored_state(restored, Path(folder), rng)))
     return simulation.report

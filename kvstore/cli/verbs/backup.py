@@ -30,6 +30,7 @@ COLUMNS = (
     Column("instant", Shape.TIME, "to"),
     Column("size", Shape.SIZE),
     Column("keyspaces", Shape.NUMBER, is_optional=True),
+    Column("parent", title="needs", is_optional=True),
 )
 
 
@@ -150,6 +151,7 @@ def _table(infos: Sequence["BackupInfo"], intact: str) -> TableResult:
             time_cell(info.instant),
             info.size_bytes if info.instant else None,
             len(info.keyspaces) if info.instant else None,
+            info.parent or None,
         )
         for info in infos
     ]

@@ -23,7 +23,7 @@ from kvstore.replication.leaderless.range_reads import merged_pages
 from kvstore.v1 import admin_pb2 as pb
 
 POLL_S: Final = 0.1
-"""Time between two requests for a log. It grows for an idle partition, up to IDLE_POLL_S."""
+"""Time between two requests for a log."""
 IDLE_POLL_S: Final = 0.4
 RECENT_RECORDS_MAX: Final = 20_000
 _RECORDS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
@@ -62,15 +62,15 @@ class Copier(ABC):
     async def catch_up(self, marks: dict[str, pb.BackupReply]) -> None:
         """Read the log at least up to these positions."""
 
-    async def follow(self) -> None:
-        """Read the log until this is cancelled."""
-        await until_first_error([self._follow(source) for source in self.positions])
+    async def follow(self, idle_s: float) -> None:
+        """Read the log until this is cancelled. Without writes, the time between requests grows up to `idle_s`."""
+        await until_first_error([self._follow(source, max(IDLE_POLL_S, idle_s)) for source in self.positions])
 
-    async def _follow(self, source: str) -> None:
+    async def _follow(self, source: str, idle_s: float) -> None:
         pause_s = POLL_S
         while source in self.positions:
             reply = await self._read_next(source)
-            pause_s = POLL_S if reply.count else min(IDLE_POLL_S, 1.2 * pause_s)
+            pause_s = POLL_S if reply.count else min(idle_s, 2 * pause_s)
             if not reply.more:
                 await sleep(pause_s)
 

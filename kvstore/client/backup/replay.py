@@ -9,7 +9,6 @@ import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import closing
-from heapq import merge
 from itertools import groupby, takewhile
 from operator import itemgetter
 from typing import Final
@@ -186,4 +185,5 @@ def _replayed(replay: Replay, page: Page, writes: Iterator[tuple[bytes, bytes]])
         if size >= CHUNK_BYTES:
             yield changed, 0
             changed, size = [], 0
-    yield list(merge(rows.values(), changed, key=_KEY)), 1
+    yield changed, 0
+    yield list(rows.values()), 1

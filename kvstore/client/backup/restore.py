@@ -156,7 +156,8 @@ class RestoreRun:
         created: list[str] = []
         try:
             for request in requests:
-                await self._drop(request.name, self._deadline)
+                if request.name in self._runtime.cluster_map.names:
+                    await self._drop(request.name, self._deadline)
                 created.append(request.name)
                 made = await call_admin(self._runtime, request, self._deadline, repeatable=True)
                 self._runtime.cluster_map.add_keyspace(made)

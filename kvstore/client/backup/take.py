@@ -3,6 +3,7 @@
 from asyncio import Event, Task, create_task, sleep, to_thread
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import islice
 from typing import Final, Literal, NamedTuple
 
 from kvstore.client.aio.group_watch import KEYSPACE as WATCH_GROUPS
@@ -23,6 +24,8 @@ from kvstore.v1 import admin_pb2 as pb
 
 SCANS_AT_ONCE: Final = 3
 MARKS_AT_ONCE: Final = 32
+IDLE_POLLS_PER_S: Final = 100
+"""Requests for the logs of all idle partitions together."""
 ATTEMPTS_MAX: Final = 8
 """How often a partition is begun before the backup fails."""
 DIFFERENCES_MAX: Final = 30
@@ -79,7 +82,7 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
     throttle = Throttle(runtime.clock, options.bytes_per_s, options.share)
     calls = Calls(runtime, options.patience_s, throttle)
     began = await calls.cluster_time()
-    newest = await to_thread(_newest, catalog, is_needed=options.incremental)
+    newest = await to_thread(_newest, catalog, options)
     if newest is not None and newest.cluster != runtime.cluster_map.cluster:
         raise BackupError(
             f"{catalog.target} has backups of the cluster {newest.cluster!r}, and this is "
@@ -92,14 +95,17 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
     return await BackupRun(calls, throttle, catalog, name, newest if continues else None, options).run(began)
 
 
-def _newest(catalog: Catalog, *, is_needed: bool) -> Manifest | None:
-    """Return the newest complete backup. Raises BackupError if a manifest is missing or damaged that is needed."""
+def _newest(catalog: Catalog, options: BackupOptions) -> Manifest | None:
+    """Return the newest complete backup. Raises BackupError if a manifest is missing or damaged that is needed.
+
+    A backup that follows the logs must begin soon after the one before, so it checks only the end of a long chain.
+    """
     try:
         newest = next(catalog.newest_first(), None)
-        if newest is not None and is_needed and newest.parent:
-            catalog.get(newest.parent)
+        if newest is not None and options.incremental:
+            list(islice(catalog.chain(newest), 2 if options.follow_s else None))
     except BackupError as error:
-        if is_needed:
+        if options.incremental:
             raise BackupError(f"{error}; take a full backup") from error
         return None
     return newest
@@ -121,14 +127,12 @@ class BackupRun:
         self._name, self._parent, self._options = name, parent, options
         self._writer = BlockWriter(catalog.target, name)
         self._keyspaces: dict[int, list[PartitionJob]] = {}
-        self._scanning = 0
+        self._jobs: list[PartitionJob] = []
+        self._copied: set[PartitionJob] = set()
+        """Those that have all their pages."""
         self._failure: Exception | None = None
         """The error that has ended the task of a log."""
         self._has_failed = Event()
-
-    @property
-    def _jobs(self) -> list[PartitionJob]:
-        return [job for jobs in self._keyspaces.values() for job in jobs]
 
     async def run(self, began: int) -> BackupInfo:
         self._instant = began
@@ -219,6 +223,8 @@ class BackupRun:
                 PartitionJob(route.info, number, group, before.partitions[number] if before else None)
                 for number, group in enumerate(route.groups)
             ]
+        self._jobs = [job for jobs in self._keyspaces.values() for job in jobs]
+        self._copied.intersection_update(self._jobs)
         for job in self._jobs:
             if job.before is not None and not job.attempts:
                 await self._continue(job, job.before)
@@ -231,7 +237,7 @@ class BackupRun:
             )
         if job.follower is not None:
             await cancel([job.follower])
-        buffer_bytes = min(1 << 20, max(4 << 10, LOG_BUFFERS_BYTES // sum(map(len, self._keyspaces.values()))))
+        buffer_bytes = min(1 << 20, max(4 << 10, LOG_BUFFERS_BYTES // len(self._jobs)))
         job.attempts, job.pages, job.follower = job.attempts + 1, [], None
         job.copier = COPIERS[job.info.mode](self._calls, self._writer, job.info, job.group, buffer_bytes)
         return job.copier
@@ -240,12 +246,13 @@ class BackupRun:
         """Continue the log of the parent. If that fails, the partition is begun again."""
         copier = await self._new_copier(job)
         job.kind, copier.positions, copier.earliest = "log", dict(before.positions), before.earliest
+        self._copied.add(job)
         job.follower = create_task(self._follow(job, copier))
 
     async def _follow(self, job: PartitionJob, copier: Copier) -> None:
         try:
             with self._handling_errors(job, copier):
-                await copier.follow()
+                await copier.follow(len(self._jobs) / IDLE_POLLS_PER_S)
         except Exception as error:
             self._failure = error
             self._has_failed.set()
@@ -257,12 +264,12 @@ class BackupRun:
             layers = await to_thread(self._catalog.layers, self._parent, job.info.id, job.number)
             earlier = EarlierRows(read_pages(self._catalog.target, layers))
         job.kind = "whole" if earlier is None else "difference"
-        self._scanning += 1
+        self._copied.discard(job)
         with self._handling_errors(job, copier):
             await copier.begin()
             job.follower = create_task(self._follow(job, copier))
             await self._copy_pages(job, copier, earlier)
-        self._scanning -= 1
+        self._copied.add(job)
         self._report()
 
     async def _copy_pages(self, job: PartitionJob, copier: Copier, earlier: EarlierRows | None) -> None:
@@ -280,9 +287,7 @@ class BackupRun:
 
     def _report(self) -> None:
         if self._options.progress is not None:
-            jobs = self._jobs
-            done = max(0, sum(job.copier is not None for job in jobs) - self._scanning)
-            self._options.progress(BackupProgress(done, len(jobs), self._writer.size_bytes))
+            self._options.progress(BackupProgress(len(self._copied), len(self._jobs), self._writer.size_bytes))
 
     def _manifest(self) -> Manifest:
         keyspaces, warnings = [], []
