@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import format_count, iso_time, local_time, millis, size, wall_ms
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult
@@ -111,12 +112,21 @@ def _kind(info: "BackupInfo") -> str:
     return "incremental" if info.parent else "full"
 
 
+@contextmanager
+def _explaining_interrupt() -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt:
+        what = "interrupted: keyspaces that the restore has created may be incomplete"
+        raise CommandRefused(what, "run it again with --replace, or drop them", INTERRUPTED) from None
+
+
 def restore(context: Context, parsed: Parsed) -> CliResult:
     names, at, began = _keyspaces(context, parsed), parsed.text("at"), time.perf_counter()
     if parsed.flag("replace"):
         what = parsed.text("as") or ", ".join(names) or "all keyspaces that the backup has"
         context.confirm(f"Delete the present keys of {what}, and restore those of the backup?")
-    with _progress_bar(context, "restore") as progress:
+    with _explaining_interrupt(), _progress_bar(context, "restore") as progress:
         result = context.client.restore(
             str(parsed.word("target")),
             backup=parsed.text("backup") or "",

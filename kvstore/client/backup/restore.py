@@ -1,6 +1,6 @@
 """Restores a backup: creates its keyspaces, and writes their rows as they were at one instant."""
 
-from asyncio import Lock, to_thread
+from asyncio import Lock, create_task, to_thread
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -25,7 +25,7 @@ from kvstore.client.backup.results import (
 from kvstore.client.backup.targets import open_target
 from kvstore.client.options import WRITE_ACKS, Acks, AsOf, Options, WriteMode, snapshot_time_of
 from kvstore.client.rpc.bulk import Bulk, WriteColumns
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
+from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.commands import Kind
@@ -120,7 +120,9 @@ async def restore_backup(runtime: ClientRuntime, location: Location, options: Re
     if options.rename and len(selection.keyspaces) != 1:
         raise InvalidRequest("a new name needs exactly one keyspace: choose it")
     await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
-    return await RestoreRun(runtime, catalog, selection, options).run(location)
+    task = create_task(RestoreRun(runtime, catalog, selection, options).run(location))
+    runtime.await_on_close(task)  # if it is cancelled, it still has to drop its keyspaces
+    return await task
 
 
 class RestoreRun:
@@ -228,8 +230,12 @@ class RestoreRun:
                 self._last_settings[name]["value_bytes_max"] = limit
 
     async def _drop(self, name: str, deadline: float) -> None:
+        request = pb.DropKeyspaceRequest(name=name)
         with suppress(UnknownKeyspace):
-            await call_admin(self._runtime, pb.DropKeyspaceRequest(name=name), deadline, repeatable=True)
+            if self._runtime.closed:  # its connections stay open for a moment, but it retries nothing
+                await call_node(self._runtime, "", request, deadline)
+            else:
+                await call_admin(self._runtime, request, deadline, repeatable=True)
         route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:
             route.is_valid = False

@@ -148,8 +148,13 @@ class FsspecTarget(Target):
 
     def _write(self, path: str, data: bytes) -> None:
         final = f"{self._root}/{path}"
-        self._files.makedirs(final.rpartition("/")[0], exist_ok=True)
-        self._files.pipe_file(final, data)
+        try:
+            self._files.pipe_file(final, data)
+        except FileNotFoundError:
+            if not self._files.exists(final[: final.index("/", 1)]):
+                raise  # `makedirs` would create a bucket
+            self._files.makedirs(final.rpartition("/")[0], exist_ok=True)
+            self._files.pipe_file(final, data)
 
 
 def open_target(location: Location) -> Target:

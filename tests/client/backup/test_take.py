@@ -224,6 +224,23 @@ def test_the_rate_is_kept_and_a_failed_backup_is_never_restored(tmp_path, monkey
         assert db.backup(tmp_path / "failed", incremental=True).parent == ""
 
 
+def test_a_cancelled_restore_drops_its_keyspaces(tmp_path):
+    with SimCluster(1) as cluster:
+
+        async def main():
+            db = cluster.async_client()
+            await db.put_many(ROWS)
+            await db.backup(tmp_path)
+            has_begun = asyncio.Event()
+            restore = asyncio.create_task(db.restore(tmp_path, rename="part", progress=lambda _: has_begun.set()))
+            await has_begun.wait()
+            restore.cancel()
+            await db.close()
+
+        cluster.run(main())
+        assert [each.name for each in cluster.client().list_keyspaces()] == ["default"]
+
+
 def test_format_level_1_has_no_backups(tmp_path, monkeypatch):
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 1)
     with SimCluster(1, partitions=1) as cluster, pytest.raises(errors.NotYetAvailable, match="format level 2"):
