@@ -132,7 +132,8 @@ class BackupRun:
         """Those that have all their pages."""
         self._failure: Exception | None = None
         """The error that has ended the task of a log."""
-        self._has_failed = Event()
+        self._has_ended = Event()
+        """Set by that error, and when all copies are complete: a later gap in a log does not matter."""
 
     async def run(self, began: int) -> BackupInfo:
         self._instant = began
@@ -149,7 +150,7 @@ class BackupRun:
         return info_of(manifest)
 
     async def _raise_failure(self) -> None:
-        await self._has_failed.wait()
+        await self._has_ended.wait()
         if self._failure is not None:
             raise self._failure
 
@@ -165,10 +166,7 @@ class BackupRun:
             elif await self._close():
                 break
             await self._update_keyspaces()
-        for job in self._jobs:  # the copies are complete: a later gap in a log does not matter
-            if job.follower is not None:
-                job.follower.cancel()
-        self._has_failed.set()
+        self._has_ended.set()
 
     async def _close(self) -> bool:
         """Choose the instant and read the logs up to it. Return whether all partitions have reached it."""
@@ -199,10 +197,10 @@ class BackupRun:
         try:
             yield
         except (FeedCompacted, InvalidRequest) as error:
-            if job.copier is copier:
+            if job.copier is copier and not self._has_ended.is_set():
                 job.copier, job.last_loss = None, str(error)
         except Unavailable as error:
-            if job.copier is copier:
+            if job.copier is copier and not self._has_ended.is_set():
                 raise Unavailable(f"{job} cannot be read, and the backup is incomplete: {error}") from error
 
     async def _update_keyspaces(self) -> None:
@@ -255,7 +253,7 @@ class BackupRun:
                 await copier.follow(len(self._jobs) / IDLE_POLLS_PER_S)
         except Exception as error:
             self._failure = error
-            self._has_failed.set()
+            self._has_ended.set()
 
     async def _begin(self, job: PartitionJob) -> None:
         """Begin the log of a partition, and copy all its pages."""
