@@ -6,6 +6,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
+from kvstore.node.forwards import Forwards
 from kvstore.node.leader import reads, write_batches
 from kvstore.node.leader.client_table import ClientTable, Window
 from kvstore.node.leader.flush import Flush, PartitionMeta
@@ -16,7 +17,6 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.liveness import Liveness
 from kvstore.node.node import Node
 from kvstore.node.open_requests import OpenRequests
-from kvstore.node.request_router import Forwards
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch

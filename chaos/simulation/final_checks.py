@@ -288,7 +288,9 @@ class FinalChecks:
                 parts.append(f"{machine.name} hands over {machine.node.groups.hand_over}")
             metadata = machine.node.groups.metadata
             for change in metadata.changes if machine.name == self._cluster.leader_of(METADATA_GROUP) else ():
-                parts.insert(0, f"{change} waits for {machine.node.change_coordinator.waits_for(metadata, change)}")
+                parts.insert(
+                    0, f"{change} waits for {machine.node.metadata_leader.changes.waits_for(metadata, change)}"
+                )
             parts += [
                 f"[{host.group}] {host.raft}"
                 + (f" applied={host.state.applied}" if host.state is not None else " no state")

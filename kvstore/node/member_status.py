@@ -48,7 +48,7 @@ def moves_status(node: "Node") -> list[MoveStatus]:
             change.before,
             change.after,
             change.present_step.name,
-            node.change_coordinator.waits_for(metadata, change) if is_leader else [],
+            node.metadata_leader.changes.waits_for(metadata, change) if is_leader else [],
         )
         for change in metadata.changes
     ]

@@ -38,6 +38,7 @@ from kvstore.node.effects import (
     TimePassed,
 )
 from kvstore.node.feeds.watchers import Feeds
+from kvstore.node.forwards import HOPS_MAX, Forwarded, Forwards
 from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
@@ -46,22 +47,17 @@ from kvstore.node.ledger_hand_over import LedgerHandOver
 from kvstore.node.liveness import Identity, PeerChange
 from kvstore.node.member_tracker import MemberTracker, create_liveness
 from kvstore.node.metadata.group import EpochWaiters
-from kvstore.node.metadata.hand_over import HandOverCoordinator
+from kvstore.node.metadata.leader import MetadataLeader, Report
 from kvstore.node.metadata.level_raise import LevelRaise
-from kvstore.node.metadata.plan_coordinator import PlanCoordinator
-from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.node_reports import NodeReporter
 from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, needs_disk_space
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
-from kvstore.node.request_router import HOPS_MAX, Forwarded, Forwards, route_request
+from kvstore.node.request_router import route_request
 from kvstore.node.requests import (
     Answer,
-    ChangeReport,
     Failure,
-    HandOverReport,
-    NodeReport,
     UsageReport,
     WriteRequest,
 )
@@ -113,10 +109,8 @@ class Node:
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self._is_coordinating = False
         """Whether they had work in the latest step."""
-        self.hand_over_coordinator = HandOverCoordinator(self.liveness)
+        self.metadata_leader = MetadataLeader(self.liveness, config)
         self._hand_over_member = HandOverMember(self, self._report)
-        self.change_coordinator = ChangeCoordinator(self.liveness)
-        self.plan_coordinator = PlanCoordinator(self.liveness, self.change_coordinator, config)
         self._reporter = NodeReporter(self)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
         self.quota_meter = QuotaMeter(engine, self.groups, self.open_requests.quota_used_bytes)
@@ -188,13 +182,9 @@ class Node:
             if groups.metadata.changes:
                 for report in change_reports(self, out):
                     self._report(out, report)
-            if self.change_coordinator.on_heartbeat(out, groups.metadata_group):
-                groups.touch(METADATA_GROUP)
-            if self.hand_over_coordinator.on_heartbeat(out, groups.metadata_group):
-                groups.touch(METADATA_GROUP)
             if (node_report := self._reporter.on_heartbeat(out.now.monotonic)) is not None:
                 self._report(out, node_report)
-            if self.plan_coordinator.on_heartbeat(out, groups.metadata_group):
+            if self.metadata_leader.on_heartbeat(out, groups.metadata_group):
                 groups.touch(METADATA_GROUP)
             self.transaction_coordinators.on_heartbeat(out, groups.on_heartbeat(out, self.open_requests.is_open))
         if groups.hand_over is not None:
@@ -316,17 +306,12 @@ class Node:
         route_request(self, out, handle, request, forwarded=False)
         return handle
 
-    def _report(self, out: StepOutput, report: HandOverReport | UsageReport | ChangeReport | NodeReport) -> None:
+    def _report(self, out: StepOutput, report: Report) -> None:
         """Send a report to the leader of group 0. No request waits for the answer: the report is repeated."""
         group = self.groups.metadata_group
         if group.raft.is_leader:
             self.groups.touch(METADATA_GROUP)
-            if isinstance(report, ChangeReport):
-                self.change_coordinator.on_report(out, group, report)
-            elif isinstance(report, NodeReport):
-                self.plan_coordinator.on_report(out, group, report)
-            else:
-                self.hand_over_coordinator.on_report(out, group, report)
+            self.metadata_leader.on_report(out, group, report)
         elif group.raft.leader is not None:
             self.forwards.notify(out, report, group.raft.leader)
 

@@ -217,7 +217,7 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
 
 def plan_metrics(node: "Node") -> Iterator[Metric]:
     """Return the metrics of members and moves. Only the leader of group 0 counts pending and ended moves."""
-    metadata, coordinator = node.groups.metadata, node.plan_coordinator
+    metadata, coordinator = node.groups.metadata, node.metadata_leader.plans
     members = GaugeMetricFamily("kvstore_members", "Nodes of the cluster, by their state.", labels=["state"])
     for state in MembershipState:
         members.add_metric([state], sum(each.standing is state for each in metadata.nodes))

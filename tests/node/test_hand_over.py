@@ -206,7 +206,7 @@ def test_a_new_leader_of_the_source_keeps_the_seal(cluster):
     begin(cluster)
     run_until_stage(cluster, Stage.SEALING)
     for node in cluster.nodes.values():
-        node.hand_over_coordinator.on_report = lambda *_: None  # so that the stage lasts
+        node.metadata_leader.hand_overs.on_report = lambda *_: None  # so that the stage lasts
     cluster.run(100)
     other = next(name for name in cluster.names if name != leader)
     source = cluster.nodes[other].groups.raft_group(partition)

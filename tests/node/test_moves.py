@@ -95,7 +95,7 @@ def metadata_leader(cluster):
 
 def waits_for(cluster):
     (change,) = metadata(cluster).changes
-    return metadata_leader(cluster).change_coordinator.waits_for(metadata(cluster), change)
+    return metadata_leader(cluster).metadata_leader.changes.waits_for(metadata(cluster), change)
 
 
 def set_node(cluster, name, **fields):
@@ -216,7 +216,7 @@ def test_snapshots_for_new_replicas_are_throttled_and_counted():
     begin(cluster, [*replicas(cluster), *others(cluster)])
     start, copied = cluster.now, 0
     while (change := metadata(cluster).changes[0]).present_step.can_cancel:
-        reports = metadata_leader(cluster).change_coordinator.reports_of(change)
+        reports = metadata_leader(cluster).metadata_leader.changes.reports_of(change)
         copied = max([copied, *(each.copied_bytes for each in reports.values())])
         assert copied <= 20 * (cluster.now - start) + 6_000
         cluster.run(50)

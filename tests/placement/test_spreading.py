@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.node.metadata.state import DropKeyspace, Metadata, RaiseLevel, SetTrial, apply_change, plan_in_groups
+from kvstore.node.metadata.keyspace_planning import plan_in_groups
+from kvstore.node.metadata.state import DropKeyspace, Metadata, RaiseLevel, SetTrial, apply_change
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.spreading import NodeUsage, PartitionMove, SpreadPolicy, plan_moves
 from tests.node.metadata.histories import FORM, NAMES, handed_over

@@ -36,11 +36,17 @@ from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.metadata.keyspace_planning import (
+    check_partition_limits,
+    plan_in_groups,
+    plan_own_replicas,
+    with_defaults,
+)
+from kvstore.node.metadata.replica_state import BeginChange
 from kvstore.node.metadata.state import (
     DEFAULT_KEYSPACE,
     AdmitLeader,
     AlterKeyspace,
-    BeginChange,
     BeginHandOver,
     Change,
     ChangeHome,
@@ -51,13 +57,9 @@ from kvstore.node.metadata.state import (
     Metadata,
     RaiseLevel,
     apply_change,
-    check_partition_limits,
     decode_change,
     encode_change,
     plan_alteration,
-    plan_in_groups,
-    plan_own_replicas,
-    with_defaults,
 )
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import (

@@ -13,7 +13,8 @@ from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
 from kvstore.core.text_format import format_names
 from kvstore.node.metadata.plan_state import DropGroup
-from kvstore.node.metadata.state import BeginChange, BeginHandOver, Change, CreateGroups, Metadata, apply_change
+from kvstore.node.metadata.replica_state import BeginChange
+from kvstore.node.metadata.state import BeginHandOver, Change, CreateGroups, Metadata, apply_change
 from kvstore.placement.keyspaces import majority_of
 from kvstore.placement.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
 from kvstore.placement.nodes import MembershipState

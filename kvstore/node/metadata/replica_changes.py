@@ -9,7 +9,8 @@ from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.leaderless.replica_changes import check_direct_move, must_cancel
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.state import AdvanceChange, BeginChange, CancelChange, Metadata, apply_change
+from kvstore.node.metadata.replica_state import AdvanceChange, BeginChange, CancelChange
+from kvstore.node.metadata.state import Metadata, apply_change
 from kvstore.node.requests import ChangeReplicasRequest, ChangeReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import AVAILABLE_KINDS, Confirmers, Kind, Progress, ReplicaChange, change_of

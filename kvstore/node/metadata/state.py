@@ -5,7 +5,7 @@ node, and increments the ring's epoch. Group ids are never used twice.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from functools import reduce
 
 import msgspec
@@ -20,23 +20,29 @@ from kvstore.core.errors import (
     VersionSkew,
     WrongMode,
 )
-from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Incarnation, KeyspaceId, NodeId, TimelineId
-from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
+from kvstore.core.ids import ClusterId, GroupId, Incarnation, KeyspaceId, NodeId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
-from kvstore.node.config import LimitsConfig
-from kvstore.node.leaderless.replica_changes import check_quorums_overlap, must_cancel
 from kvstore.node.metadata.plan_state import DropGroup, PlanState, SetPlan, with_plan, without_group
 from kvstore.node.metadata.recovery import Recover, recovered
+from kvstore.node.metadata.replica_state import (
+    AdvanceChange,
+    BeginChange,
+    CancelChange,
+    with_cancellation,
+    with_change,
+    with_next_step,
+    with_replicas,
+)
 from kvstore.placement.alteration import altered, check_alteration
 from kvstore.placement.hand_over import HandOver, MetadataView, Stage, partition_settings
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
-from kvstore.placement.keyspaces import REPLICAS_MAX, Keyspace, Partition, Settings, check_settings
+from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.member_list import MemberList, updated_list
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, HomeCluster, NodeInfo, OfflineLeader, with_session
-from kvstore.placement.replica_change import KIND_OF_MODE, Kind, Lineage, ReplicaChange, change_of, lineage_after
+from kvstore.placement.replica_change import Lineage, ReplicaChange, change_of
 from kvstore.placement.ring import Ring
-from kvstore.placement.ring_plan import CarrierGroup, NodeLoad, choose_groups, groups_for, plan_rows
+from kvstore.placement.ring_plan import CarrierGroup
 from kvstore.placement.spreading import SpreadTrial
 
 DEFAULT_KEYSPACE = "default"
@@ -162,27 +168,6 @@ class SetNode(msgspec.Struct, frozen=True, tag="node"):
     """The incarnation of a node that has asked to join."""
 
 
-class BeginChange(msgspec.Struct, frozen=True, tag="change"):
-    """Begin to change the replicas of a group."""
-
-    group: GroupId
-    after: tuple[NodeId, ...]
-
-
-class AdvanceChange(msgspec.Struct, frozen=True, tag="advance change"):
-    """End a step of a change. It has no effect if the change is in another step, or over."""
-
-    number: int
-    step: int
-    values: dict[NodeId, bytes] = {}
-
-
-class CancelChange(msgspec.Struct, frozen=True, tag="cancel change"):
-    """Cancel a change. It has no effect in a step that cannot be cancelled."""
-
-    number: int
-
-
 class AlterKeyspace(msgspec.Struct, frozen=True, tag="alter"):
     """Replace the settings that a keyspace has at this revision."""
 
@@ -263,76 +248,6 @@ def decode_change(payload: bytes) -> Change:
         raise VersionSkew.of_entry(error) from error
 
 
-def _default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
-    zones = len({node.zone for node in nodes})
-    return min(zones if mode == "multileader" and zones > 1 else REPLICAS_DEFAULT, REPLICAS_MAX, len(nodes))
-
-
-def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
-    """Fill in defaults: `replicas` 0 means 3, or all nodes if they are fewer; in multileader mode one for each zone.
-
-    Raises InvalidRequest with the expected form.
-    """
-    nodes = [node for node in nodes if node.may_hold_replicas]
-    settings = msgspec.structs.replace(
-        requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes)
-    )
-    check_settings(settings)
-    if settings.replicas > len(nodes):
-        raise InvalidRequest(f"replicas (n) {settings.replicas}: the cluster has only {len(nodes)} nodes")
-    names = sorted(node.id for node in nodes)
-    if settings.hub and settings.hub not in names:
-        raise InvalidRequest(f"hub {settings.hub!r}: there is no such node; choose one of {', '.join(names)}")
-    return settings
-
-
-def default_partitions(mode: str, replicas: int, nodes: Collection[NodeInfo]) -> int:
-    """Return the number of partitions of a keyspace that does not choose one. `replicas` 0 is the default, too.
-
-    Without a leader, each partition has replicas of its own, which cost time. So one is best if every node stores it.
-    """
-    nodes = [node for node in nodes if node.may_hold_replicas]
-    is_everywhere = (replicas or _default_replicas(mode, nodes)) >= len(nodes)
-    return 1 if mode != "leader" and is_everywhere else PARTITIONS_DEFAULT
-
-
-def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsConfig) -> None:
-    """Check the number of partitions of a new keyspace. Raises InvalidRequest if they exceed the limits.
-
-    The settings limit partitions with replicas of their own. Only the leader that plans the keyspace checks this:
-    existing keyspaces, and changes that are in the log, stay valid.
-    """
-    wanted, shared = settings.partitions, sum(group.size for group in state.groups)
-    if settings.mode == "leader" and state.level >= GROUPS_LEVEL:
-        if shared + wanted > SHARED_PARTITIONS_MAX:
-            raise InvalidRequest(
-                f"{wanted} partitions: the keyspaces in leader mode have {shared} already, and may have "
-                f"{SHARED_PARTITIONS_MAX} together; choose fewer, or drop a keyspace",
-                limit=SHARED_PARTITIONS_MAX,
-            )
-        return
-    most = limits.keyspace_partitions_max
-    if wanted > most:
-        raise InvalidRequest(
-            f"{wanted} partitions: a keyspace may have at most {most}; choose fewer, or raise "
-            "limits.keyspace_partitions_max and limits.partitions_max on every node",
-            limit=most,
-        )
-    existing, most = len(_own_rows(state)), limits.partitions_max
-    if existing + wanted > most:
-        raise InvalidRequest(
-            f"{wanted} partitions: the keyspaces of this cluster have {existing} already, and may have {most} "
-            "together; choose fewer, drop a keyspace, or raise limits.partitions_max on every node",
-            limit=most,
-        )
-
-
-def _own_rows(state: Metadata) -> list[tuple[NodeId, ...]]:
-    """Return the nodes of each partition that has replicas of its own."""
-    keyspaces = state.keyspaces.with_own_replicas
-    return [each.replicas for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
-
-
 def apply_change(state: Metadata, change: Change) -> Metadata:
     """Return the state after a change. Raises KvError if the change is invalid; then no node changes its state."""
     after = _after_change(state, change)
@@ -367,11 +282,11 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
         case SetNode(node=node):
             return _with_node(state, node)
         case BeginChange():
-            return _with_change(state, change)
+            return with_change(state, change)
         case AdvanceChange():
-            return _with_next_step(state, change)
+            return with_next_step(state, change)
         case CancelChange(number=number):
-            return _with_cancellation(state, number)
+            return with_cancellation(state, number)
         case AlterKeyspace():
             return _replace_keyspace(state, altered(_keyspace_to_alter(state, change), change.settings))
         case SetPlan(nodes=nodes, cancelled=cancelled):
@@ -382,7 +297,7 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
         case Recover():
             state = recovered(state, change)
             for group, replicas in change.replicas.items():
-                state = _with_replicas(state, group, replicas)
+                state = with_replicas(state, group, replicas)
             return state
         case DropKeyspace():
             return _without_keyspace(state, change)
@@ -419,31 +334,12 @@ def _with_keyspace(state: Metadata, change: CreateKeyspace) -> Metadata:
     return _add_keyspace(state, change.settings, tuple(partitions), change.home)
 
 
-def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId, ...], ...]:
-    """Plan the partitions of a keyspace that no shared group carries."""
-    load = NodeLoad(_own_rows(state))
-    for group in state.groups:
-        load.add_group(group.replicas, group.size)
-    return plan_rows(state.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=load).rows
-
-
-def plan_in_groups(state: Metadata, settings: Settings, *, if_absent: bool) -> CreateInGroups:
-    """Plan a keyspace in leader mode at format level 2. Raises InvalidRequest if there are too few nodes."""
-    changing = {change.group for change in state.changes}
-    groups, plan = groups_for(
-        [each for each in state.groups if each.id not in changing], state.nodes, settings.replicas
-    )
-    groups += _new_groups(state.next_group + settings.partitions, plan)
-    chosen = choose_groups(groups, settings.partitions, sum(node.may_hold_replicas for node in state.nodes))
-    return CreateInGroups(settings, tuple((group.id, count) for group, count in chosen), plan, if_absent)
-
-
-def _new_groups(first: int, plan: tuple[tuple[NodeId, ...], ...]) -> list[CarrierGroup]:
+def new_groups(first: int, plan: tuple[tuple[NodeId, ...], ...]) -> list[CarrierGroup]:
     return [CarrierGroup(GroupId(number), nodes) for number, nodes in enumerate(plan, first)]
 
 
 def _with_groups(state: Metadata, plan: tuple[tuple[NodeId, ...], ...]) -> Metadata:
-    groups = (*state.groups, *_new_groups(state.next_group, plan))
+    groups = (*state.groups, *new_groups(state.next_group, plan))
     return msgspec.structs.replace(state, groups=groups, next_group=state.next_group + len(plan))
 
 
@@ -514,81 +410,6 @@ def _with_node(state: Metadata, node: NodeInfo) -> Metadata:
     return msgspec.structs.replace(
         state, epoch=state.epoch + 1, nodes=tuple(nodes.values()), voters=state.ring().voters
     )
-
-
-def _with_change(state: Metadata, begin: BeginChange) -> Metadata:
-    ring, group, after = state.ring(), begin.group, begin.after
-    present, place, hand_over = ring.replica_set(group), ring.place_of(group), state.hand_over
-    if present is None:
-        raise InvalidRequest(f"there is no group {group}")
-    if present.change is not None:
-        raise Unavailable(f"another change is in progress ({present.change}): try again")
-    if hand_over is not None and group in (hand_over.source, hand_over.target):
-        raise Unavailable(f"a hand-over is in progress ({hand_over}): try again")
-    if not 1 <= len(set(after)) == len(after) <= max(REPLICAS_MAX, len(present.replicas)):
-        raise InvalidRequest(f"replicas {format_names(after)}: name 1 to {REPLICAS_MAX} different nodes")
-    for name in after:
-        if name not in present.replicas and not (name in ring.nodes and ring.nodes[name].may_hold_replicas):
-            known = format_names(node.id for node in state.nodes if node.may_hold_replicas)
-            raise InvalidRequest(f"{quoted(name)} cannot get a replica; choose from {known}", node=name)
-    if after == present.replicas:
-        return state
-    kind = Kind.RAFT if place is None else KIND_OF_MODE[place.keyspace.settings.mode]
-    if place is not None and kind == Kind.LEADERLESS:
-        check_quorums_overlap(place.keyspace.settings, len(present.replicas), len(after))
-    change = ReplicaChange(state.next_change, group, kind, present.replicas, after)
-    return msgspec.structs.replace(
-        state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1
-    )
-
-
-def _with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
-    change = next((each for each in state.changes if (each.number, each.step) == (advance.number, advance.step)), None)
-    if change is None:
-        return state
-    was_switched = change.present_step.is_switched
-    if change.is_last_step:
-        is_switched = not change.is_cancelled
-        state = msgspec.structs.replace(
-            state,
-            epoch=state.epoch + 1,
-            changes=tuple(each for each in state.changes if each is not change),
-            lineages=state.lineages | {change.group: lineage_after(state.lineages, change)},
-        )
-    else:
-        change = msgspec.structs.replace(change, step=change.step + 1, values=change.values | advance.values)
-        state, is_switched = _replace_change(state, change), change.present_step.is_switched
-    return _with_replicas(state, change.group, change.after) if is_switched and not was_switched else state
-
-
-def _with_cancellation(state: Metadata, number: int) -> Metadata:
-    change = next((each for each in state.changes if each.number == number), None)
-    if change is None or not (change.present_step.can_cancel or must_cancel(change, state.nodes)):
-        return state
-    if change.present_step.is_switched:
-        state = _with_replicas(state, change.group, change.before)
-    return _replace_change(state, msgspec.structs.replace(change, step=change.cancelled_step))
-
-
-def _replace_change(state: Metadata, change: ReplicaChange) -> Metadata:
-    changes = tuple(change if each.number == change.number else each for each in state.changes)
-    return msgspec.structs.replace(state, epoch=state.epoch + 1, changes=changes)
-
-
-def _with_replicas(state: Metadata, group: GroupId, replicas: tuple[NodeId, ...]) -> Metadata:
-    """Return the state in which the ring names other replicas for a group, and for the partitions that it carries."""
-    if group == METADATA_GROUP:
-        return msgspec.structs.replace(state, voters=replicas)
-    place, table = state.keyspaces.place_of(group), state.keyspaces
-    for keyspace in state.keyspaces if place is None else (place.keyspace,):
-        partitions = tuple(
-            Partition(each.group, replicas, each.carrier) if (each.carrier or each.group) == group else each
-            for each in keyspace.partitions
-        )
-        if partitions != keyspace.partitions:
-            table = table.with_keyspace(msgspec.structs.replace(keyspace, partitions=partitions))
-    groups = (msgspec.structs.replace(each, replicas=replicas) if each.id == group else each for each in state.groups)
-    return msgspec.structs.replace(state, keyspaces=table, groups=tuple(groups))
 
 
 def _resized(state: Metadata, added: Iterable[Partition], removed: Iterable[Partition]) -> tuple[CarrierGroup, ...]:

@@ -68,7 +68,7 @@ class Moving:
     def waits_for(self):
         node = self.leader()
         metadata = node.groups.metadata
-        return [why for change in metadata.changes for why in node.change_coordinator.waits_for(metadata, change)]
+        return [why for change in metadata.changes for why in node.metadata_leader.changes.waits_for(metadata, change)]
 
     def request(self, request):
         """Send a request to the leader of the metadata group; raise its error."""

@@ -4,6 +4,7 @@ from random import Random
 
 from kvstore.core.ids import ClusterId, NodeId, TimelineId
 from kvstore.core.log_entries import Seal
+from kvstore.node.metadata.keyspace_planning import plan_in_groups
 from kvstore.node.metadata.state import (
     AdvanceHandOver,
     BeginHandOver,
@@ -13,7 +14,6 @@ from kvstore.node.metadata.state import (
     Metadata,
     RaiseLevel,
     apply_change,
-    plan_in_groups,
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo

@@ -8,7 +8,7 @@ from random import Random
 
 from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
 from kvstore.core.log_entries import Seal
-from kvstore.node.metadata import state
+from kvstore.node.metadata import keyspace_planning, state
 from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import MOVES_PER_NODE_MAX
@@ -41,12 +41,12 @@ class ModelCluster:
         return self.metadata.ring()
 
     def create(self, name, *, size=10 * MB, **settings):
-        settings = state.with_defaults(Settings(name, **{"replicas": 0} | settings), self.metadata.nodes)
+        settings = keyspace_planning.with_defaults(Settings(name, **{"replicas": 0} | settings), self.metadata.nodes)
         self.sizes[self.metadata.next_keyspace] = size
         if settings.mode == "leader" and self.metadata.level > 1:
-            self.apply(state.plan_in_groups(self.metadata, settings, if_absent=False))
+            self.apply(keyspace_planning.plan_in_groups(self.metadata, settings, if_absent=False))
         else:
-            self.apply(state.CreateKeyspace(settings, state.plan_own_replicas(self.metadata, settings)))
+            self.apply(state.CreateKeyspace(settings, keyspace_planning.plan_own_replicas(self.metadata, settings)))
 
     def join(self, **fields):
         node = self._node(len(self.metadata.nodes) + 1, standing=MembershipState.JOINING, **fields)

@@ -5,11 +5,9 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.node.metadata.replica_state import AdvanceChange, BeginChange, CancelChange
 from kvstore.node.metadata.state import (
-    AdvanceChange,
-    BeginChange,
     BeginHandOver,
-    CancelChange,
     CreateInGroups,
     CreateKeyspace,
     DropKeyspace,

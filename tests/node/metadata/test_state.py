@@ -20,6 +20,12 @@ from kvstore.core.ids import ClusterId, Index, NodeId, Term, TimelineId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.group import MetadataState
+from kvstore.node.metadata.keyspace_planning import (
+    check_partition_limits,
+    default_partitions,
+    plan_in_groups,
+    with_defaults,
+)
 from kvstore.node.metadata.state import (
     AdmitLeader,
     Change,
@@ -30,11 +36,7 @@ from kvstore.node.metadata.state import (
     Metadata,
     RaiseLevel,
     apply_change,
-    check_partition_limits,
-    default_partitions,
     encode_change,
-    plan_in_groups,
-    with_defaults,
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo, OfflineLeader

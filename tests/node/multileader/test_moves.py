@@ -40,7 +40,7 @@ def test_the_hub_of_a_star_leaves_at_the_pace_of_the_throttle_while_a_session_wr
             session.put(f"s{written}", b"v")
             assert session.get(f"s{written}") == b"v"
             moving.cluster.sleep(0.05)
-            reports = map(moving.leader().change_coordinator.reports_of, moving.ring.changes)
+            reports = map(moving.leader().metadata_leader.changes.reports_of, moving.ring.changes)
             copied |= {each.copied_bytes for by_node in reports for each in by_node.values()}
         assert moving.cluster.now - began > 1.5 and 1_000_000 < max(copied) < 1_100_000 and len(copied) > 3
         moving.finish()

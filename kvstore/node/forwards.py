@@ -1,0 +1,142 @@
+"""Requests that this node has sent on to peers, and those that peers have sent on to it."""
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+from kvstore.core.errors import (
+    NoLeader,
+    OutcomeUnknown,
+)
+from kvstore.core.ids import Millis, NodeId
+from kvstore.node.effects import NODE_LEVEL, Forward
+from kvstore.node.liveness import Liveness
+from kvstore.node.open_requests import OpenRequests
+from kvstore.node.requests import (
+    Failure,
+    FeedRequest,
+    Request,
+)
+from kvstore.node.step_output import StepOutput
+
+if TYPE_CHECKING:
+    pass
+
+DEADLINE_MS_MIN = 1
+NOTIFY_DEADLINE_MS = 1_000
+HOPS_MAX = 3
+"""Number of times that a request is forwarded; then its client gets an error that names the presumed leader."""
+RECENT_MAX = 1_024
+"""Number of requests of each peer that are recognized if their frame arrives again."""
+FEED_WAIT_MS_MAX = 8_000
+FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
+"""How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
+around a restart, and a watch would get no events until its deadline.
+"""
+
+
+class Forwarded(NamedTuple):
+    """An open request of this node that was forwarded to a peer."""
+
+    handle: int
+    to: NodeId
+    request: Request
+    hops: int
+    sent_at: Millis
+
+
+class Forwards:
+    """Forwarded requests, in both directions.
+
+    `first_number` is drawn at random, so that a late answer to a request of an earlier process matches no request of
+    this one.
+    """
+
+    def __init__(self, liveness: Liveness, open_requests: OpenRequests, first_number: int) -> None:
+        self._liveness, self._open_requests = liveness, open_requests
+        self._open: dict[int, Forwarded] = {}
+        self._for_peers: dict[int, tuple[NodeId, int]] = {}
+        self._recent: dict[NodeId, OrderedDict[int, None]] = {}
+        self._number = first_number
+
+    # ── from this node to peers ──
+
+    def forward(self, out: StepOutput, handle: int, request: Request, to: NodeId, *, hops: int = 1) -> None:
+        """Forward an open request to the node that should answer it."""
+        if to not in self._liveness.peers:
+            out.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
+            return
+        if not self._liveness.peers[to].up:
+            out.reply(
+                handle, Failure.of(NoLeader(f"{to}, which should answer this request, is down; nothing was written"))
+            )
+            return
+        self._number += 1
+        if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
+            request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
+        self._open[self._number] = Forwarded(handle, to, request, hops, out.now.monotonic)
+        left = self._open_requests.remaining_ms(handle, out.now.monotonic)
+        out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
+
+    def notify(self, out: StepOutput, request: Request, to: NodeId, *, after_fsync: bool = False) -> None:
+        """Send a request of this node whose answer does not matter."""
+        self._number += 1
+        send = out.send_after_fsync if after_fsync else out.send
+        send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
+
+    def pop_request(self, number: int) -> Forwarded | None:
+        """Remove and return the request with this number; None if it is closed already."""
+        return self._open.pop(number, None)
+
+    def fail_requests_to(self, out: StepOutput, to: NodeId) -> None:
+        """Answer all requests that were forwarded to a node that is down. It is unknown whether they were executed."""
+        for number in [number for number, forwarded in self._open.items() if forwarded.to == to]:
+            handle = self._open.pop(number).handle
+            out.reply(handle, Failure.of(OutcomeUnknown(f"the connection to {to} was lost before it answered")))
+
+    def expire(self, out: StepOutput) -> None:
+        """Drop requests that have been answered in another way, as by their deadline, and fail lost long polls."""
+        lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
+        for number, forwarded in list(self._open.items()):
+            if not self._open_requests.is_open(forwarded.handle):
+                del self._open[number]
+            elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
+                del self._open[number]
+                out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
+
+    def new_handle(self) -> int:
+        """Return a handle for an internal request. It is negative, and differs from those for requests of peers."""
+        self._number += 1
+        return -self._number
+
+    # ── from peers to this node ──
+
+    def is_repeated(self, peer: NodeId, number: int) -> bool:
+        """Record a peer's request, and return whether it has arrived before.
+
+        The peer takes the first answer. If that refused one copy, and the other one was executed, a client would be
+        sure that its write did not happen.
+        """
+        recent = self._recent.setdefault(peer, OrderedDict())
+        if number in recent:
+            return True
+        recent[number] = None
+        if len(recent) > RECENT_MAX:
+            recent.popitem(last=False)
+        return False
+
+    def on_peer_restarted(self, out: StepOutput, peer: NodeId) -> None:
+        """Handle a new process of a peer. After a quick restart, the old one may never have counted as down."""
+        self._recent.pop(peer, None)
+        self.fail_requests_to(out, peer)
+
+    def add_peer_request(self, peer: NodeId, number: int) -> int:
+        """Return a handle for a peer's request. It is negative, so that it differs from the handles of clients."""
+        self._number += 1
+        self._for_peers[-self._number] = (peer, number)
+        return -self._number
+
+    def pop_peer_request(self, handle: int) -> tuple[NodeId, int]:
+        """Return the peer that sent a request, and the request's number there. Called once, with the answer."""
+        return self._for_peers.pop(handle)

@@ -1,0 +1,106 @@
+"""Plans a new keyspace on the leader of group 0: its defaults, limits, and the nodes of its partitions."""
+
+from collections.abc import Collection
+
+import msgspec
+
+from kvstore.core.errors import (
+    InvalidRequest,
+)
+from kvstore.core.ids import NodeId
+from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.config import LimitsConfig
+from kvstore.node.metadata.state import CreateInGroups, Metadata, new_groups
+from kvstore.placement.keyspaces import REPLICAS_MAX, Settings, check_settings
+from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, plan_rows
+
+
+def _default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
+    zones = len({node.zone for node in nodes})
+    return min(zones if mode == "multileader" and zones > 1 else REPLICAS_DEFAULT, REPLICAS_MAX, len(nodes))
+
+
+def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
+    """Fill in defaults: `replicas` 0 means 3, or all nodes if they are fewer; in multileader mode one for each zone.
+
+    Raises InvalidRequest with the expected form.
+    """
+    nodes = [node for node in nodes if node.may_hold_replicas]
+    settings = msgspec.structs.replace(
+        requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes)
+    )
+    check_settings(settings)
+    if settings.replicas > len(nodes):
+        raise InvalidRequest(f"replicas (n) {settings.replicas}: the cluster has only {len(nodes)} nodes")
+    names = sorted(node.id for node in nodes)
+    if settings.hub and settings.hub not in names:
+        raise InvalidRequest(f"hub {settings.hub!r}: there is no such node; choose one of {', '.join(names)}")
+    return settings
+
+
+def default_partitions(mode: str, replicas: int, nodes: Collection[NodeInfo]) -> int:
+    """Return the number of partitions of a keyspace that does not choose one. `replicas` 0 is the default, too.
+
+    Without a leader, each partition has replicas of its own, which cost time. So one is best if every node stores it.
+    """
+    nodes = [node for node in nodes if node.may_hold_replicas]
+    is_everywhere = (replicas or _default_replicas(mode, nodes)) >= len(nodes)
+    return 1 if mode != "leader" and is_everywhere else PARTITIONS_DEFAULT
+
+
+def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsConfig) -> None:
+    """Check the number of partitions of a new keyspace. Raises InvalidRequest if they exceed the limits.
+
+    The settings limit partitions with replicas of their own. Only the leader that plans the keyspace checks this:
+    existing keyspaces, and changes that are in the log, stay valid.
+    """
+    wanted, shared = settings.partitions, sum(group.size for group in state.groups)
+    if settings.mode == "leader" and state.level >= GROUPS_LEVEL:
+        if shared + wanted > SHARED_PARTITIONS_MAX:
+            raise InvalidRequest(
+                f"{wanted} partitions: the keyspaces in leader mode have {shared} already, and may have "
+                f"{SHARED_PARTITIONS_MAX} together; choose fewer, or drop a keyspace",
+                limit=SHARED_PARTITIONS_MAX,
+            )
+        return
+    most = limits.keyspace_partitions_max
+    if wanted > most:
+        raise InvalidRequest(
+            f"{wanted} partitions: a keyspace may have at most {most}; choose fewer, or raise "
+            "limits.keyspace_partitions_max and limits.partitions_max on every node",
+            limit=most,
+        )
+    existing, most = len(_own_rows(state)), limits.partitions_max
+    if existing + wanted > most:
+        raise InvalidRequest(
+            f"{wanted} partitions: the keyspaces of this cluster have {existing} already, and may have {most} "
+            "together; choose fewer, drop a keyspace, or raise limits.partitions_max on every node",
+            limit=most,
+        )
+
+
+def _own_rows(state: Metadata) -> list[tuple[NodeId, ...]]:
+    """Return the nodes of each partition that has replicas of its own."""
+    keyspaces = state.keyspaces.with_own_replicas
+    return [each.replicas for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
+
+
+def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId, ...], ...]:
+    """Plan the partitions of a keyspace that no shared group carries."""
+    load = NodeLoad(_own_rows(state))
+    for group in state.groups:
+        load.add_group(group.replicas, group.size)
+    return plan_rows(state.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=load).rows
+
+
+def plan_in_groups(state: Metadata, settings: Settings, *, if_absent: bool) -> CreateInGroups:
+    """Plan a keyspace in leader mode at format level 2. Raises InvalidRequest if there are too few nodes."""
+    changing = {change.group for change in state.changes}
+    groups, plan = groups_for(
+        [each for each in state.groups if each.id not in changing], state.nodes, settings.replicas
+    )
+    groups += new_groups(state.next_group + settings.partitions, plan)
+    chosen = choose_groups(groups, settings.partitions, sum(node.may_hold_replicas for node in state.nodes))
+    return CreateInGroups(settings, tuple((group.id, count) for group, count in chosen), plan, if_absent)

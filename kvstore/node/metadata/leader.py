@@ -1,0 +1,76 @@
+"""The leader of group 0: passes requests, reports and time to the components that decide changes of the cluster."""
+
+from kvstore.node.config import NodeConfig
+from kvstore.node.disaster_recovery import on_recover_request
+from kvstore.node.liveness import Liveness
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.hand_over import HandOverCoordinator
+from kvstore.node.metadata.joining import on_address_report, on_join_request
+from kvstore.node.metadata.plan_coordinator import PlanCoordinator
+from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.requests import (
+    AddressReport,
+    AdminResult,
+    ChangeReplicasRequest,
+    ChangeReport,
+    ChangeRequest,
+    HandOverReport,
+    HandOverRequest,
+    JoinRequest,
+    NodeReport,
+    PlanRequest,
+    RecoverRequest,
+    UsageReport,
+)
+from kvstore.node.step_output import StepOutput
+
+Report = AddressReport | ChangeReport | HandOverReport | NodeReport | UsageReport
+"""What nodes send again and again, without waiting for an answer."""
+LeaderRequest = (
+    Report | ChangeRequest | ChangeReplicasRequest | HandOverRequest | JoinRequest | PlanRequest | RecoverRequest
+)
+
+
+class MetadataLeader:
+    """Does nothing unless this node leads group 0."""
+
+    def __init__(self, liveness: Liveness, config: NodeConfig) -> None:
+        self._liveness = liveness
+        self.hand_overs = HandOverCoordinator(liveness)
+        self.changes = ChangeCoordinator(liveness)
+        self.plans = PlanCoordinator(liveness, self.changes, config)
+
+    def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: LeaderRequest) -> None:
+        """Answer a request, or propose its change. If that raises KvError, nothing was done."""
+        match request:
+            case HandOverRequest():
+                self.hand_overs.on_request(out, handle, group, request)
+            case ChangeReplicasRequest():
+                self.changes.on_request(out, handle, group, request)
+            case PlanRequest():
+                self.plans.on_request(out, handle, group, request)
+            case JoinRequest():
+                on_join_request(out, handle, group, request, self._liveness)
+            case RecoverRequest():
+                on_recover_request(out, handle, group, request)
+            case _ if isinstance(request, Report):
+                self.on_report(out, group, request)
+                out.reply(handle, AdminResult())
+            case _:
+                group.change(out, handle, request)
+
+    def on_report(self, out: StepOutput, group: MetadataGroup, report: Report) -> None:
+        match report:
+            case AddressReport():
+                on_address_report(out, group, report)
+            case ChangeReport():
+                self.changes.on_report(out, group, report)
+            case NodeReport():
+                self.plans.on_report(out, group, report)
+            case HandOverReport() | UsageReport():
+                self.hand_overs.on_report(out, group, report)
+
+    def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
+        """Let each component propose what is due. Return whether one did."""
+        proposed = [each.on_heartbeat(out, group) for each in (self.changes, self.hand_overs, self.plans)]
+        return any(proposed)
