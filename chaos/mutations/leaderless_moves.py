@@ -11,7 +11,7 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.ids import NodeId
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.metadata import replica_changes, state
+from kvstore.node.metadata import replica_changes, replica_state
 from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
@@ -160,7 +160,7 @@ RULES = (
     _rule(
         "dead-replicas-replace-none",
         "A change is cancelled if its new replicas are dead.",
-        combine(*(replace_with(module, "must_cancel", return_false) for module in (replica_changes, state))),
+        combine(*(replace_with(module, "must_cancel", return_false) for module in (replica_changes, replica_state))),
     ),
     _rule(
         "hints-before-the-replica",
