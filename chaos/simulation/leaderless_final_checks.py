@@ -56,6 +56,8 @@ class LeaderlessConvergence(FinalChecks):
         cluster = self._cluster
         deadline = cluster.now + self.timeout
         while cluster.now < deadline:
+            if machine not in cluster.in_service():
+                return  # it has left the cluster
             responses: list[Answer | None] = []
             request = ScrubRequest(machine.name)
             machine.request(cluster.new_handle(), request, self.timeout // MILLI, responses.append)
@@ -76,7 +78,7 @@ class LeaderlessConvergence(FinalChecks):
     # --- agreement ----------------------------------------------------------------------------------------------------
 
     def _check_convergence(self, when: str) -> None:
-        for machine in self._cluster.machines.values():
+        for machine in self._cluster.in_service():
             if machine.has_bit_rot:
                 self._repair(machine)
         super()._check_convergence(when)
