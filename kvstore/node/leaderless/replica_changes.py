@@ -48,11 +48,12 @@ def check_quorums_overlap(settings: Settings, before: int, after: int) -> None:
 
 
 def must_cancel(change: ReplicaChange, nodes: Iterable[NodeInfo]) -> bool:
-    """Return whether a leaderless change would delete old replicas whose records have reached only dead nodes.
+    """Return whether a leaderless or multileader change would delete old replicas whose records have reached only
+    dead nodes.
 
     If all new replicas are dead, no read queries them, and so the change can be cancelled at any step.
     """
-    if change.kind != Kind.LEADERLESS or change.is_cancelled:
+    if change.kind == Kind.RAFT or change.is_cancelled:
         return False
     dead = {node.id for node in nodes if not node.is_member}
     return dead.issuperset(change.after) or (change.present_step.can_cancel and not dead.isdisjoint(change.arriving))

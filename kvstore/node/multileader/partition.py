@@ -299,8 +299,9 @@ class MultileaderPartition(CausalPartition):
         count = len(self.replica_set.replicas)
         if request.sloppy == Sloppy.YES:
             raise ConsistencyNotSupported("a multileader keyspace keeps no hints: ask for one, quorum or all")
-        if request.write_quorum > count:
-            raise InvalidRequest(f"a write on {request.write_quorum} disks: the keyspace has {count} leaders")
+        most = max(count, self.keyspace.settings.replicas)  # the setting rises before the partitions grow
+        if request.write_quorum > most:
+            raise InvalidRequest(f"a write on {request.write_quorum} disks: the keyspace has {most} leaders")
         if request.write_quorum:
             return request.write_quorum
         match request.acks:

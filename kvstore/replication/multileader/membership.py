@@ -103,7 +103,7 @@ def copying_waits_for(replica: "MultileaderReplica") -> str:
 def joint_waits_for(replica: "MultileaderReplica") -> str:
     """Return why the arriving leaders may lack writes that this one has acknowledged; empty if they lack none."""
     if dead := [node for node in replica.membership.arriving if node in replica.membership.dead]:
-        return f"{', '.join(dead)} is dead: cancel the change"
+        return f"{', '.join(dead)} is dead"
     return _lacking(replica, replica.membership.arriving, replica.vector_at_step)
 
 

@@ -157,3 +157,29 @@ def test_an_offline_leader_that_was_away_finds_the_new_replica():
         moving.db.put("k", b"v")
         laptop.is_offline = False
         moving.wait(lambda: laptop.node.groups.causal_partition(laptop.own_group(0)).state.record(b"k"), 10)
+
+
+def test_writes_to_all_leaders_go_on_while_a_keyspace_gets_more_of_them():
+    with moving_leaders(3, 1) as moving:
+        moving.client.cluster.set_replicas("moving", 3)
+        moving.client.cluster.commit()
+        written = 0
+        while len(moving.replicas) < 3 or moving.step is not None:
+            written += 1
+            moving.db.put(f"k{written}", b"v", write="all")
+            assert all(moving.values_on(name, f"k{written}") for name in moving.replicas)
+            moving.cluster.sleep(0.05)
+        assert written > 3
+
+
+def test_a_closed_leader_serves_again_if_the_only_new_one_is_dead():
+    with moving_leaders(4, 1) as moving:
+        moving.db.put("k", b"v")
+        moving.begin(moving.spare[0])
+        moving.wait(lambda: moving.step == "closing")
+        moving.simulator.retire(moving.spare[0])
+        moving.cluster.sleep(2)
+        moving.client.cluster.leave(moving.spare[0])
+        moving.client.cluster.commit(force=True)
+        moving.client.cluster.wait(timeout=60)
+        assert moving.db.get("k") == b"v"
