@@ -70,7 +70,7 @@ class ReplicaLifecycle:
         self._unopened: dict[GroupId, GroupMetadata] | None = None
         """The replicas on the disk, while the metadata that describes them is damaged."""
         self._ahead: dict[GroupId, GroupMetadata] = {}
-        """Replicas on the disk that came by changes which the metadata does not have yet."""
+        """Replicas on the disk whose groups, or the changes that brought them, the metadata does not have yet."""
         self._deleted: set[GroupId] = set()
         """Groups whose rows are deleted by a batch that may not be on disk yet, or whose hints are being returned."""
         self._inactive: set[GroupId] = set()
@@ -116,6 +116,8 @@ class ReplicaLifecycle:
             if host.metadata.member_list is None and not self._factory.has_member_list:
                 check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
             self._open_found(batch, found, host.metadata, now)
+        else:
+            self._ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
 
     def _open_found(
         self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], metadata: Metadata, now: Instant
@@ -125,10 +127,10 @@ class ReplicaLifecycle:
         wanted = self._groups_here(ring, ring.keyspaces.with_own_replicas)
         del found[METADATA_GROUP]
         for group, row in list(found.items()):
-            if row.joined >= metadata.next_change:
+            if self._is_ahead(metadata, group, row):
                 self._ahead[group] = found.pop(group)
                 wanted.pop(group, None)
-            elif group >= metadata.next_group or (group in wanted and self._is_current(row, wanted[group])):
+            elif group in wanted and self._is_current(row, wanted[group]):
                 continue
             elif self._was_emptied(metadata, group):
                 self._sealed_rows.add_emptied(batch, group, row, is_complete=True)
@@ -236,7 +238,12 @@ class ReplicaLifecycle:
         changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
         self._replicas.ring = ring = metadata.ring()
         keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
-        if older is None or (older.changes, older.lineages, older.nodes) != (ring.changes, ring.lineages, ring.nodes):
+        has_same_sets = older and (older.changes, older.lineages, older.nodes) == (
+            ring.changes,
+            ring.lineages,
+            ring.nodes,
+        )
+        if self._ahead or not has_same_sets:
             self._follow_replica_sets(out, ring)
             keyspaces = ring.keyspaces.with_own_replicas
         if older is not None and older.groups is not ring.groups:
@@ -284,12 +291,19 @@ class ReplicaLifecycle:
             else:
                 self._close(out, host, NoLeader(REMOVED))
                 self._drop_rows(host.group, host.group_metadata)
+        metadata = self._replicas.metadata
         for group, row in list(self._ahead.items()):
-            if row.joined < self._replicas.metadata.next_change:
-                del self._ahead[group]
-                replicas = ring.replica_set(group)
-                if replicas is None or not self._is_current(row, replicas):
-                    self._drop_rows(group, row)
+            if self._is_ahead(metadata, group, row):
+                continue
+            del self._ahead[group]
+            if self._was_emptied(metadata, group) and ring.replica_set(group) is None:
+                self._sealed_rows.add_emptied(out.batch, group, row, is_complete=True)
+            elif (replicas := ring.replica_set(group)) is None or not self._is_current(row, replicas):
+                self._drop_rows(group, row)
+
+    @staticmethod
+    def _is_ahead(metadata: Metadata, group: GroupId, row: GroupMetadata) -> bool:
+        return group >= metadata.next_group or row.joined >= metadata.next_change
 
     def _close_removed_groups(self, out: StepOutput, older: Ring, ring: Ring) -> None:
         """Close the replicas of shared groups that were emptied and removed."""
@@ -345,7 +359,7 @@ class ReplicaLifecycle:
     @staticmethod
     def _was_emptied(metadata: Metadata, group: GroupId) -> bool:
         """Return whether a group that the metadata no longer has lost its partition in a hand-over."""
-        if metadata.hand_over is not None and metadata.hand_over.source == group:
+        if metadata.hand_over is not None and metadata.hand_over.source == metadata.hand_over.partition == group:
             return True
         return metadata.keyspaces.carrier_of(group) is not None
 
