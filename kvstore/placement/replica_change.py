@@ -8,7 +8,7 @@ node that the operator has declared dead. A cancelled change ends with a step of
 do the work of each step.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from enum import Enum, IntEnum, auto
 from typing import Final, NamedTuple
 
@@ -57,6 +57,8 @@ RAFT_STEPS: Final = (
     Step("switching", Confirmers.LEADER, can_cancel=False),
 )
 RAFT_CANCELLED: Final = Step("cancelling", Confirmers.LEADER, can_cancel=False)
+RAFT_ABANDONED: Final = b"abandoned"
+"""The value with which a leader confirms "switching" if the group keeps its voters. The change ends as cancelled."""
 
 LEADERLESS_STEPS: Final = (
     Step("preparing", Confirmers.BOTH),
@@ -129,6 +131,10 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
     @property
     def leaving(self) -> tuple[NodeId, ...]:
         return tuple(node for node in self.before if node not in self.after)
+
+    def lacks_new_majority(self, dead: Collection[NodeId]) -> bool:
+        """Return whether a Raft group could never commit with its new replicas."""
+        return self.kind == Kind.RAFT and 2 * sum(node in dead for node in self.after) >= len(self.after)
 
     def confirmers(self, all_nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
         """Return the nodes that confirm the present step, dead ones included. For `LEADER`, one of them is enough."""

@@ -9,6 +9,9 @@
 The leader compares the step with the configuration in its log, so a new leader continues. Its metadata may be older
 than its log: each configuration has a version, from the number of the change and its step, and versions never fall.
 That is why a cancellation is logged even if there is no learner to remove: another leader may still be copying.
+
+If the new voters have no living majority, "switching" logs the members without the learners in place of the joint
+configuration. Both have the same version, so only one of them is committed, and the confirmation names which.
 """
 
 from collections.abc import Iterable
@@ -16,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import RAFT_PREPARING, Progress, ReplicaChange, ReplicaSet
+from kvstore.placement.replica_change import RAFT_ABANDONED, RAFT_PREPARING, Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft import membership
 from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.effects import ChangeRequested, PreferenceChanged
@@ -53,12 +56,15 @@ class MemberChanges:
             return Progress(True)
         if not self._raft.is_leader:
             return None
+        if self._raft.is_only_voter and self._raft.voters not in (change.before, change.after):
+            return Progress(False, "a recovery has forced this voter, and is incomplete: run `cluster recover` again")
         version = version_of(change)
         if self._raft.configurations.latest.version < version:
             changes, joint = self._changes_of(change)
             self._group.step_replica(out, ChangeRequested(tuple(changes), joint, version))
         waits_for = self._waits_for(change)
-        return Progress(not waits_for, waits_for)
+        is_abandoned = change.is_last_step and not waits_for and set(self._raft.voters) != set(change.after)
+        return Progress(not waits_for, waits_for, value=RAFT_ABANDONED if is_abandoned else b"")
 
     def keep_learners(self, out: StepOutput, nodes: Iterable[NodeId]) -> None:
         """Group 0: make exactly those of these nodes learners that are no voters."""
@@ -72,7 +78,7 @@ class MemberChanges:
 
     def _changes_of(self, change: ReplicaChange) -> tuple[list[MemberChange], bool]:
         """Return the changes of the present step, and whether they need a joint configuration."""
-        if change.is_cancelled:
+        if change.is_cancelled or (change.is_last_step and change.lacks_new_majority(self._group.replica_set.dead)):
             return [(node, self._without_replica) for node in change.arriving], False
         if not change.is_last_step:
             return [(node, Membership.LEARNER) for node in change.arriving], False

@@ -15,6 +15,8 @@ The group has the state and decides the order of the work in a step. Its compone
 from collections.abc import Callable
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
@@ -295,7 +297,7 @@ class PartitionGroup(RaftGroup):
         if self.raft.is_leader and not self.moves.prepare(out, change):
             return Progress(False, "the leader has to flush its state first")
         progress = super().change_progress(out, change)
-        return progress and Progress(progress.is_done, progress.waits_for, self.moves.copied_bytes(change))
+        return progress and replace(progress, copied_bytes=self.moves.copied_bytes(change))
 
     def on_time(self, out: StepOutput) -> None:
         super().on_time(out)

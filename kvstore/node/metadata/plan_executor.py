@@ -195,10 +195,15 @@ def _departing(metadata: Metadata) -> list[NodeInfo]:
 
 
 def _futile_change(metadata: Metadata) -> CancelChange | None:
-    """Return the cancellation of a change that copies to a node which is dead or leaves."""
+    """Return the cancellation of a change that copies to a node which is dead or leaves, or would end without a
+    quorum.
+    """
     departing = {node.id for node in _departing(metadata)} if metadata.changes else set()
+    dead = {node.id for node in metadata.nodes if node.id in departing and not node.is_member}
     futile = (
-        each for each in metadata.changes if each.present_step.can_cancel and departing.intersection(each.arriving)
+        each
+        for each in metadata.changes
+        if each.present_step.can_cancel and (departing.intersection(each.arriving) or each.lacks_new_majority(dead))
     )
     return next((CancelChange(change.number) for change in futile), None)
 

@@ -12,7 +12,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.replica_changes import check_quorums_overlap, must_cancel
 from kvstore.placement.keyspaces import REPLICAS_MAX, Partition
-from kvstore.placement.replica_change import KIND_OF_MODE, Kind, ReplicaChange, lineage_after
+from kvstore.placement.replica_change import KIND_OF_MODE, RAFT_ABANDONED, Kind, ReplicaChange, lineage_after
 
 if TYPE_CHECKING:
     from kvstore.node.metadata.state import Metadata
@@ -71,11 +71,13 @@ def with_next_step(state: "Metadata", advance: AdvanceChange) -> "Metadata":
         return state
     was_switched = change.present_step.is_switched
     if change.is_last_step:
+        if change.kind == Kind.RAFT and RAFT_ABANDONED in advance.values.values():
+            change = msgspec.structs.replace(change, step=change.cancelled_step)
         is_switched = not change.is_cancelled
         state = msgspec.structs.replace(
             state,
             epoch=state.epoch + 1,
-            changes=tuple(each for each in state.changes if each is not change),
+            changes=tuple(each for each in state.changes if each.number != change.number),
             lineages=state.lineages | {change.group: lineage_after(state.lineages, change)},
         )
     else:
