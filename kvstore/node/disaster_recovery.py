@@ -6,23 +6,26 @@
 2. If group 0 has no quorum: `ForceVoterRequest` to its newest replica, which then leads it.
 3. `RecoverRequest` to the leader of group 0. It logs the replicas that continue; the nodes close all others.
 4. `ForceVoterRequest` to the one replica that each of these Raft groups has then, and to those that begin empty.
+5. Steps 1, 3 and 4 again, if a group had to wait for the end of a hand-over.
 
 No replica becomes a voter because of the metadata alone: a node that loses its disk later reads that metadata again.
 """
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unavailable
-from kvstore.core.ids import METADATA_GROUP, Term, timeline_after
+from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.recovery import Recover, recovered
 from kvstore.node.replica_factory import CausalHost, Host
 from kvstore.node.requests import AdminResult, ForceVoterRequest, RecoverRequest
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.recovery_plan import GroupRecovery, Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
+from kvstore.placement.hand_over import HandOver, Stage
+from kvstore.placement.recovery_plan import Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
 from kvstore.replication.raft.effects import VoterForced
 
 if TYPE_CHECKING:
@@ -54,10 +57,13 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
         raise NotYetAvailable(NEEDS_LEVEL)
     if behind := [node for node, each in request.inventories.items() if each.epoch != metadata.epoch]:
         raise Unavailable(f"the ring of {', '.join(behind)} is not that of the metadata group: try again")
-    plan = _with_metadata_group(plan_recovery(metadata.ring(), request.lost_nodes, request.inventories), group)
+    plan = plan_recovery(metadata.ring(), request.lost_nodes, request.inventories)
     if plan.refusals:
         raise InvalidRequest("; ".join(plan.refusals))
+    plan = _without_source(plan, metadata.hand_over, request.inventories)
     if not (plan.groups or plan.lost_nodes):
+        if plan.is_partial:
+            raise Unavailable(f"a hand-over has to end first ({metadata.hand_over}): try again")
         out.reply(handle, AdminResult(msgspec.json.encode(plan)))
         return
     command = Recover(
@@ -70,14 +76,21 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
     group.propose(out, handle, command, msgspec.json.encode(plan))
 
 
-def _with_metadata_group(plan: RecoveryPlan, group: MetadataGroup) -> RecoveryPlan:
-    """Add group 0 if it was forced: it has a quorum again, but its metadata still has the former voters."""
-    replicas, voters = group.replica_set, group.raft.voters
-    known = [replicas.replicas] + ([replicas.change.after] if replicas.change else [])
-    if not group.raft.is_only_voter or voters in known:
+def _without_source(
+    plan: RecoveryPlan, hand_over: HandOver | None, inventories: Mapping[NodeId, Inventory]
+) -> RecoveryPlan:
+    """Leave the source of a decided hand-over for another round, if that would delete the rows that the target has to
+    adopt: they are in the replica of the source on the target's own node.
+    """
+    after = {each.group: each.after for each in plan.groups}
+    if hand_over is None or hand_over.stage != Stage.ADOPTING or hand_over.source not in after:
         return plan
-    forced = GroupRecovery(group=METADATA_GROUP, before=replicas.nodes, after=voters, loss=Loss.RECENT_WRITES)
-    return msgspec.structs.replace(plan, groups=(forced, *plan.groups))
+    adopters = [node for node in after.get(hand_over.target, hand_over.replicas) if node in inventories]
+    sources = (inventories[node].replicas.get(hand_over.source) for node in adopters)
+    if after[hand_over.source][0] in adopters or not any(state and state.last.index for state in sources):
+        return plan
+    others = tuple(each for each in plan.groups if each.group != hand_over.source)
+    return msgspec.structs.replace(plan, groups=others, is_partial=True)
 
 
 def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceVoterRequest) -> None:
@@ -85,6 +98,9 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
 
     Raises NotReady if the node has not seen the recovery yet, or Unavailable if the request is outdated.
     """
+    if _is_superseded(node, request):
+        out.reply(handle, AdminResult())
+        return
     host = node.groups.touch(request.target)
     if host is None:
         raise NotReady(f"{node.me} has not opened group {request.target} yet")
@@ -95,7 +111,7 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
         version = host.raft.configurations.latest.version
     elif host.replica_set.lineage.last_change < request.change:
         raise NotReady(f"{node.me} does not have the metadata of the recovery yet")
-    elif host.replica_set.lineage.last_change > request.change or host.replica_set.replicas != (node.me,):
+    elif host.replica_set.lineage.last_change > request.change:
         raise Unavailable(f"group {request.target} has changed since the recovery: try again")
     if isinstance(host, CausalHost):
         node.lifecycle.open_as_complete(out, host)
@@ -107,3 +123,12 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
         out.reply_after_fsync(handle, AdminResult())
     else:  # a complete replica of another mode, or a repetition
         out.reply(handle, AdminResult())
+
+
+def _is_superseded(node: "Node", request: ForceVoterRequest) -> bool:
+    """Return whether a group was removed since the recovery, or has got other replicas: the repair begins at once."""
+    metadata = node.groups.metadata
+    if request.target == METADATA_GROUP or metadata.next_change <= request.change:
+        return False
+    replicas = metadata.ring().replica_set(request.target)
+    return replicas is None or replicas.replicas != (node.me,)

@@ -78,6 +78,8 @@ class RecoveryPlan(msgspec.Struct, frozen=True, kw_only=True):
     """Why it cannot be executed."""
     change: int = 0
     """Once it is executed: its number among the changes of replicas."""
+    is_partial: bool = False
+    """Whether a group is left for another round, because a hand-over has to end first."""
 
     @property
     def needs_timeline(self) -> bool:
@@ -99,6 +101,8 @@ def plan_recovery(ring: Ring, lost: Collection[NodeId], inventories: Mapping[Nod
         assert replicas is not None, "the ring names the group"
         states = _states_of(group, replicas, remaining)
         outcome = _recover_raft(replicas, states) if settings is None else _recover_causal(replicas, states, settings)
+        if outcome is None and group == METADATA_GROUP:
+            outcome = _forced_voter(replicas, states)
         if outcome is None:
             intact += sum(map(len, partitions.values()))
             continue
@@ -160,6 +164,14 @@ def _recover_raft(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState]) -
     return (newest,), Loss.RECENT_WRITES if could_commit else Loss.NOTHING
 
 
+def _forced_voter(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState]) -> _Outcome:
+    """Find the voter of group 0 if it was forced: the group has a quorum, but the ring still has the former voters."""
+    newest = newest_replica(states)
+    known = [replicas.replicas] + ([replicas.change.after] if replicas.change else [])
+    voters, *outgoing = states[newest].majorities if newest is not None else known
+    return (voters, Loss.RECENT_WRITES) if len(voters) == 1 and not outgoing and voters not in known else None
+
+
 def newest_replica(states: Mapping[NodeId, ReplicaState]) -> NodeId | None:
     """Return the Raft replica that continues; None if none has an entry.
 
@@ -181,7 +193,9 @@ def newest_replica(states: Mapping[NodeId, ReplicaState]) -> NodeId | None:
 
 
 def _recover_causal(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState], settings: Settings) -> _Outcome:
-    """The replicas that the ring names have the acknowledged writes, also during a change."""
+    """The replicas that the ring names have the acknowledged writes, also during a change. If none of them is left,
+    the other replicas of that change continue.
+    """
     count = len(replicas.replicas)
     complete = tuple(node for node in replicas.replicas if node in states and states[node].is_complete)
     is_leaderless = settings.mode == "leaderless"
@@ -191,5 +205,6 @@ def _recover_causal(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState],
     if len(complete) >= max(write_quorum, read_quorum):
         return None
     if not complete:
-        return (), Loss.EVERYTHING
+        others = tuple(node for node in replicas.nodes if node in states and states[node].is_complete)
+        return others, Loss.RECENT_WRITES if others else Loss.EVERYTHING
     return complete, Loss.RECENT_WRITES if settings.sloppy or count - len(complete) >= write_quorum else Loss.NOTHING

@@ -47,12 +47,24 @@ class Recovery:
         try:
             if plan.groups and plan.groups[0].group == METADATA_GROUP:
                 await self._force(plan.groups[0], 0)
-            plan = await self._repeat(self._log_recovery)
-            for each in plan.groups:
-                if each.group != METADATA_GROUP and len(each.after) == 1:
-                    await self._repeat(self._force, each, plan.change)
+            plan = await self._run_round()
+            while plan.is_partial:
+                rest = await self._run_round()
+                plan = msgspec.structs.replace(
+                    rest,
+                    lost_nodes=plan.lost_nodes,
+                    groups=plan.groups + rest.groups,
+                    intact_partitions=plan.intact_partitions,
+                )
         except KvError as error:
             raise OutcomeUnknown(f"the recovery is incomplete ({error}): run it again") from error
+        return plan
+
+    async def _run_round(self) -> RecoveryPlan:
+        plan = await self._repeat(self._log_recovery)
+        for each in plan.groups:
+            if each.group != METADATA_GROUP and len(each.after) == 1:
+                await self._repeat(self._force, each, plan.change)
         return plan
 
     async def _take_inventories(self) -> None:
