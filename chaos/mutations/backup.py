@@ -9,10 +9,11 @@ from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup import blocks, pages, take
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
+from kvstore.core import causality
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.session_token import LOG
 from kvstore.node.backup.service import BackupService
-from kvstore.node.backup.sources import ExecutedWrites
+from kvstore.node.backup.sources import ExecutedWrites, LeaderlessSource
 from kvstore.node.node import Node
 from kvstore.server.grpc_api.backup import BackupApi
 
@@ -111,6 +112,16 @@ RULES = (
         "backup-reads-a-majority",
         "A backup begins a leaderless partition again unless it has read a majority without a gap.",
         replace_with(LeaderlessCopier, "_leave_out", _with_any_number),
+    ),
+    Rule(
+        "backup-pages-drop-twins",
+        "The merged pages of leaderless replicas have no other attempt of a replaced write.",
+        replace_with(LeaderlessSource, "_merged", lambda self, key, theirs: causality.encode(theirs)),
+    ),
+    Rule(
+        "backup-logs-drop-twins",
+        "The merged logs of leaderless replicas have no other attempt of a replaced write.",
+        replace_with(LeaderlessReplay, "_without_replaced_twins", lambda self, versions, operations: versions),
     ),
     Rule(
         "backup-reads-what-is-on-disk",

@@ -390,6 +390,7 @@ class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):
     bytes_max: int = 0
     after: bytes = b""
     digest: bytes = b""
+    others: bytes = b""
 
 
 class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):

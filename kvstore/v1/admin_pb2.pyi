@@ -334,7 +334,7 @@ class BackupMarkRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., closes: _Optional[int] = ...) -> None: ...
 
 class BackupPageRequest(_message.Message):
-    __slots__ = ("group", "node", "start", "end", "bytes_max", "after", "digest")
+    __slots__ = ("group", "node", "start", "end", "bytes_max", "after", "digest", "others")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -342,6 +342,7 @@ class BackupPageRequest(_message.Message):
     BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    OTHERS_FIELD_NUMBER: _ClassVar[int]
     group: int
     node: str
     start: bytes
@@ -349,7 +350,8 @@ class BackupPageRequest(_message.Message):
     bytes_max: int
     after: bytes
     digest: bytes
-    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ...) -> None: ...
+    others: bytes
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., others: _Optional[bytes] = ...) -> None: ...
 
 class BackupLogRequest(_message.Message):
     __slots__ = ("group", "node", "after")

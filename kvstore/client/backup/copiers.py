@@ -15,10 +15,11 @@ from kvstore.client.backup.calls import GRACE_S, RETRY_S, Calls, until_first_err
 from kvstore.client.backup.manifest import Block
 from kvstore.client.backup.pages import EncodedPage
 from kvstore.client.records import KeyspaceInfo
-from kvstore.core.causality import Context, decode_context, descends, joined
+from kvstore.core.causality import Context, decode, decode_context, descends, joined
 from kvstore.core.errors import FeedCompacted, Unavailable
 from kvstore.core.session_token import LOG
 from kvstore.placement.keyspaces import majority_of
+from kvstore.replication.leaderless.messages import Record
 from kvstore.replication.leaderless.range_reads import merged_pages
 from kvstore.v1 import admin_pb2 as pb
 
@@ -26,7 +27,7 @@ POLL_S: Final = 0.1
 """Time between two requests for a log."""
 IDLE_POLL_S: Final = 0.4
 RECENT_RECORDS_MAX: Final = 20_000
-_RECORDS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
+_RECORDS: Final = msgspec.msgpack.Decoder(list[Record])
 
 
 class Copier(ABC):
@@ -217,8 +218,20 @@ class LeaderlessCopier(Copier):
         differing = [reply.data for reply in replies.values() if reply.data]
         if len(differing) > 1 or upto != first.upto:
             parts = [(_RECORDS.decode(data), upto) for data in differing]
-            rows = msgspec.msgpack.encode(merged_pages(parts, lww=self._info.conflicts == "lww")[0])
+            records, _ = merged_pages(parts, lww=self._info.conflicts == "lww")
+            rows = msgspec.msgpack.encode(await self._without_replaced_twins(records, [part for part, _ in parts]))
         return EncodedPage(upto, b"", rows)
+
+    async def _without_replaced_twins(self, records: list[Record], pages: list[list[Record]]) -> list[Record]:
+        """Let each replica drop the siblings that are another attempt of a write which it knows to be replaced."""
+        on_all = set(pages[0]).intersection(*pages[1:])
+        doubtful = [each for each in records if each not in on_all and len(decode(each[1]).siblings) > 1]
+        if not doubtful or self._info.merges:
+            return records
+        call = pb.BackupPageRequest(group=self._group, others=msgspec.msgpack.encode(doubtful))
+        replies = (await self._at_each(call, [*self.positions])).values()
+        self.earliest = max(self.earliest, *(reply.stamp for reply in replies))
+        return merged_pages([(records, b""), *((_RECORDS.decode(each.data), b"") for each in replies)], lww=False)[0]
 
     async def mark(self, closes: int) -> dict[str, pb.BackupReply]:
         return await self._at_each(pb.BackupMarkRequest(group=self._group, closes=closes), [*self.positions])

@@ -22,7 +22,7 @@ from kvstore.client.backup.pages import Page, Row, read_pages
 from kvstore.client.backup.targets import Target
 from kvstore.core import causality
 from kvstore.core.backup_data import LoggedWrite
-from kvstore.core.causality import EMPTY_VERSIONS, Context, Sibling, Versions, covers, decode_context
+from kvstore.core.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versions, covers, decode_context
 from kvstore.core.commands import Kind
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import BackupError
@@ -122,8 +122,10 @@ class LeaderlessReplay(Replay):
     def apply(self, key: bytes, row: Row | None, position: Context, writes: Iterator[bytes]) -> Row | None:
         versions = causality.decode(row[1]) if row else EMPTY_VERSIONS
         beside_later: set[Sibling] = set()
+        operations = {each.dot: each.operation for each in versions.siblings}
         for logged in map(causality.decode, writes):
             earlier = [each for each in logged.siblings if each.stamp <= self._instant]
+            operations.update((each.dot, each.operation) for each in earlier)
             if len(earlier) == len(logged.siblings):
                 versions = self._resolved(causality.merged(versions, logged))
             else:
@@ -132,7 +134,16 @@ class LeaderlessReplay(Replay):
         if missing:
             context = causality.joined(versions.context, {each.actor: each.counter for each in missing})
             versions = Versions(context, tuple(sorted((*versions.siblings, *missing), key=lambda each: each.dot)))
+        versions = self._without_replaced_twins(versions, operations)
         return (key, causality.encode(versions)) if versions.context else None
+
+    def _without_replaced_twins(self, versions: Versions, operations: dict[Dot, tuple[int, int]]) -> Versions:
+        """Drop a write if another attempt of it was replaced, as replicas do (`leaderless/record_store.py`)."""
+        if len(versions.siblings) < 2 or self._conflicts.startswith("crdt"):
+            return versions
+        present = {each.dot for each in versions.siblings}
+        replaced = {operation for dot, operation in operations.items() if dot not in present and operation[0]}
+        return Versions(versions.context, tuple(each for each in versions.siblings if each.operation not in replaced))
 
     def _resolved(self, versions: Versions) -> Versions:
         return causality.newest_only(versions) if self._conflicts == "lww" else versions

@@ -36,17 +36,21 @@ def load(out: StepOutput, host: AnyPartition, place: Place, rows: bytes) -> None
     if isinstance(host, LeaderPartition):
         raise WrongMode(f"{place.keyspace.name} is in leader mode, where puts restore the rows")
     merges = place.keyspace.settings.merges
-    try:
-        records = _RECORDS.decode(rows)
-        decoded = {key: _checked(key, record, merges=merges) for key, record in records}
-    except (msgspec.DecodeError, Corruption) as error:
-        raise InvalidRequest(f"these are not the rows of a backup of {place.keyspace.name}: {error}") from error
+    decoded = decode_rows(rows, merges=merges)
     check_partition(list(decoded), place)
     if isinstance(host, MultileaderPartition):
         _write_anew(out, host, decoded, merges=merges)
     else:
-        host.replica.merge(records)
+        host.replica.merge(_RECORDS.decode(rows))
     host.step_replica(out, TimePassed())  # the end of a step logs the changes
+
+
+def decode_rows(rows: bytes, *, merges: bool) -> dict[bytes, Versions]:
+    """Decode and check records from a client. `merges`: their values are CRDTs. Raises InvalidRequest."""
+    try:
+        return {key: _checked(key, record, merges=merges) for key, record in _RECORDS.decode(rows)}
+    except (msgspec.DecodeError, Corruption) as error:
+        raise InvalidRequest(f"these are not the rows of a backup of this keyspace: {error}") from error
 
 
 def _checked(key: bytes, record: bytes, *, merges: bool) -> Versions:

@@ -11,8 +11,9 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
+from kvstore.core import causality
 from kvstore.core.backup_data import BackupAnswer, LoggedWrite
-from kvstore.core.causality import Context, descends, encode_context
+from kvstore.core.causality import Context, Versions, descends, encode_context
 from kvstore.core.commands import Command, Status
 from kvstore.core.errors import FeedCompacted, NotReady
 from kvstore.core.hybrid_clock import COUNTER_BITS
@@ -20,6 +21,7 @@ from kvstore.core.ids import Index, NodeId
 from kvstore.core.log_entries import Entry, shares_of
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
+from kvstore.node.backup.loading import decode_rows
 from kvstore.node.feeds.causal_feeds import ACTOR_KEY, ENTRIES_AT_ONCE
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import Answer
@@ -33,6 +35,7 @@ from kvstore.node.replica_factory import AnyPartition
 from kvstore.node.requests import BackupPageRequest
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.messages import Record
+from kvstore.replication.leaderless.record_store import merge_versions, new_writes_in
 from kvstore.storage.feed_archive import LoggedWrites
 
 PAGE_BYTES: Final = 512 << 10
@@ -243,6 +246,20 @@ class LeaderlessSource(Source):
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
         return _records(self._host.state, start, end, bytes_max)
+
+    def page(self, request: BackupPageRequest) -> BackupAnswer:
+        """Return the next rows, or merge those of other replicas. Raises InvalidRequest."""
+        if not request.others:
+            return super().page(request)
+        rows = [(key, self._merged(key, theirs)) for key, theirs in decode_rows(request.others, merges=False).items()]
+        return BackupAnswer(b"", self._stamp, encode(rows), len(rows))
+
+    def _merged(self, key: bytes, theirs: Versions) -> bytes:
+        """Return a record without the twins of writes that were replaced here. Nothing is stored."""
+        if not self._host.replica.row_repair.was_damaged(key):
+            known = self._host.state.known(key)
+            theirs = merge_versions(self._host.state, known, theirs, new_writes_in(theirs, known))
+        return causality.encode(theirs)
 
     def _digest(self, rows: bytes) -> bytes:
         return blake2b(rows, digest_size=16).digest()

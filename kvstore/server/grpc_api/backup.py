@@ -46,7 +46,7 @@ class BackupApi:
 
     async def backup_page(self, call: pb.BackupPageRequest, deadline_ms: int) -> pb.BackupReply:
         request = requests.BackupPageRequest(
-            GroupId(call.group), call.node, call.start, call.end, call.bytes_max, call.after, call.digest
+            GroupId(call.group), call.node, call.start, call.end, call.bytes_max, call.after, call.digest, call.others
         )
         return await self._at_replica(request, deadline_ms)
 

@@ -116,6 +116,22 @@ def test_a_leaderless_partition_is_begun_again_when_a_majority_has_restarted(tmp
         assert restored(cluster.client(), tmp_path) == {**ROWS, b"late": b"value"}
 
 
+@pytest.mark.parametrize("source", ["pages", "log"])
+def test_another_attempt_of_a_deleted_write_does_not_come_back(tmp_path, source):
+    with SimCluster(3, mode="leaderless") as cluster:
+        db = cluster.client()
+        if source == "log":
+            db.backup(tmp_path)
+        alone = db.read("key").receipt.node
+        cluster.partition([alone])
+        written = db.put("key", b"value")  # the first attempt stays on the node that is cut off
+        db.delete("key", context=written)
+        db.backup(tmp_path, incremental=True)
+        assert cluster.client(near=alone).get("key", read="one") == b"value"
+        cluster.heal()
+        assert restored(db, tmp_path) == {}
+
+
 def test_a_transaction_is_whole_from_the_stamp_of_its_commit_on(tmp_path):
     with SimCluster(3, partitions=1) as cluster:
         db = cluster.client()
