@@ -15,7 +15,7 @@ from kvstore.node.metadata import replica_changes, replica_state
 from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
-from kvstore.replication.leaderless.configuration import ChangeStep
+from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
 from kvstore.replication.leaderless.hint_store import HintStore
 from kvstore.replication.leaderless.messages import OperationsFetched
 from kvstore.replication.leaderless.operation_copy import OPERATIONS_PER_PAGE
@@ -161,6 +161,16 @@ RULES = (
         "dead-replicas-replace-none",
         "A change is cancelled if its new replicas are dead.",
         combine(*(replace_with(module, "must_cancel", return_false) for module in (replica_changes, replica_state))),
+    ),
+    _rule(
+        "lost-copies-are-replaced",
+        "If a remaining replica is dead, the others get the records of the leaving ones before the change ends.",
+        replace_with(Configuration, "replaces_lost_copies", property(return_false)),
+    ),
+    _rule(
+        "confirmations-know-the-dead",
+        "A confirmation of the last step does not count if it is older than the death of a remaining replica.",
+        replace_with(replica_changes, "is_outdated", return_false),
     ),
     _rule(
         "hints-before-the-replica",

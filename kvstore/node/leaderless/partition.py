@@ -27,7 +27,7 @@ from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERIN
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
 from kvstore.node.leaderless.merkle_tree import StateTree
-from kvstore.node.leaderless.replica_changes import configuration_of, encode_round, fallback_nodes_in
+from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD, configuration_of, encode_round, fallback_nodes_in
 from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import (
     Acks,
@@ -188,10 +188,10 @@ class LeaderlessPartition(CausalPartition):
         if not waits_for and change.step == ChangeStep.COPYING:
             row = load_metadata(self._engine, self.group)
             waits_for = "" if row is not None and row.voter_status == RECOVERED else "waits for its disk"
-        has_value = change.step == ChangeStep.PREPARING and self._me in change.before
-        return Progress(
-            not waits_for, waits_for, copied, encode_round(replica.gc_epochs.collected) if has_value else b""
-        )
+        value = KNOWS_OF_DEAD if replica.configuration.replaces_lost_copies else b""
+        if change.step == ChangeStep.PREPARING and self._me in change.before:
+            value = encode_round(replica.gc_epochs.collected)
+        return Progress(not waits_for, waits_for, copied, value)
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 

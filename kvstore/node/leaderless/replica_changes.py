@@ -1,18 +1,20 @@
 """Translates between the metadata's changes of replicas (`placement/replica_change.py`) and leaderless replicas."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.replica_change import Kind, ReplicaChange, ReplicaSet
+from kvstore.placement.replica_change import Kind, Progress, ReplicaChange, ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.configuration import ChangeStep, Configuration, quorum_of
 from kvstore.replication.leaderless.handoff import fallback_nodes_of
 
 _ROUND_BYTES = 8
+KNOWS_OF_DEAD = b"dead"
+"""The value of a confirmation of the last step, if the replica's ring has a dead node among the remaining replicas."""
 
 
 def configuration_of(replicas: ReplicaSet) -> Configuration:
@@ -28,6 +30,12 @@ def configuration_of(replicas: ReplicaSet) -> Configuration:
 def encode_round(number: int) -> bytes:
     """Encode the last GC round that a replica has completed, for its confirmation of the first step."""
     return number.to_bytes(_ROUND_BYTES, "big")
+
+
+def is_outdated(change: ReplicaChange, progress: Progress, members: Collection[NodeId]) -> bool:
+    """Return whether a replica confirmed the last step without the comparisons that a dead replica requires."""
+    is_retiring = change.kind == Kind.LEADERLESS and change.step == ChangeStep.RETIRING
+    return is_retiring and progress.value != KNOWS_OF_DEAD and any(node not in members for node in change.after)
 
 
 def fallback_nodes_in(ring: Ring, replicas: ReplicaSet) -> tuple[NodeId, ...]:

@@ -6,7 +6,7 @@ Reports are in memory only; a new leader gets them again.
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.leaderless.replica_changes import check_direct_move, must_cancel
+from kvstore.node.leaderless.replica_changes import check_direct_move, is_outdated, must_cancel
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.replica_state import AdvanceChange, BeginChange, CancelChange
@@ -72,6 +72,8 @@ class ChangeCoordinator:
         reasons = []
         for node in change.confirmers(members):
             progress = reports.get(node)
+            if progress is not None and progress.is_done and is_outdated(change, progress, members):
+                progress = None
             if node not in members or (progress is not None and progress.is_done):
                 continue
             if not self._is_up(node):

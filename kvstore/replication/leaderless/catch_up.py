@@ -9,6 +9,7 @@ The comparisons make the records complete; the copy only makes them cheap. So ea
 once, and the copy may continue after a restart from a position that is out of date. All of it is throttled.
 
 If the number of replicas falls, those that stay compare too: the only copies of a write may be on those that leave.
+For the same reason the remaining replicas compare with the leaving ones in the last step, if one of them is dead.
 """
 
 from enum import Enum
@@ -159,7 +160,9 @@ class CatchUp:
         replica.throttle.charge(now.monotonic, keys, size)
 
     def on_compared(self, replica: "LeaderlessReplica", outcome: ExchangeResult) -> None:
-        """Handle the end of a comparison. One with a replica that has lost its disk is repeated later."""
+        """Handle the end of a comparison. One with a replica that has lost its disk is repeated later, unless that
+        replica is retiring: it is not rebuilt any more.
+        """
         peer = outcome.peer
         if peer != self._compares_with:
             return
@@ -168,7 +171,7 @@ class CatchUp:
         if self.phase is not Phase.COMPARE or peer not in self._uncompared:
             return  # the source was declared dead meanwhile
         self._uncompared.remove(peer)
-        if outcome.failed or outcome.peer_recovering:
+        if outcome.failed or (outcome.peer_recovering and not replica.configuration.is_switched):
             self._problem = f" ({outcome.failed or f'{peer} has lost its disk and is being rebuilt'})"
             self._next_at = Millis(outcome.began + outcome.ms + replica.settings.retry_ms)
             self._uncompared.append(peer)

@@ -67,6 +67,11 @@ class Configuration(NamedTuple):
         return ChangeStep.JOINT <= self.step <= ChangeStep.RETIRING
 
     @property
+    def replaces_lost_copies(self) -> bool:
+        """Whether the remaining replicas need the records of the leaving ones, because copies were on dead ones."""
+        return self.step == ChangeStep.RETIRING and not self.dead.isdisjoint(self.after)
+
+    @property
     def replicas(self) -> tuple[NodeId, ...]:
         """The replicas that coordinate requests, and that reads query."""
         return self.after if self.is_switched else self.before

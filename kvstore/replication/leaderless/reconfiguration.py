@@ -51,7 +51,10 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
         return
     if new.has_floor:
         replica.gc_epochs.set_floor(new.floor)
-    if new.step != ChangeStep.COPYING:
+    if new.replaces_lost_copies:
+        if replica.me in new.after and (old is None or not old.replaces_lost_copies):
+            replica.catch_up = CatchUp([node for node in new.before if node not in new.after], None)
+    elif new.step != ChangeStep.COPYING:
         replica.catch_up = None
     elif old is None or old.step != ChangeStep.COPYING:
         replica.catch_up, replica.copied_bytes = _catch_up_of(replica), 0

@@ -1,8 +1,11 @@
 """Changes of the replicas of a leaderless partition, on simulated nodes with the real client."""
 
 import pytest
+from msgspec import msgpack
 
+from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
+from kvstore.node.requests import RestorePageRequest
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
 from kvstore.storage.group_metadata import load_metadata
 from tests.node.leaderless.moving import Moving
@@ -162,6 +165,22 @@ def test_the_old_replica_stays_if_the_only_new_one_is_declared_dead(step):
         moving.cluster.kill(moving.spare[0])
         moving.cluster.sleep(2)
         moving.client.cluster.leave(moving.spare[0])
+        moving.client.cluster.commit(force=True)
+        moving.client.cluster.wait(timeout=60)
+        assert moving.db.get("k") == b"v"
+
+
+def test_a_write_that_only_a_leaving_replica_has_survives_the_death_of_the_new_one_in_the_last_step():
+    with Moving(nodes=4, replicas=2, write_quorum=1, leaderless={"exchange_interval_ms": 3_600_000}) as moving:
+        (stays, leaves), new = moving.old, moving.spare[-1]
+        record = encode(Versions({7: 1}, (Sibling(7, 1, 1, b"v"),)))  # written without a hint for the other replica
+        moving.request(RestorePageRequest(moving.group, leaves, msgpack.encode([(b"k", record)]), b""))
+        moving.begin(stays, new)
+        moving.wait(lambda: moving.step == "retiring")
+        moving.cluster.kill(new)
+        moving.cluster.sleep(2)
+        assert moving.waits_for() == [f"{new} is down"] and not moving.values_on(stays, "k")
+        moving.client.cluster.leave(new)
         moving.client.cluster.commit(force=True)
         moving.client.cluster.wait(timeout=60)
         assert moving.db.get("k") == b"v"

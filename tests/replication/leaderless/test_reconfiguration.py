@@ -167,6 +167,24 @@ def test_a_catch_up_waits_for_a_replica_that_is_down_until_it_is_declared_dead()
     assert values(cluster, "n4") == [b"v"]
 
 
+@pytest.mark.parametrize("loses_disk", [False, True])
+def test_the_remaining_replicas_compare_with_the_leaving_ones_if_one_of_them_is_dead(loses_disk):
+    cluster = ChangingCluster("123", "145")
+    cluster.write("n2", b"k", b"v")
+    deliver_among(cluster, "n2", "n3")
+    lose_hints(cluster, "n2")
+    cluster.reach(ChangeStep.SWITCHING)
+    assert not values(cluster, "n1")
+    for name in ("n4", "n5"):
+        cluster.crash(name)
+        cluster.declare_dead(name)
+    if loses_disk:
+        cluster.wipe("n2")
+        cluster.start("n2")
+    cluster.reach(END)
+    assert values(cluster, "n1") == [b"v"]
+
+
 def test_a_replica_that_is_being_rebuilt_is_compared_again():
     cluster = ChangingCluster("123", "234")
     cluster.reach(ChangeStep.JOINT)

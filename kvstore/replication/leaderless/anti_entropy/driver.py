@@ -158,7 +158,7 @@ class AntiEntropyDriver:
     def on_reconfigured(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Handle that the partition has other replicas."""
         if self._scheduler is not None:
-            if replica.configuration.step != ChangeStep.COPYING:
+            if replica.configuration.step != ChangeStep.COPYING and not replica.configuration.replaces_lost_copies:
                 self._scheduler.cancel_requests(CATCH_UP_TICKET)
             done = self._scheduler.set_peers(now, replica.senders, _scheduled_peers(replica), replica.down)
             self._apply_effects(replica, done, out)
