@@ -68,9 +68,9 @@ class Catalog:
             )
         return manifest
 
-    def newest_first(self) -> Iterator[Manifest]:
-        """Yield the complete backups."""
-        return filter(None, map(self.find, reversed(self.names)))
+    def newest_first(self, before: str = "") -> Iterator[Manifest]:
+        """Yield the complete backups, or those that began before the one with this name."""
+        return filter(None, (self.find(name) for name in reversed(self.names) if not before or name < before))
 
     def chain(self, manifest: Manifest) -> Iterator[Manifest]:
         """Yield a backup and those that it needs, newest first."""

@@ -34,6 +34,7 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.limits import TTL_MS_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import majority_of
+from kvstore.replication.leaderless.configuration import quorum_of
 from kvstore.v1 import admin_pb2 as pb
 
 PARTITIONS_AT_ONCE: Final = 4
@@ -101,6 +102,18 @@ def _earliest(selection: Selection) -> int:
     return max((copy.earliest for keyspace in selection.keyspaces for copy in keyspace.partitions), default=0)
 
 
+def _left_out(catalog: Catalog, manifest: Manifest) -> list[str]:
+    """Return warnings of keyspaces that the backup before has, and this one has not. They may exist at the instant."""
+    with suppress(BackupError):  # a damaged backup must not prevent the restore of another one
+        before = next(catalog.newest_first(before=manifest.name), manifest)
+        if names := {each.name for each in before.keyspaces} - {each.name for each in manifest.keyspaces}:
+            return [
+                f"not restored: {format_names(sorted(names))}, dropped before the end of this backup or left out of "
+                f"it; the backup {before.name} has an earlier state"
+            ]
+    return []
+
+
 def fitted_settings(keyspace: KeyspaceCopy, nodes: Sequence[str], replicas: int) -> dict[str, Setting]:
     """Return the settings of a keyspace for a cluster with these nodes. `replicas` 0: as many as before, at most."""
     settings, before = dict(keyspace.settings), int(keyspace.settings["replicas"])
@@ -108,9 +121,18 @@ def fitted_settings(keyspace: KeyspaceCopy, nodes: Sequence[str], replicas: int)
     default = 1 if settings["mode"] == "multileader" else majority_of(before)
     for name in ("read_quorum", "write_quorum"):
         settings[name] = 0 if settings[name] == default else min(int(settings[name]), count)
+    if settings["mode"] == "leaderless" and _quorum_sum(keyspace.settings, before) > before:
+        lacking = count + 1 - _quorum_sum(settings, count)
+        if lacking > 0:  # with more replicas, reads could miss acknowledged writes
+            larger = max("read_quorum", "write_quorum", key=lambda name: int(keyspace.settings[name]))
+            settings[larger] = quorum_of(int(settings[larger]), count) + lacking
     settings["sloppy"] = settings["sloppy"] and count > 1
     settings["hub"] = settings["hub"] if settings["hub"] in nodes else ""
     return settings
+
+
+def _quorum_sum(settings: dict[str, Setting], replicas: int) -> int:
+    return sum(quorum_of(int(settings[name]), replicas) for name in ("read_quorum", "write_quorum"))
 
 
 async def restore_backup(runtime: ClientRuntime, location: Location, options: RestoreOptions) -> RestoreResult:
@@ -147,6 +169,8 @@ class RestoreRun:
     async def run(self, location: Location) -> RestoreResult:
         manifest, instant, keyspaces = self._selection
         await to_thread(self._find_layers)
+        if not self._options.keyspaces:
+            self._warnings += await to_thread(_left_out, self._catalog, manifest)
         stamp = await self._calls.cluster_time()
         self._wall_offset_ms = wall_of(Stamp(stamp)) - 1000 * self._runtime.clock()
         await fetch_ring(self._runtime, self._deadline, latest=True)

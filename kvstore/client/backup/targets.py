@@ -9,10 +9,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from kvstore.client.backup.results import Location
 from kvstore.core.errors import BackupError, InvalidRequest
+
+_SECRETS: Final = re.compile(r"(?<=://)(?:[^/:]*:[^?]*@|[^/]*@)|\?.*")
+"""The user and the password of a URL, and its query. A password may contain slashes."""
 
 
 class MissingFile(BackupError, definite=True):
@@ -23,10 +26,16 @@ class Target(ABC):
     """Files by their paths relative to the target."""
 
     def __init__(self, location: str) -> None:
-        self._location = re.sub(r"(?<=://)[^/]*@", "", location).rstrip("/")  # without a password
+        self._secrets: list[str] = _SECRETS.findall(location) if "://" in location else []
+        self._location = self._without_secrets(location).rstrip("/")
 
     def __str__(self) -> str:
         return self._location
+
+    def _without_secrets(self, text: str) -> str:
+        for secret in self._secrets:
+            text = text.replace(secret, "")
+        return text
 
     def describe(self, path: str) -> str:
         """Return the name of a file for messages."""
@@ -62,7 +71,7 @@ class Target(ABC):
             if isinstance(error, FileNotFoundError) and action != "written":
                 raise MissingFile(f"{self.describe(path)} is missing") from error
             cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
-            raise BackupError(f"{self.describe(path)} cannot be {action}: {cause}") from error
+            raise BackupError(f"{self.describe(path)} cannot be {action}: {self._without_secrets(cause)}") from error
 
     @abstractmethod
     def _names(self) -> list[str]: ...
@@ -131,7 +140,7 @@ class FsspecTarget(Target):
         try:
             found = fsspec.url_to_fs(location)
         except (ImportError, ValueError, OSError) as error:
-            raise InvalidRequest(f"{self} cannot be opened: {error}") from error
+            raise InvalidRequest(f"{self} cannot be opened: {self._without_secrets(str(error))}") from error
         self._files: Any = found[0]
         self._root: str = found[1].rstrip("/")
 

@@ -103,8 +103,9 @@ def test_wrong_targets(db, target, tmp_path, monkeypatch):
     with pytest.raises(errors.BackupError, match="has backups of the cluster 'other'"):
         db.backup(target)
     monkeypatch.setitem(sys.modules, "fsspec", None)
-    with pytest.raises(errors.InvalidRequest, match=r"^memory://host/kv is a URL, which needs the package fsspec"):
-        db.backup("memory://user:secret@host/kv")
+    for url in ("memory://user:secret@host/kv", "memory://user:sec/ret@host/kv", "memory://host/kv?token=secret"):
+        with pytest.raises(errors.InvalidRequest, match=r"^memory://host/kv is a URL, which needs the package fsspec"):
+            db.backup(url)
 
 
 def test_a_url_of_fsspec(db, original, tmp_path):

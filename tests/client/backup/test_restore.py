@@ -3,6 +3,8 @@
 import pytest
 
 from kvstore import codecs, errors, list_backups
+from kvstore.client.backup.manifest import KeyspaceCopy
+from kvstore.client.backup.restore import fitted_settings
 from kvstore.core.merge_functions.functions import BUILT_IN
 from kvstore.testing import SimCluster
 
@@ -69,6 +71,16 @@ def test_settings_are_kept_as_far_as_the_nodes_allow(after):
     assert (leaderless.read_quorum, leaderless.write_quorum, leaderless.sloppy) == (2, 1, True)
     assert (multileader.topology, multileader.hub) == ("star", "")
     assert "books: replicas is 2, not 3" in result.warnings and "multileader: hub is '', not 'n3'" in result.warnings
+
+
+@pytest.mark.parametrize(
+    ("quorums", "fitted"), [((1, 3), (1, 5)), ((3, 1), (5, 1)), ((2, 2), (0, 0)), ((1, 1), (1, 1))]
+)
+def test_quorums_still_overlap_with_more_replicas(quorums, fitted):
+    settings = {"mode": "leaderless", "replicas": 3, "sloppy": False, "hub": ""}
+    settings["read_quorum"], settings["write_quorum"] = quorums
+    settings = fitted_settings(KeyspaceCopy(1, "carts", settings, []), ["n1", "n2", "n3", "n4", "n5"], 5)
+    assert (settings["read_quorum"], settings["write_quorum"]) == fitted
 
 
 def test_positions_of_consumer_groups_are_left_out(before, after):

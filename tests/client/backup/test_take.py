@@ -50,6 +50,19 @@ def test_the_log_between_two_backups_gives_each_instant(tmp_path, mode):
             assert restored(db, tmp_path, at=version) == state
 
 
+def test_a_restore_warns_of_a_keyspace_that_was_dropped_after_its_instant(tmp_path):
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("orders", partitions=1)
+        full = db.backup(tmp_path)
+        cluster.sleep(0.1)
+        version = db.put("key", b"value")
+        db.drop_keyspace("orders")
+        db.backup(tmp_path, incremental=True)
+        (warning,) = db.restore(tmp_path, at=version, replace=True).warnings
+        assert warning.startswith("not restored: orders") and full.name in warning
+
+
 def test_without_the_log_an_increment_has_the_rows_that_differ(tmp_path):
     with SimCluster(1, mode="leaderless") as cluster:
         db = cluster.client()
