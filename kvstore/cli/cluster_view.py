@@ -5,6 +5,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from kvstore.cli.formats import format_count
+
 METADATA_GROUP = 0
 LEADER = "leader"
 """The mode whose partitions need a leader; in the other modes any replica takes writes."""
@@ -124,6 +126,8 @@ class ClusterView:
     """The changes of replicas in progress, as in a node's report."""
     quotas: tuple[tuple[str, int, int], ...] = ()
     """Each keyspace with a quota: its name, the largest size that a node has measured, and the quota."""
+    lacking_replicas: int = 0
+    """Number of partitions with fewer living replicas than their keyspace is to have."""
 
     @property
     def members(self) -> int:
@@ -133,11 +137,16 @@ class ClusterView:
     @property
     def warnings(self) -> list[str]:
         """What is weak in a cluster that may be healthy."""
-        return [TWO_NODES] * (self.members == 2) + [
-            f"{name} uses {used / quota:.0%} of its quota" + ": only deletes are accepted" * (used >= quota)
-            for name, used, quota in self.quotas
-            if used >= QUOTA_WARNING * quota
-        ]
+        lacking = f"{format_count(self.lacking_replicas, 'partition')} with too few replicas: see kvstore cluster plan"
+        return (
+            [TWO_NODES] * (self.members == 2)
+            + [lacking] * bool(self.lacking_replicas)
+            + [
+                f"{name} uses {used / quota:.0%} of its quota" + ": only deletes are accepted" * (used >= quota)
+                for name, used, quota in self.quotas
+                if used >= QUOTA_WARNING * quota
+            ]
+        )
 
     @property
     def up(self) -> int:
@@ -187,6 +196,7 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         nodes=tuple(sorted((_as_member(node, members) for node in nodes), key=lambda n: natural_order(n.id))),
         moves=tuple(max(moves, key=lambda each: sum(len(move["waits_for"]) for move in each), default=())),
         quotas=tuple((name, used, quota) for name, (used, quota) in quotas.items()),
+        lacking_replicas=int(newest.get("partitions_lacking_replicas", 0)),
         partitions=partitions,
         epoch=int(newest.get("epoch", 0)),
         timeline=int(newest.get("timeline", 0)),

@@ -30,7 +30,7 @@ def change_reports(node: "Node", out: StepOutput) -> Iterator[ChangeReport]:
         source = node.groups.leaderless_partition(change.group)
         if source is not None and source.state.flushed.index < source.replica.awaited_flush:
             node.flush_scheduler.flush_now(source)
-        if node.me in change.confirmers([node.me]) and (progress := _progress(node, out, change)) is not None:
+        if node.me in change.confirmers and (progress := _progress(node, out, change)) is not None:
             yield ChangeReport(node.me, change.number, change.step, progress)
 
 
@@ -38,8 +38,6 @@ def _progress(node: "Node", out: StepOutput, change: ReplicaChange) -> Progress 
     host = node.groups.touch(change.group)
     if host is not None and host.replica_set.change == change:
         return host.change_progress(out, change)
-    if change.present_step.confirmers is Confirmers.LEADER:
-        return None
-    if node.me in change.before + change.after:
-        return Progress(False, "its replica is not open yet")
-    return Progress(node.groups.hint_stores.get(change.group) is None, "it keeps hints for the partition")
+    return (
+        None if change.present_step.confirmers is Confirmers.LEADER else Progress(False, "its replica is not open yet")
+    )

@@ -54,6 +54,20 @@ def moves_status(node: "Node") -> list[MoveStatus]:
     ]
 
 
+def partitions_lacking_replicas(node: "Node") -> int:
+    """Return the number of partitions with fewer living replicas than their keyspace is to have."""
+    metadata = node.groups.metadata
+    dead = {each.id for each in metadata.nodes if not each.is_member}
+    if not dead and not metadata.lineages:
+        return 0
+    count = 0
+    for keyspace in metadata.keyspaces:
+        resize = metadata.plan.resizes.get(keyspace.id)
+        wanted = keyspace.settings.replicas if resize is None else min(resize.before, resize.after)
+        count += sum(len(set(each.replicas) - dead) < wanted for each in keyspace.partitions)
+    return count
+
+
 def _describe(ring: Ring, group: GroupId) -> str:
     if group == METADATA_GROUP:
         return "metadata"

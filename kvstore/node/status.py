@@ -12,7 +12,13 @@ from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.member_status import MemberStatus, MoveStatus, members_status, moves_status
+from kvstore.node.member_status import (
+    MemberStatus,
+    MoveStatus,
+    members_status,
+    moves_status,
+    partitions_lacking_replicas,
+)
 from kvstore.node.metadata.level_raise import LevelStatus
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -209,6 +215,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     keyspaces: int = 0
     members: dict[str, MemberStatus] = {}
     moves: list[MoveStatus] = []
+    partitions_lacking_replicas: int = 0
     quotas: dict[str, tuple[int, int]] = {}
     """The size and the quota of each keyspace that has one, and a replica here."""
 
@@ -274,6 +281,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         keyspaces=len(node.groups.metadata.keyspaces),
         members=members_status(node),
         moves=moves_status(node),
+        partitions_lacking_replicas=partitions_lacking_replicas(node),
         quotas=node.quota_meter.usage(),
     )
 

@@ -37,7 +37,6 @@ class Confirmers(Enum):
     AFTER = auto()
     ARRIVING = auto()
     BOTH = auto()
-    ALL_NODES = auto()
 
 
 class Step(NamedTuple):
@@ -91,8 +90,6 @@ STEPS: Final = {
 }
 """The steps of each kind, followed by that of a cancelled change."""
 
-AVAILABLE_KINDS: Final[set[Kind]] = {Kind.RAFT, Kind.LEADERLESS, Kind.MULTILEADER}
-
 
 class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
     """A change in progress. Numbers rise, and are never used twice."""
@@ -136,7 +133,8 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
         """Return whether a Raft group could never commit with its new replicas."""
         return self.kind == Kind.RAFT and 2 * sum(node in dead for node in self.after) >= len(self.after)
 
-    def confirmers(self, all_nodes: Iterable[NodeId]) -> tuple[NodeId, ...]:
+    @property
+    def confirmers(self) -> tuple[NodeId, ...]:
         """Return the nodes that confirm the present step, dead ones included. For `LEADER`, one of them is enough."""
         match self.present_step.confirmers:
             case Confirmers.BEFORE:
@@ -147,8 +145,6 @@ class ReplicaChange(msgspec.Struct, frozen=True, array_like=True):
                 return self.arriving
             case Confirmers.BOTH | Confirmers.LEADER:
                 return self.before + self.arriving
-            case Confirmers.ALL_NODES:
-                return tuple(all_nodes)
 
     def __str__(self) -> str:
         return f"group {self.group} from {' '.join(self.before)} to {' '.join(self.after)}: {self.present_step.name}"

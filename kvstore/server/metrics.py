@@ -21,6 +21,7 @@ from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.member_status import partitions_lacking_replicas
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas import Replicas
 from kvstore.node.status import (
@@ -222,6 +223,8 @@ def plan_metrics(node: "Node") -> Iterator[Metric]:
     for state in MembershipState:
         members.add_metric([state], sum(each.standing is state for each in metadata.nodes))
     yield members
+    lacking = partitions_lacking_replicas(node)
+    yield _gauge("kvstore_partitions_lacking_replicas", "Partitions with fewer living replicas than set.", lacking)
     pending, ended = coordinator.pending(metadata), coordinator.total
     yield GaugeMetricFamily("kvstore_moves_running", "Changes of replicas in progress.", value=len(metadata.changes))
     yield GaugeMetricFamily("kvstore_moves_pending", "Planned moves that have not ended.", value=pending.moves)

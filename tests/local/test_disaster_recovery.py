@@ -32,3 +32,4 @@ def test_the_last_node_serves_again_beside_one_with_an_empty_disk(tmp_path, monk
         assert "perhaps the last writes" in shown and "recovered 8 partitions" in shown
         assert kvstore("get", "key").strip() == "value"
         kvstore("put", "key", "newer")
+        assert "8 partitions with too few replicas" in kvstore("status", "-o", "table")

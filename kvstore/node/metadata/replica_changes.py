@@ -13,7 +13,7 @@ from kvstore.node.metadata.replica_state import AdvanceChange, BeginChange, Canc
 from kvstore.node.metadata.state import Metadata, apply_change
 from kvstore.node.requests import ChangeReplicasRequest, ChangeReport
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.replica_change import AVAILABLE_KINDS, Confirmers, Kind, Progress, ReplicaChange, change_of
+from kvstore.placement.replica_change import Confirmers, Kind, Progress, ReplicaChange, change_of
 
 
 class ChangeCoordinator:
@@ -35,8 +35,6 @@ class ChangeCoordinator:
             return
         begin = BeginChange(target, tuple(map(NodeId, request.replicas)))
         change = change_of(apply_change(metadata, begin).changes, target)
-        if change is not None and change.kind not in AVAILABLE_KINDS:
-            raise NotYetAvailable("the replicas of partitions in this mode cannot change yet")
         place, present = metadata.keyspaces.place_of(target), metadata.ring().replica_set(target)
         if change is not None and change.kind == Kind.LEADERLESS and place is not None and present is not None:
             check_direct_move(place.keyspace.settings, present, len(change.after))
@@ -70,7 +68,7 @@ class ChangeCoordinator:
             return [f"{node}: {each.waits_for}" for node, each in reports.items()] or ["the group has no leader"]
         members = [node.id for node in metadata.nodes if node.is_member]
         reasons = []
-        for node in change.confirmers(members):
+        for node in change.confirmers:
             progress = reports.get(node)
             if progress is not None and progress.is_done and is_outdated(change, progress, members):
                 progress = None

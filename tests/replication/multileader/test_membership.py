@@ -76,7 +76,7 @@ class Changing(MultileaderCluster):
         change = self.present.change
         if change is None:
             return
-        confirmers = set(change.confirmers(())) - self.present.dead
+        confirmers = set(change.confirmers) - self.present.dead
         informed = [name for name in confirmers if name in self.replicas and self.known[name] == self.present]
         self.confirmed |= {name for name in informed if not self.waits_for(name)}
         if confirmers <= self.confirmed:
