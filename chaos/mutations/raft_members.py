@@ -117,8 +117,8 @@ def _create_voter(create_metadata: Callable[..., GroupMetadata]) -> Callable[...
     return broken
 
 
-def _without_arriving(confirmers: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda self, nodes: () if self.present_step == RAFT_PREPARING else confirmers(self, nodes)
+def _without_arriving(confirmers: Any) -> Any:
+    return property(lambda self: () if self.present_step == RAFT_PREPARING else confirmers.fget(self))
 
 
 def _without_last_gap(in_entry: Callable[..., list[Any]]) -> Callable[..., list[Any]]:
