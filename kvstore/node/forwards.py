@@ -1,6 +1,6 @@
 """Requests that this node has sent on to peers, and those that peers have sent on to it."""
 
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -10,7 +10,7 @@ from kvstore.core.errors import (
     OutcomeUnknown,
 )
 from kvstore.core.ids import Millis, NodeId
-from kvstore.node.effects import NODE_LEVEL, Forward
+from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.liveness import Liveness
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import (
@@ -29,6 +29,8 @@ HOPS_MAX = 3
 """Number of times that a request is forwarded; then its client gets an error that names the presumed leader."""
 RECENT_MAX = 1_024
 """Number of requests of each peer that are recognized if their frame arrives again."""
+HELD_MS_MAX = 2_000
+"""How long requests and answers of a peer wait for the first heartbeat of its process."""
 FEED_WAIT_MS_MAX = 8_000
 FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
 """How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
@@ -59,6 +61,8 @@ class Forwards:
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         self._number = first_number
+        self.held: deque[tuple[Millis, NodeId, int, Forward | ForwardReply]] = deque(maxlen=RECENT_MAX)
+        """Messages that wait for a heartbeat, with the time of their arrival, their sender and its start."""
 
     # ── from this node to peers ──
 
@@ -97,6 +101,8 @@ class Forwards:
 
     def expire(self, out: StepOutput) -> None:
         """Drop requests that have been answered in another way, as by their deadline, and fail lost long polls."""
+        while self.held and self.held[0][0] < out.now.monotonic - HELD_MS_MAX:
+            self.held.popleft()
         lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
         for number, forwarded in list(self._open.items()):
             if not self._open_requests.is_open(forwarded.handle):
@@ -111,6 +117,23 @@ class Forwards:
         return -self._number
 
     # ── from peers to this node ──
+
+    def hold(self, now: Millis, frame: FrameArrived) -> None:
+        """Keep the requests and answers in a frame that came before the first heartbeat of its sender's process.
+
+        That happens after either node has started. Unlike the messages of groups, these are not sent again.
+        """
+        if frame.boot not in (0, self._liveness.peers[frame.sender].boot):
+            forwarded = (message for _, message in frame.messages if isinstance(message, Forward | ForwardReply))
+            self.held.extend((now, frame.sender, frame.boot, message) for message in forwarded)
+
+    def release(self, accepted: FrameArrived) -> list[Forward | ForwardReply]:
+        """Remove and return the messages that are held from the process that sent a frame."""
+        process = accepted.sender, accepted.boot
+        released = [each[3] for each in self.held if each[1:3] == process]
+        if released:
+            self.held = deque((each for each in self.held if each[1:3] != process), RECENT_MAX)
+        return released
 
     def is_repeated(self, peer: NodeId, number: int) -> bool:
         """Record a peer's request, and return whether it has arrived before.

@@ -344,7 +344,11 @@ class Node:
             sum(self.flush_scheduler.unflushed_bytes(self.groups))
         )
         if not self.liveness.accepts(sender, frame.boot):
+            self.forwards.hold(out.now.monotonic, frame)
             return
+        if self.forwards.held:
+            for held in self.forwards.release(frame):
+                self._on_node_message(out, sender, held)
         for group, message in frame.messages:
             if spares_reserve and needs_disk_space(message):
                 continue

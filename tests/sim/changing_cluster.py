@@ -150,7 +150,6 @@ def run_seed(seed, modes=MODES):
             await asyncio.sleep(rng.uniform(0, 6))
         calm.set()
         await faults
-        await asyncio.sleep(1)  # a node that has just started drops forwarded requests
         await changing.admin.clear()
         await changing.admin.wait(timeout=300)
         await changing.retire(dead := rng.choice(changing.staying()))
