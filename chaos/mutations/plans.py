@@ -100,6 +100,11 @@ RULES = (
         replace_with(TaskList, "_check_size", do_nothing),
     ),
     Rule(
+        "copies-to-dead-nodes-are-cancelled",
+        "A change that copies to a dead node is cancelled.",
+        replace_with(plan_executor, "_futile_change", do_nothing),
+    ),
+    Rule(
         "moves-respect-machines",
         "Moves do not put two replicas of a partition on one machine while other machines have none.",
         wrap_with(FailureDomains, "overlap", _only_zones),

@@ -11,7 +11,7 @@ from kvstore.node.leader.client_table import ClientTable
 from kvstore.node.leader.shared_state import SharedEntry, SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
-from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 
 
@@ -51,12 +51,8 @@ def _forget_opened(apply_change: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _forget_received(install: Callable[..., Any]) -> Callable[..., Any]:
-    def broken(self: SharedSnapshotReceiver, *args: Any) -> Any:
-        self._received = dict(list(self._received.items())[1:])
-        return install(self, *args)
-
-    return broken
+def _forget_received(keep_partitions: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda *args: dict(list(keep_partitions(*args).items())[1:])
 
 
 def _decide_again(shares: list[JointShare], decided: JointShare) -> list[Any]:
@@ -97,7 +93,7 @@ RULES = (
     Rule(
         "snapshots-have-all-partitions",
         "A snapshot of a group has all its partitions.",
-        wrap_with(SharedSnapshotReceiver, "install", _forget_received),
+        wrap_with(SnapshotStore, "keep_partitions", _forget_received),
     ),
     Rule(
         "joint-outcome-is-recorded",

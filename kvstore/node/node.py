@@ -127,7 +127,9 @@ class Node:
         self.feeds = Feeds(self.me, self.liveness)
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
-        self._pending_writes = PendingWrites()
+        self._pending_writes = PendingWrites(self.groups.snapshots.on_written)
+        self.groups.snapshots.unfinished_writes = self._pending_writes.unfinished
+        self.groups.factory.oldest_cursors = self.feeds.oldest_cursors
         self._position_report_at = NEVER
         """When peers get the new disk position, unless a heartbeat is sent first."""
         self._alarms: list[tuple[Millis, GroupId]] = []

@@ -81,9 +81,20 @@ class ReplicaFactory:
         self._archive_headers: Headers = {}
         self.move_throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
         self._copy_throttle = MoveThrottle(config.raft.move_bytes_per_s, burst_ms=0)
+        self.oldest_cursors: Callable[[GroupId], dict[GroupId, int]] = lambda group: {}
+        """Set by the node: `Feeds.oldest_cursors`."""
         self._context = GroupContext(
-            snapshots, self._limits, clock, config.raft.lease_reads, self.archive_of, self.move_throttle
+            snapshots,
+            self._limits,
+            clock,
+            config.raft.lease_reads,
+            self.archive_of,
+            self.move_throttle,
+            self._oldest_cursors,
         )
+
+    def _oldest_cursors(self, group: GroupId) -> dict[GroupId, int]:
+        return self.oldest_cursors(group)
 
     @property
     def has_member_list(self) -> bool:

@@ -101,7 +101,7 @@ class ReplicaLifecycle:
             self._sealed_rows.emptied[group] = found.pop(group).data
         self._floor = load_floor(self._engine)
         for group, group_metadata in found.items():
-            if group_metadata.staging:  # the replica restarts an interrupted snapshot
+            if group_metadata.staging and not group_metadata.staging_cursor:  # this snapshot cannot continue
                 self._snapshots.schedule_deletion(batch, group_metadata.staging)
                 found[group] = group_metadata.with_staging(0)
                 put_metadata(batch, group, found[group])
@@ -353,8 +353,6 @@ class ReplicaLifecycle:
         """Close a replica, and answer its open requests with this error."""
         self._replicas.remove(out, host, error)
         self._snapshots.close_all(host.group)
-        if isinstance(host, SharedGroup):  # only its receiver knows the partitions of an incomplete snapshot
-            host.group_metadata = host.receiver.discard(out.batch, host.group_metadata)
 
     @staticmethod
     def _was_emptied(metadata: Metadata, group: GroupId) -> bool:

@@ -6,6 +6,7 @@ batches of all earlier steps.
 """
 
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -15,7 +16,7 @@ from kvstore.core.ids import GroupId, Instant, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.effects import Addressed, Effects, PeerMessage
 from kvstore.node.requests import Answer
-from kvstore.storage.engine import DiskBatch
+from kvstore.storage.engine import DiskBatch, Operation
 
 
 class StepOutput(msgspec.Struct, eq=False):
@@ -87,6 +88,7 @@ class PendingBatch(msgspec.Struct, frozen=True):
     snapshot_groups: list[GroupId]
     messages: Outboxes
     replies: list[tuple[int, Answer]]
+    operations: list[Operation]
 
 
 class PendingSlice(msgspec.Struct, frozen=True):
@@ -94,12 +96,15 @@ class PendingSlice(msgspec.Struct, frozen=True):
 
     number: int
     flushing: list[GroupId]
+    operations: list[Operation]
 
 
 class PendingWrites:
     """Pending writes in the order of their tickets. Batches and rows are numbered separately."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_written: Callable[[list[Operation]], None]) -> None:
+        """`on_written` gets each write when readers of the engine see it."""
+        self._on_written = on_written
         self.batches: deque[PendingBatch] = deque()
         """Those that are being written."""
         self._batch_number = 0
@@ -112,7 +117,7 @@ class PendingWrites:
         if rows is not None and (rows.operations or out.flushing):
             self._rows_number += 1
             effects.rows, effects.rows_ticket = rows, self._rows_number
-            self._rows.append(PendingSlice(self._rows_number, out.flushing))
+            self._rows.append(PendingSlice(self._rows_number, out.flushing, rows.operations))
         if out.batch.operations or out.snapshot_groups:
             self._batch_number += 1
             effects.batch, effects.ticket = out.batch, self._batch_number
@@ -123,6 +128,7 @@ class PendingWrites:
                     out.snapshot_groups,
                     out.messages_after_fsync,
                     out.replies_after_fsync,
+                    out.batch.operations,
                 )
             )
         elif out.messages_after_fsync:
@@ -137,6 +143,7 @@ class PendingWrites:
         snapshot_groups: list[GroupId] = []
         while self.batches and self.batches[0].number <= number:
             done = self.batches.popleft()
+            self._on_written(done.operations)
             if done.messages:
                 _add(effects.send, done.messages)
             effects.replies += done.replies
@@ -148,8 +155,14 @@ class PendingWrites:
         """Complete the rows up to this number. Return the groups that flushed with them."""
         groups: list[GroupId] = []
         while self._rows and self._rows[0].number <= number:
-            groups += self._rows.popleft().flushing
+            done = self._rows.popleft()
+            self._on_written(done.operations)
+            groups += done.flushing
         return groups
+
+    def unfinished(self) -> list[list[Operation]]:
+        """Return the writes that were not completed yet. Readers of the engine may see them already."""
+        return [each.operations for each in self.batches] + [each.operations for each in self._rows]
 
 
 def _add(outboxes: Outboxes, added: Outboxes) -> None:

@@ -4,8 +4,8 @@
                                     configuration])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
-at it; the former state is marked in the `d` table and deleted in slices. An incomplete snapshot is resumed from its
-cursor if the sender still has the same one (the same mark), and dropped otherwise.
+at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
+continues at its cursor. It is dropped if it has none, as only those of moves do.
 
 The partitions that a Raft group carries on this node have rows of their own, and so have their seals:
 
@@ -138,7 +138,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     staging_mark: LogPosition = LOG_START
     """The log position of the snapshot being received."""
     staging_cursor: bytes = b""
-    """All rows before this one are on disk. A new leaderless replica continues its copy at this key."""
+    """All parts before this one are on disk. A new leaderless replica continues its copy at this key."""
     disk: str = ""
     """Multileader mode: the disk where the leader last wrote its log. On another disk the rows are a copy, perhaps
     an older one.

@@ -15,7 +15,7 @@ are adjacent.
     x data client sequence       an open transaction (see `node/leader/transactions.py`)
     o data client sequence       outcomes of one client's writes (see `node/leader/client_table.py`)
     q data client sequence       the same for runs of successful writes, at format level 2
-    d data                       present while the data id is being deleted
+    d data                       the data id is being deleted; with a value: it belongs to an incomplete snapshot
     c ledger stamp operation     a value that was dropped then (see `node/conflict_ledger.py`)
     i ledger operation           the stamp of that row
     t ledger                     the number of these values, and their bytes

@@ -32,7 +32,7 @@ from tests.node.test_hand_over import KEY, changes, metadata, read, steps, write
 from tests.node.three_nodes import SteppedCluster
 
 
-def founded(count=4, replicas=3, *, single_groups=False, values=20, **raft):
+def founded(count=4, replicas=3, *, single_groups=False, values=20, mode="leader", **raft):
     """A cluster with one partition, whose log is compacted."""
     cluster = SteppedCluster(
         count,
@@ -42,7 +42,8 @@ def founded(count=4, replicas=3, *, single_groups=False, values=20, **raft):
     )
     cluster.run(1_500)
     assert write(cluster, DropKeyspaceRequest("default")) == AdminResult()
-    assert write(cluster, CreateKeyspaceRequest(Settings("default", replicas=replicas, partitions=1))) == AdminResult()
+    settings = Settings("default", mode, replicas=replicas, partitions=1)
+    assert write(cluster, CreateKeyspaceRequest(settings)) == AdminResult()
     cluster.run(200)
     cluster.first = cluster.put(KEY, b"first")
     cluster.written = write(cluster, cluster.first)
@@ -175,6 +176,22 @@ def test_a_change_waits_for_its_learner_and_can_be_cancelled():
     assert replicas(cluster) == raft_of(cluster).configuration.members == before
 
 
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+@pytest.mark.parametrize("step", [0, 1])
+def test_a_change_is_cancelled_when_its_new_node_is_declared_dead(mode, step):
+    cluster = founded(values=0, mode=mode)
+    before, (new,) = replicas(cluster), others(cluster)
+    cluster.request("n1", ChangeReplicasRequest(cluster.group_of(KEY), (*before[1:], new)))
+    run_until(cluster, lambda: [each for each in metadata(cluster).changes if each.step == step])
+    cluster.crash(new)
+    cluster.run(1_500)
+    assert f"{new} is down" in waits_for(cluster)[0]
+    set_node(cluster, new, standing=MembershipState.DEAD)
+    finish(cluster)
+    assert replicas(cluster) == before
+    write(cluster, cluster.put(KEY, b"on the old replicas"))
+
+
 def test_a_change_that_would_lose_the_quorum_waits_where_it_can_be_cancelled():
     cluster = founded(5)
     leader, down, _ = replicas(cluster)
@@ -220,7 +237,7 @@ def test_snapshots_for_new_replicas_are_throttled_and_counted():
         copied = max([copied, *(each.copied_bytes for each in reports.values())])
         assert copied <= 20 * (cluster.now - start) + 6_000
         cluster.run(50)
-    assert 80_000 < copied < 100_000, "two replicas got 20 values each, as rows and as history"
+    assert 70_000 < copied < 80_000, "two replicas got 20 values each as rows, and 15 as history"
     assert cluster.now - start < 6_000
 
 
@@ -265,7 +282,7 @@ def test_a_cursor_continues_on_new_replicas(single_groups):
 
 
 def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
-    monkeypatch.setattr(move_snapshots, "PARTITION_BYTES_MAX", 3_500)
+    monkeypatch.setattr(move_snapshots, "GROUP_BYTES_MAX", 3_500)
     monkeypatch.setattr(move_snapshots, "WORK_PER_PART", 2)
     cluster = founded(6)
     cursors = []

@@ -5,7 +5,7 @@ towards no limit, and costs nothing until a matching key is written. It is found
 that watch other keys cost a write nothing. A request that has waited long enough is answered with the present position.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
 from typing import Final, NamedTuple, Protocol
 
@@ -16,7 +16,7 @@ from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
 from kvstore.core.errors import KvError, NotReady
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
-from kvstore.core.session_token import decode_position
+from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.partition import LeaderPartition
@@ -95,6 +95,8 @@ class WaitingPoll(NamedTuple):
     group: GroupId
     key_filter: KeyFilter
     until: Millis
+    cursor: int
+    """Its position in the log of a partition in leader mode."""
 
 
 class WatchedPartition:
@@ -108,9 +110,16 @@ class WatchedPartition:
         """
         self.end, self.position = feed.end, feed.end_position
         """Up to where the log was examined for all waiting requests."""
+        self.cursors: deque[tuple[int, int]] = deque(maxlen=2)
+        """The oldest cursor that was requested, for each of the last periods of `IDLE_MS` that had a request."""
         self.waiting: dict[KeyFilter, set[int]] = {}
         self._lengths: Counter[int] = Counter()
         """Lengths of the prefixes that requests wait for."""
+
+    def add_cursor(self, now: Millis, cursor: int) -> None:
+        if self.cursors and self.cursors[-1][0] == now // IDLE_MS:
+            cursor = min(cursor, self.cursors.pop()[1])
+        self.cursors.append((now // IDLE_MS, cursor))
 
     def add(self, handle: int, key_filter: KeyFilter) -> None:
         if key_filter not in self.waiting:
@@ -176,17 +185,28 @@ class Feeds:
         self._send_changes(out, watched)
         watched.feed.check(now)
         key_filter = (request.prefix, request.is_key)
+        position = decode_position(request.after) if request.after else watched.position
+        watched.add_cursor(now, position.get(LOG, 0))
         if not request.after:
             out.reply(handle, self._empty_answer(watched))
             return
-        found = self._find_changes(watched.feed, decode_position(request.after), key_filter)
+        found = self._find_changes(watched.feed, position, key_filter)
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(handle, found)
             return
         until = Millis(now + min(request.wait_ms, WAIT_MS_MAX))
-        self.polls[handle] = WaitingPoll(request.group, key_filter, until)
+        self.polls[handle] = WaitingPoll(request.group, key_filter, until, position.get(LOG, 0))
         self._due.setdefault(until // 1_000, set()).add(handle)
         watched.add(handle, key_filter)
+
+    def oldest_cursors(self, log: GroupId) -> dict[GroupId, int]:
+        """Return the oldest position that running watches may request, for each watched partition of a Raft group."""
+        oldest = {}
+        for group in self._watched_by_log.get(log, ()):
+            if (watched := self._watched.get(group)) is not None:
+                waiting = [self.polls[handle].cursor for handles in watched.waiting.values() for handle in handles]
+                oldest[group] = min([watched.end, *waiting, *(cursor for _, cursor in watched.cursors)])
+        return oldest
 
     def finish(self, out: StepOutput, groups: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""

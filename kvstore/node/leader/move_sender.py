@@ -5,13 +5,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, HistoryReader, MoveThrottle
+from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, HistoryReader
+from kvstore.node.storage.rolling_snapshot import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.storage.snapshot_transfer import Part
 from kvstore.placement.replica_change import ReplicaChange
 from kvstore.replication.raft.effects import SnapshotChunkRequest
+from kvstore.replication.raft.messages import ROLLING_CURSOR
 
 if TYPE_CHECKING:
-    from kvstore.node.leader.partition_group import PartitionGroup
+    from kvstore.node.leader.partition_group import GroupContext, PartitionGroup
 
 REPLAYED_BYTES_MAX: Final = 1 << 20
 """A new replica gets a log up to this size from its first entry on. Otherwise it gets a snapshot."""
@@ -25,14 +27,19 @@ class _History(NamedTuple):
 
 
 class MoveSender:
-    """Delays the chunks for learners as the throttle requires, and appends the history to their snapshots."""
+    """Reads the snapshots for learners as fast as the throttle allows, and appends the history to them."""
 
-    def __init__(self, group: "PartitionGroup", throttle: MoveThrottle, chunk_bytes: int) -> None:
-        self._group, self._raft, self._throttle = group, group.raft, throttle
+    def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
+        self._group, self._raft, self._throttle = group, group.raft, context.move_throttle
+        self._store, self._oldest_cursors = context.snapshots, context.oldest_cursors
         self._next_chunk_at: dict[NodeId, float] = {}
         self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
         self._histories: dict[NodeId, _History] = {}
-        self.chunk_bytes, self._readers = throttle.chunk_bytes(chunk_bytes), 0
+        self.chunk_bytes, self._readers = self._throttle.chunk_bytes(self._store.chunk_bytes), 0
+        self._restarts: dict[NodeId, str] = {}
+        """Why the snapshot for each learner last began again."""
+        self._installed: dict[NodeId, Index] = {}
+        """The mark of each learner's snapshot if its last part was sent, otherwise 0."""
         self._change = 0
         self._copied_bytes = 0
         """What this replica has sent to the learners of that change."""
@@ -46,6 +53,7 @@ class MoveSender:
         """
         if self._change != change.number:
             self._change, self._copied_bytes, self._copied_upto = change.number, 0, {}
+            self._restarts, self._installed = {}, {}
         log, state = self._raft.log, self._group.state
         if log.start.index or change.is_last_step or not change.arriving:
             return True
@@ -55,14 +63,63 @@ class MoveSender:
             self._group.compaction.cut(out, Index(1))
         return bool(log.start.index)
 
-    def delays(self, now: Millis, wanted: SnapshotChunkRequest) -> bool:
-        """Keep a request that has to wait for the throttle. Return whether it does."""
-        self.delayed.pop(wanted.peer, None)
-        if now < self._next_chunk_at.get(wanted.peer, 0):
-            self.delayed[wanted.peer] = wanted
-        return wanted.peer in self.delayed
+    def is_for_move(self, wanted: SnapshotChunkRequest) -> bool:
+        is_learner = wanted.peer in self._raft.configuration.learners
+        return is_learner or wanted.cursor.startswith((ROLLING_CURSOR, HISTORY_CURSOR))
 
-    def history_part(self, wanted: SnapshotChunkRequest) -> Part:
+    def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Part | None:
+        """Return the requested part; None if it has to wait. Raises Corruption."""
+        peer, free_bytes = wanted.peer, 0
+        self.delayed.pop(peer, None)
+        if now < self._next_chunk_at.get(peer, 0):
+            self.delayed[peer] = wanted
+            return None
+        if wanted.cursor.startswith(HISTORY_CURSOR):
+            part = self._history_part(wanted)
+        else:
+            rolling, cursor = self._snapshot_for(wanted)
+            found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
+            if found is None:
+                return None
+            # The copy would never end if the throttle were slower than the writes of clients.
+            part, free_bytes = self._with_history(peer, found, rolling.copied_bytes), rolling.changed_bytes
+        self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
+        self._copied_bytes += len(part.data)
+        self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
+        return part
+
+    @property
+    def _oldest_mark(self) -> Index:
+        """The mark of a snapshot stays within the entries that the log keeps anyway."""
+        state, entries_max = self._group.state, self._group.compaction.limits.entries_max
+        assert state is not None, "only an open state is read"
+        return Index(max(1, self._raft.log_start.index, state.flushed.index - entries_max))
+
+    def _snapshot_for(self, wanted: SnapshotChunkRequest) -> tuple[RollingSnapshot, bytes]:
+        """Return the snapshot to read, and the cursor in it. It is a new one unless the request continues the last."""
+        group, peer = self._group, wanted.peer
+        rolling = self._store.rolling.get((group.group, peer))
+        if rolling is not None and rolling.has_cursor(wanted.cursor):
+            if rolling.due_rows <= DUE_ROWS_MAX:
+                return rolling, wanted.cursor
+            self._restarts[peer] = "clients write faster than the changed rows can be sent"
+        elif 0 < self._installed.get(peer, 0) < self._raft.log_start.index:
+            self._restarts[peer] = "the log was cut before it had caught up: raise raft.log_bytes_max"
+        elif peer in self._copied_upto and (rolling is None or rolling.copied_bytes):
+            self._restarts[peer] = "it did not answer for a minute, or has lost the earlier parts"
+        self._store.close(group.group, peer)
+        self._readers += 1
+        rolling = self._store.rolling[group.group, peer] = RollingSnapshot(
+            self._store,
+            group.group,
+            group.group_metadata.data,
+            prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
+            with_partitions=group.carries_partitions,
+            part_bytes=self.chunk_bytes,
+        )
+        return rolling, b""
+
+    def _history_part(self, wanted: SnapshotChunkRequest) -> Part:
         """Return the requested part of the history. If it is of an earlier transfer, end the snapshot without any."""
         assert wanted.mark is not None, "a transfer that has a cursor has a mark"
         history, (prefix, _, number) = self._histories.get(wanted.peer), wanted.cursor.rpartition(b":")
@@ -70,22 +127,32 @@ class MoveSender:
         data, is_last = found or (b"", True)
         return Part(wanted.mark, wanted.cursor, data, b"%b:%d" % (prefix, int(number) + 1), is_last)
 
-    def with_history(self, peer: NodeId, part: Part) -> Part:
+    def _with_history(self, peer: NodeId, part: Part, state_bytes: int) -> Part:
         """Let the history follow the last part of the state."""
         group, log, history = self._group, self._raft.log, self._histories.get(peer)
         if not part.done or part.mark.index < log.start.index:
             return part
         if history is None or history.mark != part.mark or history.reader.has_begun:
-            entries = log.between(log.start.index, part.mark.index)
-            reader = HistoryReader(group.group, entries, group.log_spans(), group.archive, self.chunk_bytes)
+            reader = HistoryReader(
+                group.group,
+                log.between(log.start.index, part.mark.index),
+                group.log_spans(),
+                group.archive,
+                self.chunk_bytes,
+                state_bytes=state_bytes,
+                cursors=self._oldest_cursors(group.group),
+            )
             self._readers += 1
             history = self._histories[peer] = _History(part.mark, b"%b%d" % (HISTORY_CURSOR, self._readers), reader)
         return part._replace(next_cursor=history.prefix + b":0", done=False)
 
-    def on_sent(self, now: Millis, peer: NodeId, part: Part) -> None:
-        self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data))
-        self._copied_bytes += len(part.data)
-        self._copied_upto[peer] = part.mark.index
+    def obstacles(self) -> list[str]:
+        """Describe what delays the snapshots, apart from the throttle."""
+        reasons = [f"the snapshot for {peer} began again, because {why}" for peer, why in self._restarts.items()]
+        for (group, peer), rolling in self._store.rolling.items():
+            if group == self._group.group and rolling.due_rows:
+                reasons.append(f"{rolling.due_rows:,} rows have changed since they were sent to {peer}")
+        return reasons
 
     def close(self, peer: NodeId) -> None:
         self.delayed.pop(peer, None)

@@ -36,7 +36,7 @@ from kvstore.node.leader.reads import ReadConfirmation
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, LogSpan, MoveThrottle
+from kvstore.node.storage.move_snapshots import LogSpan, MoveThrottle
 from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received, SnapshotChunkRequest
@@ -56,6 +56,8 @@ class GroupContext(NamedTuple):
     lease_reads: bool
     archive_of: Callable[[GroupId], FeedArchive]
     move_throttle: MoveThrottle
+    oldest_cursors: Callable[[GroupId], dict[GroupId, int]]
+    """Returns the oldest position of running watches, for each watched partition of a group."""
 
 
 class PartitionGroup(RaftGroup):
@@ -74,7 +76,7 @@ class PartitionGroup(RaftGroup):
         self.lease_reads, self.archive = context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
         self.receiver = SnapshotReceiver(group, context.snapshots, self.archive)
-        self.moves = MoveSender(self, context.move_throttle, context.snapshots.chunk_bytes)
+        self.moves = MoveSender(self, context)
         self.is_single_replica = raft.is_only_voter
         """Whether no other replica could repair this one."""
         self.writing: dict[GroupId, LeaderPartition] = {}
@@ -297,26 +299,20 @@ class PartitionGroup(RaftGroup):
         if self.raft.is_leader and not self.moves.prepare(out, change):
             return Progress(False, "the leader has to flush its state first")
         progress = super().change_progress(out, change)
-        return progress and replace(progress, copied_bytes=self.moves.copied_bytes(change))
+        if progress is None:
+            return None
+        waits_for = progress.waits_for and "; ".join([progress.waits_for, *self.moves.obstacles()])
+        return replace(progress, waits_for=waits_for, copied_bytes=self.moves.copied_bytes(change))
 
     def on_time(self, out: StepOutput) -> None:
         super().on_time(out)
         for wanted in list(self.moves.delayed.values()):
             self._read_chunk(out, wanted)
 
-    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest, chunk_bytes: int = 0) -> Part | None:
-        is_move = wanted.peer in self.raft.configuration.learners
-        if is_move and self.moves.delays(out.now.monotonic, wanted):
-            return None
-        if wanted.cursor.startswith(HISTORY_CURSOR):
-            part: Part | None = self.moves.history_part(wanted)
-        else:
-            part = super()._read_part(out, wanted, self.moves.chunk_bytes if is_move else chunk_bytes)
-            if part is not None and is_move:
-                part = self.moves.with_history(wanted.peer, part)
-        if part is not None and is_move:
-            self.moves.on_sent(out.now.monotonic, wanted.peer, part)
-        return part
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+        if self.moves.is_for_move(wanted):
+            return self.moves.read(out.now.monotonic, wanted)
+        return super()._read_part(out, wanted)
 
     def _close_snapshot(self, peer: NodeId) -> None:
         super()._close_snapshot(peer)

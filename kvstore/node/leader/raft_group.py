@@ -28,7 +28,7 @@ from kvstore.replication.raft.effects import (
 )
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.replication.raft.snapshot import drop_if_abandoned
+from kvstore.replication.raft.snapshot import IncomingSnapshot, drop_if_abandoned
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import GroupMetadata, put_metadata
@@ -69,6 +69,9 @@ class RaftGroup:
     ) -> None:
         self.group, self.raft, self.group_metadata = group, raft, group_metadata
         self._snapshots = snapshots
+        if group_metadata.staging:
+            mark, cursor = group_metadata.staging_mark, group_metadata.staging_cursor
+            raft.incoming_snapshot = IncomingSnapshot(mark, raft.term, cursor)
         self.compaction, self.receiver = LogCompaction(self, limits), SnapshotReceiver(group, snapshots)
         self.members = MemberChanges(self)
         self.voters: tuple[NodeId, ...] = ()
@@ -289,24 +292,22 @@ class RaftGroup:
         return self._snapshots.marks(self.group)
 
     def _read_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> None:
-        part = None if self.state is None else self._read_part(out, wanted)  # a damaged state is not fit for others
+        try:
+            part = None if self.state is None else self._read_part(out, wanted)  # a damaged state is not fit for others
+        except Corruption as error:
+            self._close_snapshot(wanted.peer)
+            self.on_damaged_read(out, error)
+            return
         if part is not None:
             self.step_replica(
                 out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done)
             )
 
-    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest, chunk_bytes: int = 0) -> Part | None:
-        try:
-            return self._snapshots.read(
-                self.group,
-                wanted,
-                self.group_metadata.data,
-                with_partitions=self.carries_partitions,
-                chunk_bytes=chunk_bytes,
-            )
-        except Corruption as error:
-            self.on_damaged_read(out, error)
-            return None
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+        """Raises Corruption."""
+        return self._snapshots.read(
+            self.group, wanted, self.group_metadata.data, with_partitions=self.carries_partitions
+        )
 
     def _close_snapshot(self, peer: NodeId) -> None:
         self._snapshots.close(self.group, peer)

@@ -1,4 +1,8 @@
-"""Snapshots for the new replicas of a move: throttled, and followed by the recent writes of each partition.
+"""Snapshots for the new replicas of a move: their parts, the throttle, and the recent writes of each partition.
+
+`rolling_snapshot.py` reads the state. Its parts are instructions for the receiver, which may be executed twice:
+
+    part := 0xC1 msgpack [[action, partition, [[bytes, bytes] ...]] ...]
 
 A snapshot has only the state. Cursors of watches are older than that, so the new replica also gets what the log and the
 feed archive (`storage/feed_archive.py`) have before the snapshot's mark, and puts it into its own archive. These parts
@@ -12,6 +16,9 @@ so that the limits cut off the oldest. A part without bytes withdraws the histor
 
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from enum import IntEnum
+from itertools import groupby
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 import msgspec
@@ -23,9 +30,16 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
 
 HISTORY_CURSOR: Final = b"\xffw"
+ITEMS_TAG: Final = b"\xc1"
+"""No MessagePack value begins with it."""
+OWN_ROWS: Final = GroupId(0)
+"""In place of a partition: the rows of the group itself."""
+STATE_PER_HISTORY: Final = 32
+PARTITION_BYTES_MIN: Final = 16 << 10
 PARTITION_BYTES_MAX: Final = 1 << 20
+"""The history that no running watch needs is this many times smaller than the state, within these limits."""
 GROUP_BYTES_MAX: Final = 16 << 20
-"""Limits for the history that moves. The receiver keeps it in memory until it installs the snapshot."""
+"""Limit for all history that moves. The receiver keeps it in memory until it installs the snapshot."""
 WORK_PER_PART: Final = 256
 """Limit for the log entries or partitions that one step examines, which takes a few milliseconds."""
 SKIPPING_SPEED: Final = 4
@@ -37,6 +51,37 @@ CHUNKS_PER_S: Final = 128
 
 Extension = tuple[GroupId, int, list[LoggedWrites]]
 _PARTS = msgspec.msgpack.Decoder(list[Extension])
+
+
+class Action(IntEnum):
+    """What the receiver does with the two strings of an item."""
+
+    PUT = 0
+    """Store a row: its name and its value."""
+    DELETE = 1
+    """Delete the rows from one name to before another one; if that is empty, to the end of the table."""
+    BEGIN = 2
+    """Add an empty partition. The second string is its row."""
+    REMOVE = 3
+    """Remove a partition."""
+
+
+Item = tuple[Action, GroupId, bytes, bytes]
+Section = tuple[Action, GroupId, list[tuple[bytes, bytes]]]
+_SECTIONS = msgspec.msgpack.Decoder(list[Section])
+
+
+def encode_items(items: list[Item]) -> bytes:
+    sections = [(*head, [item[2:] for item in same]) for head, same in groupby(items, itemgetter(0, 1))]
+    return ITEMS_TAG + msgspec.msgpack.encode(sections)
+
+
+def decode_sections(part: bytes) -> list[Section]:
+    """Raises MalformedFrame."""
+    try:
+        return _SECTIONS.decode(part[len(ITEMS_TAG) :])
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise MalformedFrame(f"not a part of a snapshot: {error}") from error
 
 
 class LogSpan(NamedTuple):
@@ -57,9 +102,14 @@ class HistoryReader:
         spans: Mapping[GroupId, LogSpan],
         archive: FeedArchive,
         part_bytes: int,
+        *,
+        state_bytes: int,
+        cursors: Mapping[GroupId, int],
     ) -> None:
-        """`entries` are all of the log up to the mark of the snapshot."""
-        self._part_bytes = part_bytes
+        """`entries` are all of the log up to the mark of the snapshot. `cursors`: the oldest of running watches."""
+        self._part_bytes, self._cursors = part_bytes, cursors
+        share_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
+        self._share_bytes = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, share_bytes))
         self._group, self._spans, self._archive = group, spans, archive
         self._open = dict.fromkeys(spans)
         """The partitions whose history has not reached a limit."""
@@ -134,7 +184,10 @@ class HistoryReader:
     def _fits(self, partition: GroupId, writes: LoggedWrites) -> bool:
         """Count the writes if the limits allow them."""
         size = ROW_BYTES + sum(len(batch) for share in writes.shares for batch in share.batches)
-        if self._sizes[partition] + size > PARTITION_BYTES_MAX or self._size_bytes + size > GROUP_BYTES_MAX:
+        is_awaited = writes.position > self._cursors.get(partition, writes.position)
+        if self._size_bytes + size > GROUP_BYTES_MAX:
+            return False
+        if self._sizes[partition] + size > self._share_bytes and not is_awaited:
             return False
         self._sizes[partition] += size
         self._size_bytes += size
@@ -183,9 +236,10 @@ class MoveThrottle:
         """Return the size of chunks."""
         return min(bytes_max, 1 + self._bytes_per_s // CHUNKS_PER_S) if self._bytes_per_s else bytes_max
 
-    def charge(self, now: Millis, size_bytes: int) -> float:
-        """Count a chunk. Return when its transfer may send the next one."""
+    def charge(self, now: Millis, size_bytes: int, free_bytes: int = 0) -> float:
+        """Count a chunk, of which `free_bytes` are not limited. Return when its transfer may send the next one."""
         self.sent_bytes += size_bytes
+        size_bytes = max(0, size_bytes - free_bytes)
         if self._bytes_per_s:
             self._paid_until = max(self._paid_until, now - self._burst_ms) + 1000 * size_bytes / self._bytes_per_s
         return self._paid_until

@@ -10,26 +10,35 @@ the partition's number: alone with its row (`storage/group_metadata.py`), then w
 states may be newer than the group's applied index, as after a crash (`node/leader/shared_state.py`). So if the
 engine closes its snapshot during a long transfer, only the present partition is sent again, from a new one. The cursor
 begins with the number of the engine's snapshot, so that rows of two of them are never mixed in one partition.
+
+The new replicas of a move get another kind of snapshot (`rolling_snapshot.py`), which also survives their restart.
 """
 
 from collections import deque
-from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from kvstore.core.checksummed import unseal
+from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, MalformedFrame, Unavailable
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.flush import load_applied, load_meta
 from kvstore.node.leader.row_format import unpack_superseded
-from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, ReceivedHistory
+from kvstore.node.storage.move_snapshots import (
+    HISTORY_CURSOR,
+    ITEMS_TAG,
+    OWN_ROWS,
+    Action,
+    ReceivedHistory,
+    decode_sections,
+)
 from kvstore.replication.raft.effects import SnapshotChunkRequest
-from kvstore.replication.raft.messages import SnapshotChunk
+from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
 from kvstore.storage import entry_log
-from kvstore.storage.engine import DiskBatch, Engine, Snapshot
+from kvstore.storage.engine import DiskBatch, Engine, Operation, Snapshot
 from kvstore.storage.feed_archive import FeedArchive
 from kvstore.storage.group_metadata import (
     NO_DATA,
@@ -38,6 +47,7 @@ from kvstore.storage.group_metadata import (
     decode_partition,
     delete_partition,
     encode_partition,
+    load_all_metadata,
     load_partitions,
     put_metadata,
     put_partition,
@@ -57,6 +67,9 @@ from kvstore.storage.keys import (
     table_range,
 )
 
+if TYPE_CHECKING:
+    from kvstore.node.storage.rolling_snapshot import RollingSnapshot
+
 DATA_ID_BYTES = 4
 PARTITION_KEY_BYTES = 5
 PARTITIONS_PER_PART = 500
@@ -64,6 +77,7 @@ PARTITIONS_PER_PART = 500
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
+_STAGED = msgspec.msgpack.Decoder(tuple[int, GroupId, PartitionRow])
 _ROW_NAMES = {
     META: "state meta",
     VALUE: "value",
@@ -92,20 +106,34 @@ class _OutgoingSnapshot(NamedTuple):
     """The time of the log at the mark, in a group that carries many partitions."""
     number: bytes
     """Identifies the engine's snapshot; empty for a group with a single partition."""
-    chunk_bytes: int
 
 
 class SnapshotStore:
     """All snapshots that a node sends, and all states that it has to delete."""
 
     def __init__(self, engine: Engine, chunk_bytes: int, next_data_id: int) -> None:
-        self._engine, self.chunk_bytes = engine, chunk_bytes
+        self.engine, self.chunk_bytes = engine, chunk_bytes
         self._next_data_id = next_data_id
         self._snapshots_taken = 0
         self._open: dict[tuple[GroupId, NodeId], _OutgoingSnapshot] = {}
-        self._to_delete = deque(
-            int.from_bytes(key[1:], "big") for key, _ in engine.scan(DELETING, DELETING + b"\xff" * 5)
-        )
+        self.rolling: dict[tuple[GroupId, NodeId], RollingSnapshot] = {}
+        self.unfinished_writes: Callable[[], Iterable[list[Operation]]] = tuple
+        """Returns the batches that were not passed to `on_written` yet. Set by the node."""
+        self._to_delete: deque[int] = deque()
+        self._staged: dict[int, dict[GroupId, tuple[int, PartitionRow]]] = {}
+        """The partitions of each snapshot that is being received: the data id that records each, and its row."""
+        self._load_deletions()
+
+    def _load_deletions(self) -> None:
+        """Raises Corruption."""
+        receiving = {metadata.staging for _, metadata in load_all_metadata(self.engine)}
+        for key, value in self.engine.scan(DELETING, DELETING + b"\xff" * 5):
+            data = int.from_bytes(key[1:], "big")
+            staged = _STAGED.decode(unseal(value, "a partition of a snapshot")) if value else None
+            if staged is not None and staged[0] in receiving:
+                self._staged.setdefault(staged[0], {})[staged[1]] = data, staged[2]
+            else:
+                self._to_delete.append(data)
 
     def new_data_id(self) -> int:
         self._next_data_id += 1
@@ -114,16 +142,10 @@ class SnapshotStore:
     # ── sending ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def read(
-        self,
-        group: GroupId,
-        wanted: SnapshotChunkRequest,
-        data: int,
-        *,
-        with_partitions: bool = False,
-        chunk_bytes: int = 0,
+        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, *, with_partitions: bool = False
     ) -> Part | None:
         """Return the part after the cursor, from a new snapshot if the requested one is closed; None if it is too old
-        yet. `with_partitions`: the group carries many. `chunk_bytes`: if not 0, the size of a new one's parts.
+        yet. `with_partitions`: the group carries many.
 
         Raises Corruption if a row of it is damaged: nothing of this part may be sent, and the snapshot is closed.
         """
@@ -137,7 +159,7 @@ class SnapshotStore:
                 self.close(group, wanted.peer)
                 raise
         self.close(group, wanted.peer)
-        return self._first_part(group, wanted, data, with_partitions, chunk_bytes or self.chunk_bytes)
+        return self._first_part(group, wanted, data, with_partitions)
 
     def _next_part(self, group: GroupId, wanted: SnapshotChunkRequest, outgoing: _OutgoingSnapshot) -> Part:
         """Raises Unavailable if the transfer cannot continue."""
@@ -148,7 +170,7 @@ class SnapshotStore:
             if cursor[:1] != PARTITION:
                 raise
         outgoing = self._open[group, wanted.peer] = outgoing._replace(
-            snapshot=self._engine.snapshot(), number=self._number()
+            snapshot=self.engine.snapshot(), number=self._number()
         )
         if not set(load_partitions(outgoing.snapshot, group)).issuperset(outgoing.partitions):
             raise Unavailable("a partition has left the group")
@@ -162,9 +184,9 @@ class SnapshotStore:
         return self._snapshots_taken.to_bytes(4, "big")
 
     def _first_part(
-        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, with_partitions: bool, chunk_bytes: int
+        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, with_partitions: bool
     ) -> Part | None:
-        snapshot = self._engine.snapshot()
+        snapshot = self.engine.snapshot()
         try:
             mark, found = load_applied(snapshot, data), load_partitions(snapshot, group) if with_partitions else ()
             partitions = [
@@ -173,7 +195,7 @@ class SnapshotStore:
                 if not 0 < row.dropped_at <= mark.index  # later entries may need those
             ]
             stamp, number = (load_meta(snapshot, data).stamp, self._number()) if with_partitions else (0, b"")
-            outgoing = _OutgoingSnapshot(mark, snapshot, data, partitions, stamp, number, chunk_bytes)
+            outgoing = _OutgoingSnapshot(mark, snapshot, data, partitions, stamp, number)
             part = self._part(outgoing, b"") if outgoing.mark.index >= max(1, wanted.mark_min) else None
         except Corruption:
             snapshot.close()
@@ -190,7 +212,7 @@ class SnapshotStore:
         after = cursor[len(outgoing.number) :]
         is_new = not cursor.startswith(outgoing.number)
         for row, value in self._rows_after(outgoing, after, repeat_partition=is_new):
-            if size >= outgoing.chunk_bytes or partitions >= PARTITIONS_PER_PART:
+            if size >= self.chunk_bytes or partitions >= PARTITIONS_PER_PART:
                 return Part(
                     outgoing.mark, cursor, msgspec.msgpack.encode(rows), outgoing.number + rows[-1][0], done=False
                 )
@@ -219,15 +241,22 @@ class SnapshotStore:
 
     def marks(self, group: GroupId) -> list[LogPosition]:
         """Return the log positions of the snapshots of a group that are being sent."""
-        return [outgoing.mark for (each, _), outgoing in self._open.items() if each == group]
+        return [sent.mark for kind in (self._open, self.rolling) for (each, _), sent in kind.items() if each == group]
+
+    def on_written(self, operations: list[Operation]) -> None:
+        """Handle a batch that readers of the engine see from now on."""
+        for rolling in self.rolling.values():
+            rolling.on_written(operations)
 
     def close(self, group: GroupId, peer: NodeId) -> None:
         outgoing = self._open.pop((group, peer), None)
         if outgoing is not None:
             outgoing.snapshot.close()
+        if (group, peer) in self.rolling:
+            self.rolling.pop((group, peer)).close()
 
     def close_all(self, group: GroupId) -> None:
-        for opened, peer in list(self._open):
+        for opened, peer in [*self._open, *self.rolling]:
             if opened == group:
                 self.close(opened, peer)
 
@@ -239,15 +268,29 @@ class SnapshotStore:
         for row, value in rows:
             batch.put(row[:1] + number + row[1:], value)
 
-    def reserve(self, batch: DiskBatch) -> int:
-        """Return a new data id whose rows are deleted at the next start, unless `keep` is called before."""
+    def stage_partition(self, batch: DiskBatch, staging: int, partition: GroupId, row: PartitionRow) -> None:
+        """Add an empty partition to the snapshot with the data id `staging`. Its rows are deleted with that id."""
+        self.unstage_partition(batch, staging, partition)
         data = self.new_data_id()
-        batch.put(deletion_key(data), b"")
-        return data
+        row = row.with_data(row.data and data)
+        self._staged.setdefault(staging, {})[partition] = data, row
+        batch.put(deletion_key(data), seal(msgspec.msgpack.encode((staging, partition, row))))
 
-    def keep(self, batch: DiskBatch, data: int) -> None:
-        """Keep the rows of a reserved data id."""
-        batch.delete(deletion_key(data))
+    def unstage_partition(self, batch: DiskBatch, staging: int, partition: GroupId) -> None:
+        """Delete a partition of a snapshot, if it has it."""
+        if partition in self._staged.get(staging, ()):
+            self.schedule_deletion(batch, self._staged[staging].pop(partition)[0])
+
+    def staged_data(self, staging: int, partition: GroupId) -> int:
+        """Return the data id for the rows of a partition in a snapshot."""
+        return staging if partition == OWN_ROWS else self._staged[staging][partition][0]
+
+    def keep_partitions(self, batch: DiskBatch, staging: int) -> dict[GroupId, PartitionRow]:
+        """Return the partitions of a complete snapshot, and keep their rows."""
+        staged = self._staged.pop(staging, {})
+        for data, _ in staged.values():
+            batch.delete(deletion_key(data))
+        return {partition: staged[partition][1] for partition in sorted(staged)}
 
     # ── deleting ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -259,6 +302,8 @@ class SnapshotStore:
         """Schedule the deletion of an unused state. Its rows are deleted in slices, also after a restart."""
         batch.put(deletion_key(data), b"")
         self._to_delete.append(data)
+        for staged, _ in self._staged.pop(data, {}).values():
+            self.schedule_deletion(batch, staged)
 
     def delete_partition(self, batch: DiskBatch, partition: GroupId, row: PartitionRow, archive: FeedArchive) -> None:
         """Delete the row and the archive of a partition in a shared group, and schedule the deletion of its state."""
@@ -280,7 +325,7 @@ class SnapshotStore:
         data, rows_max = self._to_delete[0], rows_left
         for table in STATE_TABLES:
             start, end = table_range(table, data)
-            for count, (key, _) in enumerate(self._engine.scan(start, end)):
+            for count, (key, _) in enumerate(self.engine.scan(start, end)):
                 if count == rows_max:
                     batch.delete_range(start, key)
                     return 0
@@ -306,9 +351,29 @@ class SnapshotReceiver:
             put_metadata(batch, self._group, metadata)
         if chunk.cursor.startswith(HISTORY_CURSOR):
             self._history.add(chunk.data)
+        elif chunk.data.startswith(ITEMS_TAG):
+            self._store_items(batch, metadata.staging, chunk.data)
+            # The history is in memory only. So after a restart the last part is sent again, and all history after it.
+            cursor = chunk.next_cursor if chunk.next_cursor.startswith(ROLLING_CURSOR) else chunk.cursor
+            metadata = metadata.with_staging(metadata.staging, chunk.mark, cursor)
+            put_metadata(batch, self._group, metadata)
         else:
             self._store_rows(batch, metadata.staging, decode_part(chunk.data))
         return metadata
+
+    def _store_items(self, batch: DiskBatch, staging: int, part: bytes) -> None:
+        snapshots = self._snapshots
+        for action, partition, items in decode_sections(part):
+            match action:
+                case Action.PUT:
+                    snapshots.store(batch, snapshots.staged_data(staging, partition), items)
+                case Action.DELETE:
+                    for start, end in items:
+                        batch.delete_range(*row_range(snapshots.staged_data(staging, partition), start, end))
+                case Action.BEGIN:
+                    snapshots.stage_partition(batch, staging, partition, decode_partition(partition, items[-1][1]))
+                case Action.REMOVE:
+                    snapshots.unstage_partition(batch, staging, partition)
 
     def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
         self._snapshots.store(batch, data, rows)
@@ -343,14 +408,6 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         """`rows` are those of the group's partitions. `install` replaces them."""
         super().__init__(group, snapshots)
         self._rows, self._archive = rows, archive
-        self._received: dict[GroupId, PartitionRow] = {}
-
-    def discard(self, batch: DiskBatch, metadata: GroupMetadata) -> GroupMetadata:
-        for row in self._received.values():
-            if row.data != NO_DATA:
-                self._snapshots.schedule_deletion(batch, row.data)
-        self._received = {}
-        return super().discard(batch, metadata)
 
     def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
         own = [row for row in rows if row[0][:1] != PARTITION]
@@ -358,26 +415,32 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         for key, value in rows[len(own) :]:
             partition, name = GroupId(int.from_bytes(key[1:PARTITION_KEY_BYTES], "big")), key[PARTITION_KEY_BYTES:]
             if name:
-                self._snapshots.store(batch, self._received[partition].data, [(name, value)])
-                continue
-            earlier, row = self._received.get(partition), decode_partition(partition, value)
-            if earlier is not None and earlier.data != NO_DATA:  # the sender has begun this partition again
-                self._snapshots.schedule_deletion(batch, earlier.data)
-            self._received[partition] = row.with_data(row.data and self._snapshots.reserve(batch))
+                self._snapshots.store(batch, self._snapshots.staged_data(data, partition), [(name, value)])
+            else:
+                self._snapshots.stage_partition(batch, data, partition, decode_partition(partition, value))
 
     def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         for partition, row in self._rows.items():
             self._snapshots.delete_partition(batch, partition, row, self._archive)
-        for partition, row in self._received.items():
+        received = self._snapshots.keep_partitions(batch, metadata.staging)
+        for partition, row in received.items():
             put_partition(batch, partition, row)
             if row.data != NO_DATA:
-                self._snapshots.keep(batch, row.data)
                 start = max(mark.index, row.adopted_at - 1) + row.offset
                 self._history.begin_archive(batch, self._archive, partition, start)
         self._rows.clear()
-        self._rows.update(self._received)
-        self._received = {}
+        self._rows.update(received)
         return super().install(batch, metadata, mark)
+
+
+def row_key(data: int, name: bytes) -> bytes:
+    """Return the key of a row that is named without its data id."""
+    return name[:1] + data.to_bytes(DATA_ID_BYTES, "big") + name[1:]
+
+
+def row_range(data: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
+    """Return the keys for two names in one table. An empty `end` is that of the table."""
+    return row_key(data, start), row_key(data, end) if end else table_range(start[:1], data)[1]
 
 
 def _rows_of(snapshot: Snapshot, data: int, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:

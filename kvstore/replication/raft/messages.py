@@ -10,6 +10,9 @@ import msgspec
 from kvstore.core.ids import Index, Millis, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 
+ROLLING_CURSOR = b"\xffr"
+"""Begins the cursors of a snapshot whose mark rises while it is sent. Each is used for only one chunk of a group."""
+
 
 class VoteRequest(msgspec.Struct, frozen=True, gc=False):
     """A candidate requests a vote; a voter grants at most one per term.

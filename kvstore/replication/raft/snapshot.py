@@ -3,7 +3,10 @@
 The leader's node reads its state in chunks (`chunks_wanted`, `ChunkRead`); each is sent alone, is on the follower's
 disk before it is acknowledged, and is repeated after a timeout. The follower collects them in a staged snapshot, under
 the mark and term of the sender; the last one installs it. After a disconnect a transfer continues at the acknowledged
-cursor; a new leader, or a follower that was restarted, begins again.
+cursor; a new leader begins again.
+
+A *rolling* snapshot (`ROLLING_CURSOR`) may have a later mark with each chunk, and that of the last one counts. Its
+first chunk always replaces what the follower has staged. Only this kind continues after a restart of the follower.
 """
 
 from typing import TYPE_CHECKING
@@ -13,7 +16,7 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.replication.raft import commitment, follower, lease, membership, quiesce, recovery
 from kvstore.replication.raft.effects import ChunkRead, Effects, SnapshotChunkRequest, VoterStatus
 from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState, Transfer
-from kvstore.replication.raft.messages import AppendReply, SnapshotChunk, SnapshotReply
+from kvstore.replication.raft.messages import ROLLING_CURSOR, AppendReply, SnapshotChunk, SnapshotReply
 
 if TYPE_CHECKING:
     from kvstore.replication.raft.replica import RaftReplica
@@ -58,10 +61,10 @@ def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Ef
     if transfer is None:
         out.snapshots_done.append(event.peer)
         return
-    if event.mark != transfer.mark:
-        if event.cursor or event.mark.index < replica.log.start.index:
+    if event.mark != transfer.mark or _begins_rolling(event):
+        if (event.cursor and not _rolls_on(event, transfer.cursor)) or event.mark.index < replica.log.start.index:
             return  # of a snapshot that is no longer being sent
-        transfer.mark, transfer.cursor = event.mark, b""
+        transfer.mark, transfer.cursor = event.mark, event.cursor
         transfer.configuration = replica.configurations.at(event.mark.index).payload
     if event.cursor != transfer.cursor:
         return  # outdated: the follower has that part
@@ -69,6 +72,15 @@ def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Ef
     term, configuration = replica.hard_state.term, transfer.configuration
     chunk = SnapshotChunk(term, event.mark, event.cursor, event.data, event.next_cursor, event.done, now, configuration)
     out.send.append((event.peer, chunk))
+
+
+def _begins_rolling(chunk: ChunkRead | SnapshotChunk) -> bool:
+    return not chunk.cursor and chunk.next_cursor.startswith(ROLLING_CURSOR)
+
+
+def _rolls_on(chunk: ChunkRead | SnapshotChunk, cursor: bytes) -> bool:
+    """Return whether a chunk continues a rolling snapshot at this cursor."""
+    return chunk.cursor == cursor and cursor.startswith(ROLLING_CURSOR)
 
 
 def on_snapshot_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: SnapshotReply, out: Effects) -> None:
@@ -135,10 +147,10 @@ class IncomingSnapshot:
 
     __slots__ = ("cursor", "mark", "term")
 
-    def __init__(self, mark: LogPosition, term: Term) -> None:
+    def __init__(self, mark: LogPosition, term: Term, cursor: bytes = b"") -> None:
         self.mark = mark
         self.term = term
-        self.cursor = b""  # the next chunk's cursor
+        self.cursor = cursor  # the next chunk's cursor
 
 
 def drop_if_abandoned(replica: "RaftReplica") -> bool:
@@ -191,7 +203,9 @@ def on_snapshot_chunk(replica: "RaftReplica", now: Millis, sender: NodeId, chunk
     if chunk.mark.index < at_least or (log.has(chunk.mark) and log.persisted < chunk.mark.index):
         return  # too old; or this disk is behind, and its report about the mark could mean this log's own entry there
     staging = replica.incoming_snapshot
-    if staging is None or staging.mark != chunk.mark or staging.term != chunk.term:
+    if staging is not None and _rolls_on(chunk, staging.cursor):
+        staging.mark = chunk.mark
+    if staging is None or staging.mark != chunk.mark or staging.term != chunk.term or _begins_rolling(chunk):
         if chunk.cursor:
             _reply(replica, now, sender, chunk, b"", False, out)  # the beginning is missing
             return

@@ -14,6 +14,7 @@ from kvstore.replication.raft.effects import (
     TimePassed,
 )
 from kvstore.replication.raft.messages import (
+    ROLLING_CURSOR,
     AppendReply,
     AppendRequest,
     Heartbeat,
@@ -194,6 +195,31 @@ def test_another_leader_or_snapshot_restarts_the_transfer() -> None:
     assert replied(cluster, chunk(end(9), 2, 4, term=2)) == (b"", False)
     assert replied(cluster, chunk(end(9), 0, 2, term=2)) == (b"2", False)
     assert replied(cluster, chunk(end(12), 2, 4, term=2)) == (b"", False)
+
+
+def rolling(series: int, number: int) -> bytes:
+    return b"%b%d:%d" % (ROLLING_CURSOR, series, number) if number else b""
+
+
+def rolling_chunk(index: int, series: int, number: int, *, done: bool = False) -> Received:
+    cursors = rolling(series, number), rolling(series, number + 1)
+    return Received(N2, SnapshotChunk(Term(1), end(index), cursors[0], b"", cursors[1], done, Millis(0)))
+
+
+def test_the_next_chunk_of_a_rolling_snapshot_may_raise_the_mark() -> None:
+    cluster = alone()
+    assert replied(cluster, rolling_chunk(9, 1, 0)) == (rolling(1, 1), False)
+    assert replied(cluster, rolling_chunk(12, 1, 1)) == (rolling(1, 2), False)
+    assert replied(cluster, rolling_chunk(15, 1, 3)) == (b"", False), "it lacks what is between"
+    assert replied(cluster, rolling_chunk(12, 1, 1)) == (rolling(1, 2), False), "it has that"
+    assert cluster["n1"].step(cluster.clock(cluster.nodes[N1]), rolling_chunk(15, 1, 2, done=True)).install == end(15)
+
+
+def test_a_new_rolling_snapshot_replaces_one_with_the_same_mark() -> None:
+    cluster = alone()
+    replied(cluster, rolling_chunk(9, 1, 0))
+    assert replied(cluster, rolling_chunk(9, 2, 0)) == (rolling(2, 1), False)
+    assert replied(cluster, rolling_chunk(9, 1, 1)) == (rolling(2, 1), False)
 
 
 def test_the_last_chunk_installs_the_snapshot() -> None:

@@ -1,0 +1,236 @@
+"""The snapshot for a new replica. It follows the leader's disk, so it may take any time while clients write.
+
+Rows are read in rounds, each from its own snapshot of the engine. A round first sends again the rows that were copied
+and have been written since, and then continues the copy. So neither a reader of the engine nor the log is kept for
+longer than a round. The invariant:
+
+    every row before `_State.uncopied` is equal at the receiver and in the round's snapshot, or it is due
+
+When nothing is left, the receiver has exactly the rows of the last round, whose applied entry is the mark.
+
+Parts are numbered, and only the last one can be repeated. Their format is in `move_snapshots.py`.
+"""
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from kvstore.core.errors import Unavailable
+from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.log_entries import LOG_START
+from kvstore.node.leader.flush import load_applied
+from kvstore.node.storage.move_snapshots import OWN_ROWS, Action, Item, encode_items
+from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, Part, SnapshotStore, check_row, row_key, row_range
+from kvstore.storage.engine import Operation, Snapshot
+from kvstore.storage.group_metadata import NO_DATA, PartitionRow, encode_partition, load_partitions
+from kvstore.storage.keys import STATE_TABLES
+
+ROUND_MS: Final = 30_000
+ROUND_BYTES: Final = 16 << 20
+"""A round ends after this time, or when this much was written to the group's rows, or when its mark is too old."""
+DUE_ROWS_MAX: Final = 2_000_000
+"""Limit for the keys in memory. It is reached only if rows are written faster than they can be sent."""
+CHANGES_SPEED: Final = 4
+"""A part has this many times more bytes of changed rows than of others."""
+PARTITION_BYTES: Final = 256
+ITEM_BYTES: Final = 5
+"""Counted for the beginning of a partition, and for each item in addition to its content."""
+_TABLES: Final = sorted(STATE_TABLES)
+_COMPLETE: Final = b"\xff"
+_NAME_AT: Final = 1 + DATA_ID_BYTES
+
+
+@dataclass(slots=True)
+class _State:
+    """The rows of one data id. The name of a row is its key without that id."""
+
+    partition: GroupId
+    data: int
+    row: PartitionRow | None = None
+    uncopied: bytes = b""
+    """The name from which rows were not sent yet."""
+    due_rows: dict[bytes, None] = field(default_factory=dict)
+    due_ranges: deque[tuple[bytes, bytes]] = field(default_factory=deque)
+
+
+class RollingSnapshot:
+    """One transfer. The `SnapshotStore` passes it the node's writes, and closes it."""
+
+    def __init__(
+        self, store: SnapshotStore, group: GroupId, data: int, *, prefix: bytes, with_partitions: bool, part_bytes: int
+    ) -> None:
+        """`prefix` begins all cursors, and must differ from that of every other transfer of the group."""
+        self._store, self._group, self._prefix = store, group, prefix
+        self._with_partitions, self._part_bytes = with_partitions, part_bytes
+        self._own = _State(OWN_ROWS, data)
+        self._states = {OWN_ROWS: self._own}
+        self._by_data: dict[bytes, _State] = {}
+        self._removed: deque[GroupId] = deque()
+        self._changed: dict[GroupId, _State] = {}
+        self._incomplete: deque[_State] = deque()
+        self._written: dict[tuple[bytes, bytes | None], None] = {}
+        """Keys and ranges whose writes have ended since the round began."""
+        self._written_bytes = self._round_ends_at = self._number = 0
+        self._snapshot: Snapshot | None = None
+        self._last: Part | None = None
+        self.mark = LOG_START
+        self.copied_bytes = 0
+        """The size of the rows that were sent for the first time."""
+        self.changed_bytes = 0
+        """The size of the other items in the last part."""
+
+    @property
+    def due_rows(self) -> int:
+        """The number of rows that have to be sent again."""
+        return sum(len(state.due_rows) for state in self._changed.values())
+
+    def has_cursor(self, cursor: bytes) -> bool:
+        """Return whether the transfer can continue at a cursor."""
+        return bool(cursor) and self._last is not None and cursor in (self._last.cursor, self._last.next_cursor)
+
+    def read(self, now: Millis, cursor: bytes, mark_min: Index) -> Part | None:
+        """Return the part at one of its cursors; None if the state on disk is too old yet. The first part is empty.
+
+        Raises Corruption, after which the transfer cannot continue.
+        """
+        if self._last is not None and cursor == self._last.cursor:
+            return self._last
+        items: list[Item] = []
+        is_done, self.changed_bytes = False, 0
+        try:
+            if now >= self._round_ends_at or self._written_bytes >= ROUND_BYTES or self.mark.index < mark_min:
+                self._begin_round(now)
+            is_done = bool(cursor) and self.mark.index >= mark_min and self._fill(items)
+        except Unavailable:  # the engine has closed its snapshot
+            self._round_ends_at = 0
+        if self.mark.index < mark_min:
+            return None
+        self._number += 1
+        self._last = Part(self.mark, cursor, encode_items(items), b"%b:%d" % (self._prefix, self._number), is_done)
+        return self._last
+
+    def on_written(self, operations: list[Operation]) -> None:
+        """Record writes that later snapshots of the engine may have."""
+        for key, value, end in operations:
+            if key[1:_NAME_AT] in self._by_data and key[:1] in STATE_TABLES:
+                self._written[key, end] = None
+                self._written_bytes += len(key) + len(value or b"")
+
+    def close(self) -> None:
+        if self._snapshot is not None:
+            self._snapshot.close()
+
+    # ── rounds ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _begin_round(self, now: Millis) -> None:
+        self.close()
+        self._snapshot = snapshot = self._store.engine.snapshot()
+        mark = load_applied(snapshot, self._own.data)
+        found = load_partitions(snapshot, self._group) if self._with_partitions else ()
+        self._follow_partitions({number: row for number, row in found if not 0 < row.dropped_at <= mark.index})
+        for operations in self._store.unfinished_writes():  # the snapshot may have them already
+            self.on_written(operations)
+        for key, end in self._written:
+            self._make_due(key, end)
+        self._written, self._written_bytes = {}, 0
+        self.mark, self._round_ends_at = mark, now + ROUND_MS
+
+    def _follow_partitions(self, rows: dict[GroupId, PartitionRow]) -> None:
+        """Remove partitions that have left the group, and copy new ones. One whose row has changed is both."""
+        for number, state in list(self._states.items()):
+            if state.row != rows.get(number):
+                del self._states[number]
+                self._changed.pop(number, None)
+                self._removed.append(number)
+        self._states |= {
+            number: _State(number, row.data, row) for number, row in rows.items() if number not in self._states
+        }
+        states = self._states.values()
+        self._by_data = {each.data.to_bytes(DATA_ID_BYTES, "big"): each for each in states if each.data != NO_DATA}
+        self._incomplete = deque(each for each in states if each.uncopied != _COMPLETE)
+
+    def _make_due(self, key: bytes, end: bytes | None) -> None:
+        state, name = self._by_data.get(key[1:_NAME_AT]), key[:1] + key[_NAME_AT:]
+        if state is None or name >= state.uncopied:
+            return
+        self._changed[state.partition] = state
+        if end is None:
+            state.due_rows[name] = None
+        else:
+            state.due_ranges.append((name, end[:1] + end[_NAME_AT:] if end.startswith(key[:_NAME_AT]) else b""))
+
+    # ── parts ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _fill(self, items: list[Item]) -> bool:
+        """Add the items of the next part. Return whether it is the last one. Raises Unavailable.
+
+        The generators count an item as sent before they yield it.
+        """
+        assert self._snapshot is not None, "a round has begun"
+        for item in self._changes(self._snapshot):
+            items.append(item)
+            self.changed_bytes += _size_of(item)
+            if self.changed_bytes >= CHANGES_SPEED * self._part_bytes:
+                return False
+        enough = self.copied_bytes + self._part_bytes
+        for item in self._new_rows(self._snapshot):
+            items.append(item)
+            self.copied_bytes += _size_of(item)
+            if self.copied_bytes >= enough:
+                return False
+        return True
+
+    def _changes(self, snapshot: Snapshot) -> Iterator[Item]:
+        while self._removed:
+            yield Action.REMOVE, self._removed.popleft(), b"", b""
+        for partition, state in list(self._changed.items()):
+            yield from _changed_ranges(snapshot, state)
+            while state.due_rows:
+                name = next(reversed(state.due_rows))
+                value = snapshot.get(row_key(state.data, name))
+                state.due_rows.popitem()
+                if value is None:
+                    yield Action.DELETE, partition, name, name + b"\0"
+                else:
+                    check_row(name[:1], value)
+                    yield Action.PUT, partition, name, value
+            del self._changed[partition]
+
+    def _new_rows(self, snapshot: Snapshot) -> Iterator[Item]:
+        while self._incomplete:
+            state = self._incomplete[0]
+            if not state.uncopied:
+                state.uncopied = _TABLES[0]
+                if state.row is not None:
+                    yield Action.BEGIN, state.partition, b"", encode_partition(state.row)
+            for table in _TABLES[_TABLES.index(state.uncopied[:1]) :] if state.data != NO_DATA else ():
+                for name, value in _rows(snapshot, state.data, max(table, state.uncopied), b""):
+                    state.uncopied = name + b"\0"
+                    yield Action.PUT, state.partition, name, value
+            self._incomplete.popleft().uncopied = _COMPLETE
+
+
+def _changed_ranges(snapshot: Snapshot, state: _State) -> Iterator[Item]:
+    """Yield the deletion of each due range, and then the rows that it has in the snapshot."""
+    while state.due_ranges:
+        start, end = state.due_ranges[0]
+        yield Action.DELETE, state.partition, start, end
+        for name, value in _rows(snapshot, state.data, start, end):
+            if name >= state.uncopied:
+                break
+            state.due_ranges[0] = name + b"\0", end
+            yield Action.PUT, state.partition, name, value
+        state.due_ranges.popleft()
+
+
+def _rows(snapshot: Snapshot, data: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the verified rows between two names. Raises Corruption."""
+    table = start[:1]
+    for key, value in snapshot.scan(*row_range(data, start, end)):
+        check_row(table, value)
+        yield table + key[_NAME_AT:], value
+
+
+def _size_of(item: Item) -> int:
+    return PARTITION_BYTES if item[0] is Action.BEGIN else ITEM_BYTES + len(item[2]) + len(item[3])
