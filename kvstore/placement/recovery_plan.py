@@ -189,7 +189,7 @@ def newest_replica(states: Mapping[NodeId, ReplicaState]) -> NodeId | None:
         for node in with_entries
         if states[node].last.term == applied.last.term or states[node].last.term >= applied.term
     ]
-    return max(fitting, key=lambda node: (states[node].last, states[node].is_usable))
+    return max(fitting, key=lambda node: (states[node].last, states[node].is_usable, states[node].is_complete))
 
 
 def _recover_causal(replicas: ReplicaSet, states: Mapping[NodeId, ReplicaState], settings: Settings) -> _Outcome:

@@ -29,5 +29,11 @@ def test_of_equal_logs_one_with_a_usable_state_continues():
     assert newest_replica(states) == "n2"
 
 
+def test_of_equal_logs_one_that_has_kept_its_disk_continues():
+    """Only its node has the rows that a hand-over is about to adopt."""
+    refilled = ReplicaState(0, False, True, 2, LogPosition(2, 9), 9)
+    assert newest_replica({"n1": refilled, "n2": replica((2, 9), term=2, commit=9)}) == "n2"
+
+
 def test_empty_replicas_do_not_continue():
     assert newest_replica({"n1": replica((0, 0), term=5, commit=0)}) is None
