@@ -91,7 +91,10 @@ class FolderTarget(Target):
 
     def __init__(self, location: str) -> None:
         super().__init__(location)
-        self._root = Path(location).expanduser().absolute()
+        try:
+            self._root = Path(location).expanduser().absolute()
+        except RuntimeError as error:
+            raise InvalidRequest(f"{self} begins with an unknown home directory: write ~/FOLDER, or a path") from error
 
     def _names(self) -> list[str]:
         return os.listdir(self._root)

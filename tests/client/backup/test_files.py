@@ -102,6 +102,8 @@ def test_wrong_targets(db, target, tmp_path, monkeypatch):
     path.write_text(f'{{"format":1,"checksum":{crc32(body.encode())},"backup":{body}}}')
     with pytest.raises(errors.BackupError, match="has backups of the cluster 'other'"):
         db.backup(target)
+    with pytest.raises(errors.InvalidRequest, match="unknown home directory"):
+        db.backup("~no-such-user/kv")
     monkeypatch.setitem(sys.modules, "fsspec", None)
     for url in ("memory://user:secret@host/kv", "memory://user:sec/ret@host/kv", "memory://host/kv?token=secret"):
         with pytest.raises(errors.InvalidRequest, match=r"^memory://host/kv is a URL, which needs the package fsspec"):
