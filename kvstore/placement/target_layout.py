@@ -122,15 +122,20 @@ def present_bundles(ring: Ring, goal: Goal) -> dict[tuple[bool, int], list[Bundl
 
 
 def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains) -> list[Bundle]:
-    """Return the bundles of the target. A pool with more replicas than there are nodes stays as it is."""
+    """Return the bundles of the target.
+
+    A pool with more replicas than there are nodes gets a replica on each. It stays as it is while a node is leaving,
+    which would make its replicas fewer.
+    """
+    is_leaving = any(node.standing is MembershipState.LEAVING for node in ring.nodes.values())
     pools, receivers = present_bundles(ring, goal), goal.receivers(ring)
     total: Counter[NodeId] = Counter()
     for bundles in pools.values():
         for bundle in bundles:
             total.update(dict.fromkeys(bundle.row, bundle.cost))
     for (_, count), bundles in sorted(pools.items()):
-        if count <= len(receivers):
-            pool = _Pool(ring, goal, domains, bundles, count, total)
+        if count <= len(receivers) or (receivers and not is_leaving):
+            pool = _Pool(ring, goal, domains, bundles, min(count, len(receivers)), total)
             pool.repair()
             if goal.balance:
                 pool.spread_over_domains()

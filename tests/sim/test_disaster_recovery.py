@@ -59,8 +59,9 @@ def test_the_last_node_of_three_serves_and_grows_again():
         assert db.cluster.recover("n2", "n3").groups == ()
         cluster.kill("n1")
         cluster.start("n1")
-        added = [cluster.add_node(), cluster.add_node()]
-        check_full_strength(db, ["n1", *added])
+        for _ in range(2):
+            cluster.add_node()
+            check_full_strength(db, ["n1", *cluster.nodes[3:]])
         cluster.kill("n1")
         check_service(cluster)
 
