@@ -43,6 +43,19 @@ def test_a_move_sends_little_more_than_the_rows():
     assert 300_000 < stored_bytes(cluster, new) < sent_bytes(cluster) < 1.1 * stored_bytes(cluster, new)
 
 
+def test_the_log_of_a_group_that_has_adopted_a_partition_is_not_sent_beside_its_snapshot():
+    cluster = founded(single_groups=True, values=3)
+    cluster.raise_level()
+    cluster.run(1_000)
+    (new,) = others(cluster)
+    assert raft_of(cluster).group != cluster.group_of(KEY) and raft_of(cluster).log_start.index == 0
+    begin(cluster, [*replicas(cluster), new])
+    run_until(cluster, lambda: rolling_of(cluster))
+    assert not raft_of(cluster, new).log.entries
+    finish(cluster)
+    assert read(cluster, new) == b"first"
+
+
 def test_the_history_reaches_back_to_the_cursor_of_a_running_watch():
     cluster = founded(6, values=0)
     _, cursor = changes(cluster, b"")

@@ -49,6 +49,7 @@ class MoveSender:
     def prepare(self, out: StepOutput, change: ReplicaChange) -> bool:
         """Before the learners are logged: cut the first entry off a long log, because entries are not throttled.
 
+        The same holds if the group has adopted a partition, whose rows are not in the log and need a snapshot anyway.
         Return False while that has to wait for a flush.
         """
         if self._change != change.number:
@@ -57,7 +58,8 @@ class MoveSender:
         log, state = self._raft.log, self._group.state
         if log.start.index or change.is_last_step or not change.arriving:
             return True
-        if sum(len(entry.payload) for entry in log.entries) <= REPLAYED_BYTES_MAX:
+        has_adopted = any(span.after for span in self._group.log_spans().values())
+        if not has_adopted and sum(len(entry.payload) for entry in log.entries) <= REPLAYED_BYTES_MAX:
             return True
         if state is not None and state.flushed.index:
             self._group.compaction.cut(out, Index(1))

@@ -34,7 +34,7 @@ ITEMS_TAG: Final = b"\xc1"
 """No MessagePack value begins with it."""
 OWN_ROWS: Final = GroupId(0)
 """In place of a partition: the rows of the group itself."""
-STATE_PER_HISTORY: Final = 32
+STATE_PER_HISTORY: Final = 64
 PARTITION_BYTES_MIN: Final = 16 << 10
 PARTITION_BYTES_MAX: Final = 1 << 20
 """The history that no running watch needs is this many times smaller than the state, within these limits."""
