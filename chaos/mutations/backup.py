@@ -1,4 +1,4 @@
-"""Rules of backups and restores. `python -m chaos backup --broken RULE` and tests/client/backup detect them."""
+"""Rules of backups. tests/client/backup detects them; `python -m chaos backup --broken RULE` runs seeds."""
 
 from collections.abc import Callable
 from typing import Any

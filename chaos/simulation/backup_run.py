@@ -166,6 +166,7 @@ class BackupSimulation:
         db = cluster.async_client(timeout=PATIENCE_S)
         for name in BANKS:
             await db.create_keyspace(name, partitions=PARTITIONS, history_versions=rng.choice((0, 2, 16)))
+            await db.keyspace(name).put_many({f"blank{n}": 100 * b"0" for n in range(12)})  # several pages
         for chain in self.chains:
             await db.create_keyspace(chain.mode, mode=chain.mode, partitions=PARTITIONS, **chain.settings)
         await db.drop_keyspace("default")
