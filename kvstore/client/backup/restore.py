@@ -33,7 +33,7 @@ from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvE
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.limits import TTL_MS_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
-from kvstore.placement.keyspaces import majority_of
+from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of
 from kvstore.v1 import admin_pb2 as pb
 
@@ -179,6 +179,7 @@ class RestoreRun:
             for info in await to_thread(verify_backups, location, manifest.name):
                 if info.problems:
                     raise BackupError(f"{info.problems[0]}; nothing was changed")
+            await self._try_merge_functions(requests)
         created: list[str] = []
         try:
             for request in requests:
@@ -241,6 +242,15 @@ class RestoreRun:
                 "under another name, or replace them"
             )
         return bool(used)
+
+    async def _try_merge_functions(self, requests: Sequence[pb.CreateKeyspaceRequest]) -> None:
+        """Create and drop an empty keyspace for each merge function. Raises the error if the cluster lacks one."""
+        for conflicts, request in {each.conflicts: each for each in requests}.items():
+            if conflicts.startswith(MERGE_FUNCTION_PREFIX):
+                name = f"restore-trial-{self._runtime.rng.getrandbits(64):x}"
+                trial = pb.CreateKeyspaceRequest(name=name, mode=request.mode, conflicts=conflicts, if_absent=True)
+                await call_admin(self._runtime, trial, self._deadline, repeatable=True)
+                await self._drop(name, self._deadline)
 
     async def _alter(self, name: str, settings: dict[str, Setting]) -> None:
         request = pb.AlterKeyspaceRequest(name=name, **settings)  # type: ignore[arg-type]

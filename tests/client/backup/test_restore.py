@@ -5,7 +5,7 @@ import pytest
 from kvstore import codecs, errors, list_backups
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.restore import fitted_settings
-from kvstore.core.merge_functions.functions import BUILT_IN
+from kvstore.core.merge_functions.functions import BUILT_IN, merge_function
 from kvstore.testing import SimCluster
 
 UNION = next(f"merge:{each}" for each in BUILT_IN if "json-union" in str(each))
@@ -159,3 +159,21 @@ def test_an_incremental_backup_of_another_timeline_is_a_full_one(before, after, 
     (tmp_path / name).symlink_to(before["target"] / name)
     info = after[1].backup(tmp_path, keyspaces=["books"], incremental=True)
     assert info.parent == "" and [each.name for each in list_backups(tmp_path)] == [name, info.name]
+
+
+def test_a_keyspace_is_not_replaced_by_one_whose_merge_function_is_missing(tmp_path):
+    longest = merge_function("ours")(lambda one, other: max(one, other, key=lambda value: (len(value), value)))
+    with SimCluster(1, merge_functions=[longest]) as cluster:
+        cluster.client().create_keyspace("words", mode="leaderless", conflicts="merge:ours@1")
+        cluster.client().backup(tmp_path)
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        db.put("present", b"value")
+        with pytest.raises(errors.UnknownMergeFunction):
+            db.restore(tmp_path, replace=True)
+        assert db.get("present") == b"value"
+    with SimCluster(1, merge_functions=[longest]) as cluster:
+        db = cluster.client()
+        db.put("present", b"value")
+        db.restore(tmp_path, replace=True)
+        assert sorted(each.name for each in db.list_keyspaces()) == ["default", "words"]
