@@ -96,6 +96,9 @@ class BenchReplica:
     def record(self, key: bytes) -> bytes:
         return self._state.record(key)
 
+    def on_peer_lacks(self, record: Record) -> None:
+        """Do nothing: there is no change feed."""
+
     def merge(self, records: list[Record]) -> None:
         for key, record in records:
             known = self._state.known(key)

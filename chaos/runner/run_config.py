@@ -8,7 +8,7 @@ from typing import Final
 
 from chaos.fault_intervals import intervals_of
 from chaos.mutations.rules import rule_for_nodes
-from chaos.nemesis.catalog import Choice, parse_choices
+from chaos.nemesis.catalog import NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
 from chaos.nemesis.nemesis import Nemesis, SequentialFaults, follow_schedule
 from chaos.recording import Recording
 from chaos.runner.background_load import BackgroundLoad
@@ -109,7 +109,10 @@ class RunPlan:
 
     def workload_on(self, testbed: Testbed) -> Workload:
         replicas = min(REPLICAS_MAX, len(testbed.nodes))
-        return kind_for(self.workload, self.mode)(WorkloadConfig(self.mode, replicas, Random(f"{self.seed} workload")))
+        only_network = {name for choice in self.choices for name in choice} <= {"pause", *PARTITIONS, *NETWORK_FAULTS}
+        restarts = not only_network or self._has("members") or self.schedule is not None or bool(self.previous)
+        config = WorkloadConfig(self.mode, replicas, Random(f"{self.seed} workload"), restarts_nodes=restarts)
+        return kind_for(self.workload, self.mode)(config)
 
     async def inject_faults(self, run: Run) -> None:
         """Inject faults, scheduled or drawn, for the duration of the run."""

@@ -7,7 +7,7 @@
 In mode leader a few keys are written repeatedly, and each write is an event of its own. The log keeps far more than a
 watcher is ever behind, so a gap there is suspicious: the missed events cannot be checked. In the other modes a replica
 may receive two writes at once, so each key is written once, and its event may come twice; and a restarted replica has
-lost the events that it had not sent.
+lost the events that it had not sent. If no node restarts, a gap is a violation there, however the replicas move.
 """
 
 import asyncio
@@ -89,12 +89,13 @@ class Watches(Workload):
         if not any(each.kind == "put" and each.outcome is Outcome.OK for each in history):
             yield CheckResult(check="writes were made", verdict=Verdict(Judgement.UNKNOWN, ("nothing was written",)))
         gaps = Counter(each.process for each in history if each.kind == "gap")
-        if gaps and self.config.mode == LEADER:
+        if gaps and (self.config.mode == LEADER or not self.config.restarts_nodes):
+            answer = Judgement.UNKNOWN if self.config.mode == LEADER else Judgement.INVALID
             findings = (
                 f"{watcher} missed events {count} times, although the log has all of them"
                 for watcher, count in gaps.items()
             )
-            yield CheckResult(check="watchers miss nothing", verdict=Verdict(Judgement.UNKNOWN, tuple(findings)))
+            yield CheckResult(check="watchers miss nothing", verdict=Verdict(answer, tuple(findings)))
         yield CheckResult(
             check="watchers receive every write in order", verdict=check(history, once=self.config.mode == LEADER)
         )

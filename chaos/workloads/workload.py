@@ -67,6 +67,8 @@ class WorkloadConfig:
     """Isolation level of transactions."""
     extra_replicas: int = 0
     """How many more replicas a partition may have at times."""
+    restarts_nodes: bool = True
+    """Whether faults may end a node, which loses what it has only in memory."""
 
     @property
     def read_quorum(self) -> int:

@@ -24,13 +24,17 @@ A *source* is a log that a watch reads. Where replicas share a log, any of them 
 partition is one source. In leaderless mode there is no shared log, and every replica is a source of its own. Each write
 reaches each replica eventually. So a source may be unreachable, or may have compacted its log past the watch's
 position, without loss: the others deliver the rest, and it begins anew. But writes that only this replica had at that
-moment arrive later, by way of the others. So it takes ten minutes until it may in turn replace one of them. A replica
-that moves to another node is such a source, too: the former one has lost the position, and the new one begins anew.
+moment arrive later, by way of the others. So it takes ten minutes until it may in turn replace one of them.
+
+When a replica moves, the feed of the new one continues that of an old one (`node/feeds/feed_copy.py`). So a leaderless
+request also has {actor: index} for the other sources of the partition that were read without a gap. A new replica that
+can continue from one of them is complete at once; otherwise it begins anew. Until that is known, the positions of
+former replicas stay in the cursor.
 """
 
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from math import inf
 from struct import Struct
 from struct import error as StructError
@@ -38,13 +42,17 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from kvstore.core.causality import Context, decode_context, includes
+from kvstore.core.causality import Context, decode_context, encode_context, includes
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, MalformedFrame, WrongTimeline
 from kvstore.core.ids import GroupId, TimelineId
 from kvstore.core.session_token import LOG
 
 COMMANDS_OF_NEXT: Final = 1
 """Leader mode: the actor under which a position holds the number of delivered commands of the next entry."""
+ACTOR_KEY: Final = COMMANDS_OF_NEXT
+"""Entry of a position in the other modes: the actor of the replica whose log index is under LOG."""
+REPLICA_SENT_KEY: Final = COMMANDS_OF_NEXT + 1
+"""Entry of a leaderless position: how many records of the next log entry were sent."""
 FEED_BYTES_MAX: Final = 1 << 20
 """A response ends after this many bytes; one batch that must be delivered as a whole may be larger."""
 
@@ -195,6 +203,10 @@ class Sources:
         """Sources that have compacted the position and for which no other source is complete yet. They are not
         polled.
         """
+        self.departed: set[Source] = set()
+        """Those of the lost sources whose replicas have moved to other nodes."""
+        self._arriving: set[Source] = set()
+        """Sources without a position, which may continue from those of the others."""
         self._failing: dict[Source, float] = {}
         """Since when a source has not responded."""
         self._complete_from: dict[Source, float] = {}
@@ -208,12 +220,45 @@ class Sources:
 
     def remove(self, source: Source) -> None:
         self.all.remove(source)
-        self.lost.discard(source)
+        for each in (self.lost, self.departed, self._arriving):
+            each.discard(source)
         self._failing.pop(source, None)
+
+    def follow_replicas(self, present: Collection[Source], positioned: Collection[Source]) -> set[Source]:
+        """Adopt the present replicas of all partitions. Former ones that have a position stay, as lost sources, until
+        another one replaces them. Return the former ones, whose requests must be cancelled.
+        """
+        groups, known = {group for group, _ in present}, set(self.all)
+        for source in dict.fromkeys([*present, *(each for each in positioned if each[0] in groups)]):
+            if source not in known:
+                self.add(source)
+        former = set(self.all).difference(present)
+        self.lost, self.departed = (self.lost - self.departed) | former, set(former)
+        for source in former.difference(positioned):
+            self.remove(source)
+        return former
 
     def begin(self, sources: Iterable[Source]) -> None:
         """Record that these sources returned their position and deliver everything from there on."""
-        self._complete_from.update(dict.fromkeys(sources, -inf))
+        for source in sources:
+            self._complete_from[source] = -inf
+            self._arriving.discard(source)
+
+    def position_for(self, source: Source, positions: Mapping[Source, bytes], now: float) -> bytes:
+        """Return the position for the next request to a source; the module describes that of a leaderless one."""
+        own = positions.get(source, b"")
+        if not source[1] or (not own and self._complete_from[source] != inf):
+            return own
+        others: Context = {}
+        for other, position in positions.items():
+            if other[0] == source[0] and other != source and not now < self._complete_from.get(other, inf) < inf:
+                at = decode_context(position)
+                others[at[ACTOR_KEY]] = max(at[LOG], others.get(at[ACTOR_KEY], 0))
+        if not others:
+            return own
+        if not own:
+            self._arriving.add(source)
+        return encode_context(others | (decode_context(own) if own else {}))
 
     def on_request(self, source: Source, position: bytes, now: float) -> bool:
         """Record a request to a source. Return whether it may be a long poll: not before the source has responded
@@ -226,26 +271,36 @@ class Sources:
     def on_response(self, source: Source) -> None:
         """Record a response of a source."""
         self._failing.pop(source, None)
+        self._arriving.discard(source)
         if self._complete_from[source] == inf:
             self._complete_from[source] = -inf
 
     def on_compacted(self, source: Source, error: FeedCompacted, now: float) -> Source | None:
         """Record that a source has compacted the position. Return a source that can begin anew, or raise the error."""
-        self.lost.add(source)
+        if source in self._arriving:
+            self._arriving.remove(source)
+            self._complete_from[source] = now + PROPAGATION_S
+        else:
+            self.lost.add(source)
         return self.pop_restartable(error, now)
 
     def pop_restartable(self, error: FeedCompacted, now: float) -> Source | None:
         """Return a lost source that can begin anew, because another source of its partition was read without a gap.
         Raises the error if a lost source has no such replacement and will get none.
         """
-        for source in self.lost:
+        for source in sorted(self.lost):
             others = [each for each in self.all if each[0] == source[0] and each not in self.lost]
+            if not self._arriving.isdisjoint(others) and source in self.departed:
+                continue
             complete_from = [self._complete_from[each] for each in others if each not in self._failing]
             if any(instant <= now for instant in complete_from):
                 self.lost.remove(source)
+                self._complete_from[source] = now + PROPAGATION_S
+                if source in self.departed:
+                    self.remove(source)
                 return source
             if inf not in complete_from:
-                self.lost.clear()
+                self.lost &= self.departed
                 error.facts["group"] = source[0]
                 raise error
         return None
@@ -255,7 +310,9 @@ class Sources:
         than `outage_s`.
         """
         self._failing.setdefault(source, now)
-        since = [self._failing.get(other, now) for other in self.all if other[0] == source[0]]
+        since = [
+            self._failing.get(other, now) for other in self.all if other[0] == source[0] and other not in self.lost
+        ]
         if not (error.retryable or isinstance(error, DeadlineExceeded)) or now - max(since) > self._outage_s:
             for other in self.all:
                 self._failing.pop(other, None)
@@ -263,7 +320,7 @@ class Sources:
 
     def unreachable_s(self, now: float) -> float:
         """Return for how long a partition has had no source that responds; 0: there is none."""
-        responding = {source[0] for source in self.all if source not in self._failing}
+        responding = {source[0] for source in self.all if source not in self._failing and source not in self.lost}
         return max((now - since for source, since in self._failing.items() if source[0] not in responding), default=0.0)
 
 

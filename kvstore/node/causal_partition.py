@@ -15,6 +15,7 @@ from kvstore.core.hybrid_clock import HybridClock, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
+from kvstore.node.feeds.feed_history import FeedHistory
 from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import Failure
 from kvstore.node.step_output import StepOutput
@@ -83,6 +84,7 @@ class CausalPartition(EventDrivenReplica):
         """The merge function that this node does not have. The replica then works for the others, but answers no
         clients.
         """
+        self.feed_history: FeedHistory | None = None
         self._collected_writes: list[tuple[Any, int]] = []
         """Writes that the replica has not got yet (`WriteRequested` of the mode), and their bytes."""
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.node.feeds.feed_copy import feed_copy_waits_for
 from kvstore.node.requests import ChangeReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Confirmers, Progress, ReplicaChange
@@ -37,7 +38,10 @@ def change_reports(node: "Node", out: StepOutput) -> Iterator[ChangeReport]:
 def _progress(node: "Node", out: StepOutput, change: ReplicaChange) -> Progress | None:
     host = node.groups.touch(change.group)
     if host is not None and host.replica_set.change == change:
-        return host.change_progress(out, change)
+        progress = host.change_progress(out, change)
+        if progress is not None and progress.is_done and (waits_for := feed_copy_waits_for(node, out, change)):
+            return Progress(False, waits_for, progress.copied_bytes)
+        return progress
     return (
         None if change.present_step.confirmers is Confirmers.LEADER else Progress(False, "its replica is not open yet")
     )

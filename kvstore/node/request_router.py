@@ -22,6 +22,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis,
 from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
 from kvstore.node.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.disaster_recovery import inventory_of, on_force_request
+from kvstore.node.feeds.feed_copy import on_feed_copy_page, on_feed_copy_request
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.read_results import AnyRead
@@ -42,6 +43,8 @@ from kvstore.node.requests import (
     ConflictsRequest,
     CreateKeyspaceRequest,
     Failure,
+    FeedCopyPage,
+    FeedCopyRequest,
     FeedRequest,
     ForceVoterRequest,
     HistoryRequest,
@@ -145,6 +148,12 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             out.reply(handle, AdminResult(msgspec.msgpack.encode(node.ledger.read_page(out, request))))
         case LedgerPart() | LedgerPartStored():
             node.ledger_hand_over.on_request(out, request)
+            out.reply(handle, AdminResult())
+        case FeedCopyRequest():
+            on_feed_copy_request(node, out, request)
+            out.reply(handle, AdminResult())
+        case FeedCopyPage():
+            on_feed_copy_page(node, out, request)
             out.reply(handle, AdminResult())
         case StatusRequest():
             out.reply(handle, AdminResult(msgspec.json.encode(node_status(node, out.now))))
@@ -291,6 +300,8 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
 def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
     place, host = node.groups.place_of(request.group), node.groups.partition(request.group)
     check_bound(request.prefix)
+    if host is None and request.after and place.keyspace.settings.mode == "leaderless":
+        raise NotReady(f"{node.me} has no replica of this partition, and each replica has a feed of its own")
     if host is None or (isinstance(host, LeaderPartition) and not host.raft.is_leader):
         leader = host.raft.leader if host is not None else None
         _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)

@@ -449,6 +449,28 @@ class LedgerPartStored(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class FeedCopyRequest(msgspec.Struct, frozen=True, gc=False):
+    """Send `sender` the page of a change feed after a position; empty: the first page (`feeds/feed_copy.py`)."""
+
+    group: GroupId
+    sender: str
+    copy: int
+    """Identifies the copy."""
+    after: bytes
+
+
+class FeedCopyPage(msgspec.Struct, frozen=True, gc=False):
+    """The response to a `FeedCopyRequest`. `position` is the end of the page, `log_end` that of the sender's log."""
+
+    group: GroupId
+    copy: int
+    after: bytes
+    feed: bytes
+    position: bytes
+    is_first: bool
+    log_end: bytes
+
+
 class StatusRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the status report of `node`, as JSON."""
 
@@ -510,6 +532,8 @@ AdminRequest = (
     | ConflictsRequest
     | LedgerPart
     | LedgerPartStored
+    | FeedCopyRequest
+    | FeedCopyPage
     | StatusRequest
     | RingRequest
     | HoldLevelRequest

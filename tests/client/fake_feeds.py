@@ -114,7 +114,7 @@ class ReplicaCluster(FakeCluster):
             return super().serve(node, call)
         log, history = self.logs[node.name], self.starts[node.name]
         at = decode_context(call.feed.after) if call.feed.after else {0: len(log), 1: history}
-        if at[1] != history:
+        if at.get(1) != history:
             return FeedCompacted()
         reported = [
             (encode_context({0: nth, 1: history}), [encode_row((key, encode(versions)))])

@@ -1,13 +1,26 @@
 """Watches, cursors and sessions of the real client, while replicas move in a simulated cluster."""
 
+from itertools import takewhile
+
 import pytest
 
 from kvstore import EventKind
-from kvstore.core import change_feed
+from kvstore.client.rpc import long_polls
+from kvstore.core.causality import Sibling, Versions, encode
+from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted
+from kvstore.node.feeds import feed_copy, feed_history
 from kvstore.testing import SimCluster
 
-MODES = ["leader", "leaderless", "multileader"]
+CAUSAL_MODES = ["leaderless", "multileader"]
+MODES = ["leader", *CAUSAL_MODES]
+
+
+def wait_for_moves(cluster):
+    for _ in range(100):
+        cluster.sleep(0.3)
+        if not any(machine.node.ring.changes for machine in cluster._cluster.up()):
+            break
 
 
 def move(cluster, db, count=1):
@@ -16,10 +29,7 @@ def move(cluster, db, count=1):
     spare = [node for node in cluster.nodes if node not in partition.replicas]
     after = (*partition.replicas[count:], *spare[:count])
     db.cluster.move(partition.group, after)
-    for _ in range(100):
-        cluster.sleep(0.3)
-        if not any(machine.node.ring.changes for machine in cluster._cluster.up()):
-            break
+    wait_for_moves(cluster)
     assert set(db.partitions()[0].replicas) == set(after)
 
 
@@ -28,7 +38,8 @@ def keys_until(watch, *wanted):
     keys = set()
     while not keys >= set(wanted):
         event = next(watch)
-        keys |= {event.key} if event.kind is EventKind.PUT else set()
+        assert event.kind is EventKind.PUT, f"{set(wanted) - keys} did not arrive"
+        keys.add(event.key)
     return keys
 
 
@@ -47,31 +58,109 @@ def test_watches_cursors_and_sessions_continue(mode):
             assert keys_until(resumed, b"before", b"after") == {b"before", b"after"}
 
 
-def test_a_leaderless_watch_outlives_all_replicas_that_it_began_with(monkeypatch):
-    monkeypatch.setattr(change_feed, "PROPAGATION_S", 3.0)
-    with SimCluster(nodes=3, seed=2, mode="leaderless", partitions=1, replicas=2) as cluster:
+@pytest.mark.parametrize(("replicas", "at_once"), [(1, 1), (2, 1), (2, 2)])
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_watches_and_cursors_outlive_all_replicas(mode, replicas, at_once):
+    with SimCluster(nodes=replicas + at_once, seed=2, mode=mode, partitions=1, replicas=replicas) as cluster:
         db = cluster.client()
-        with db.watch(progress=1) as watch:
-            for key in (b"a", b"b"):
-                move(cluster, db)
+        db.put("earlier", b"1")
+        with db.watch(progress=5) as running, db.watch(progress=5) as unread:
+            cursors, keys = [], [b"k%d" % number for number in range(3)]
+            for key in keys:
+                cursors.append(running.cursor)
                 db.put(key, b"1")
-                assert keys_until(watch, key) == {key}
-                until = cluster.now + 4
-                while key == b"a" and cluster.now < until:
-                    next(watch)
+                assert keys_until(running, key) <= set(keys)
+                move(cluster, db, at_once)
+            db.put("last", b"1")
+            assert keys_until(running, b"last") <= {*keys, b"last"}
+            assert keys_until(unread, *keys, b"last") == {*keys, b"last"}
+        for number, cursor in enumerate(cursors):
+            with db.watch(since=cursor, progress=5) as resumed:
+                assert b"earlier" not in keys_until(resumed, *keys[number:], b"last")
 
 
-@pytest.mark.parametrize("is_resumed", [False, True])
-def test_a_leaderless_watch_reports_the_gap_if_all_replicas_move_at_once(is_resumed):
-    with SimCluster(nodes=4, seed=3, mode="leaderless", partitions=1, replicas=2) as cluster:
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_a_history_of_several_pages_is_delivered_in_order(mode, monkeypatch):
+    monkeypatch.setattr(feed_copy, "EXAMINED_MAX", 4)
+    with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
+        db, keys = cluster.client(), [b"k%02d" % number for number in range(20)]
+        with db.watch() as watch:
+            db.put_many(dict.fromkeys(keys[:10], b"1"))
+            for key in keys[10:]:
+                db.put(key, b"1")
+            events = [next(watch) for _ in keys]
+        move(cluster, db)
+        for number in (0, 3, 9, 14):
+            with db.watch(since=events[number].cursor, progress=5) as resumed:
+                received = [event.key for event in takewhile(lambda event: event.key, resumed)]
+            assert received[-len(keys[number + 1 :]) :] == keys[number + 1 :] and len(set(received)) == len(received)
+
+
+def test_a_leaderless_watch_gets_a_write_that_the_source_of_the_copy_lacks():
+    with SimCluster(nodes=3, seed=6, mode="leaderless", partitions=1, replicas=2) as cluster:
         db = cluster.client()
-        with db.watch() as watch, db.watch(snapshot=True, progress=1) as restarting:
-            move(cluster, db, 2)
+        (partition,) = db.partitions()
+        source, staying = partition.replicas
+        (new,) = set(cluster.nodes) - {source, staying}
+
+        def host(name):
+            return cluster._cluster.machines[name].node.groups.partition(partition.group)
+
+        with db.watch(progress=5) as watch:
+            cursor = Cursor.parse(watch.cursor)
+        only_source = {(partition.group, source): cursor.positions[partition.group, source]}
+        db.cluster.move(partition.group, (staying, new))
+        while host(new) is None:
+            cluster.sleep(0.01)
+        host(new).state.put(b"rare", encode(Versions({9: 1}, (Sibling(9, 1, 1, b"1"),))))
+        wait_for_moves(cluster)
+        with db.watch(since=str(cursor._replace(positions=only_source)), progress=5) as resumed:
+            assert keys_until(resumed, b"rare") == {b"rare"}
+
+
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_a_watch_reports_the_gap_if_the_only_new_replica_has_restarted(mode):
+    with SimCluster(nodes=3, seed=3, mode=mode, partitions=1, replicas=1) as cluster:
+        db = cluster.client()
+        with db.watch(progress=5) as watch, db.watch(snapshot=True, progress=1) as restarting:
             db.put("a", b"1")
-            with pytest.raises(FeedCompacted):
-                next(db.watch(since=watch.cursor) if is_resumed else watch)
+            move(cluster, db)
+            (new,) = db.partitions()[0].replicas
+            cluster.kill(new)
+            cluster.start(new)
+            cluster.sleep(3)
+            for each in (db.watch(since=watch.cursor, progress=5), watch):
+                with pytest.raises(FeedCompacted):
+                    next(each)
             kinds = [next(restarting).kind for _ in range(4)]
             assert EventKind.COMPACTED in kinds and EventKind.SNAPSHOT in kinds
+
+
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_a_cursor_older_than_the_history_is_refused(mode, monkeypatch):
+    monkeypatch.setattr(feed_copy, "EXAMINED_MAX", 4)
+    monkeypatch.setattr(feed_history, "HISTORY_BYTES_MAX", 1_000)
+    with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
+        db = cluster.client()
+        with db.watch(progress=5) as watch:
+            for number in range(20):
+                db.put(f"k{number}", b"v" * 100)
+            move(cluster, db)
+            with pytest.raises(FeedCompacted):
+                next(watch)
+
+
+def test_progress_is_reported_after_more_time_than_a_long_poll_takes(monkeypatch):
+    monkeypatch.setattr(long_polls, "POLL_S_MAX", 2.0)
+    with SimCluster(nodes=1, seed=1, partitions=1) as cluster:
+
+        async def next_event():
+            async with cluster.async_client().watch(progress=7) as watch:
+                return await anext(watch)
+
+        began = cluster.now
+        assert cluster.run(next_event(), patience=20).kind is EventKind.PROGRESS
+        assert cluster.now - began == pytest.approx(7, abs=0.5)
 
 
 @pytest.mark.parametrize("mode", ["leader", "multileader"])

@@ -2,11 +2,13 @@
 
 import pytest
 
-from kvstore.core.change_feed import PROPAGATION_S, RecentWrites, Sources
+from kvstore.core.causality import decode_context, encode_context
+from kvstore.core.change_feed import ACTOR_KEY, PROPAGATION_S, RecentWrites, Sources
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader
 from kvstore.core.ids import GroupId
+from kvstore.core.session_token import LOG
 
-A, B = (GroupId(1), "a"), (GroupId(1), "b")
+A, B, C = ((GroupId(1), node) for node in "abc")
 OUTAGE_S = 60.0
 
 
@@ -39,6 +41,32 @@ def test_a_loss_is_undecided_until_the_other_sources_have_answered(sources: Sour
     sources.on_response(B)
     assert sources.pop_restartable(FeedCompacted(), 2.0) == A
     assert sources.on_request(B, b"position", 3.0)
+
+
+def position(actor, index):
+    return encode_context({LOG: index, ACTOR_KEY: actor})
+
+
+def test_a_new_replica_continues_from_the_sources_that_were_read_without_a_gap(sources: Sources) -> None:
+    positions = {A: position(11, 5), B: position(13, 6)}
+    sources.begin([A])
+    sources.on_request(B, b"", 1.0)
+    assert sources.follow_replicas([B, C], positions) == {A}
+    assert decode_context(sources.position_for(C, positions, 2.0)) == {11: 5}
+    sources.on_failure(C, NoLeader(), 2.0)
+    assert sources.pop_restartable(FeedCompacted(), 3.0) is None
+    sources.on_response(C)
+    assert sources.pop_restartable(FeedCompacted(), 4.0) == A and sources.all == [B, C]
+
+
+def test_a_new_replica_that_cannot_continue_replaces_no_former_one(sources: Sources) -> None:
+    positions = {A: position(11, 5)}
+    sources.begin([A])
+    sources.follow_replicas([C], positions)
+    assert sources.position_for(C, positions, 1.0)
+    with pytest.raises(FeedCompacted):
+        sources.on_compacted(C, FeedCompacted(), 1.0)
+    assert not sources.position_for(C, positions, 1.0)
 
 
 def test_an_outage_begins_when_all_sources_of_a_partition_fail_for_too_long(sources: Sources) -> None:

@@ -188,7 +188,7 @@ async def test_a_leaderless_watch_follows_the_replicas_that_move(tmp_path: Path)
         request = admin_pb2.CreateKeyspaceRequest(name="moving", mode="leaderless", partitions=1, replicas=2)
         await cluster.admin().CreateKeyspace(request)
         group, node = cluster.group_of(b"k", "moving"), cluster.one.node
-        staying, _ = old = node.ring.replica_set(group).replicas
+        staying, leaving = old = node.ring.replica_set(group).replicas
         (new,) = {"n1", "n2", "n3"} - set(old)
         watcher = Watcher(cluster, keyspace="moving", progress_ms=50)
         await watcher.receive()
@@ -199,8 +199,11 @@ async def test_a_leaderless_watch_follows_the_replicas_that_move(tmp_path: Path)
         await cluster.kv().Put(pb.PutRequest(keyspace="moving", key=b"k", value=b"1"))
         for each in (watcher, Watcher(cluster, keyspace="moving", since=str(cursor))):
             assert await each.until(1) == [(PUT, b"k", b"1")]
-        former = cursor._replace(positions={each: at for each, at in cursor.positions.items() if each[1] != staying})
-        async with refused(errors.FeedCompacted, grpc.StatusCode.OUT_OF_RANGE):
-            late = Watcher(cluster, keyspace="moving", since=str(former))
-            while True:
-                await late.receive()
+        await cluster.kv().Put(pb.PutRequest(keyspace="moving", key=b"l", value=b"2"))
+        await until(lambda: not node.ring.changes, "the end of the move")
+        await cluster.admin().MoveReplicas(admin_pb2.MoveReplicasRequest(group=group, replicas=[new, leaving]))
+        while {name for _, name in Cursor.parse(watcher.cursor).positions} != {new, leaving}:
+            await watcher.receive()
+        await cluster.kv().Put(pb.PutRequest(keyspace="moving", key=b"m", value=b"3"))
+        for each in (watcher, Watcher(cluster, keyspace="moving", since=str(cursor))):
+            assert sorted(key for _, key, _ in await each.until(3)) == [b"k", b"l", b"m"]

@@ -113,6 +113,8 @@ ADMIN_REQUESTS = st.one_of(
     drawn(requests.RestorePageRequest),
     drawn(requests.LedgerPart),
     drawn(requests.LedgerPartStored),
+    drawn(requests.FeedCopyRequest),
+    drawn(requests.FeedCopyPage),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),
     drawn(requests.ForgetRequest),

@@ -288,13 +288,14 @@ class AsyncGroupWatch(AsyncWatch[V]):
             handled = self._cursor.positions
         elif self._last_handled is not None and self._last_handled.place is not None:
             handled = self._base_positions | self._last_handled.place().positions
-        return {source: handled[source] for source in self._polls.sources if source[0] == group and source in handled}
+        return {source: position for source, position in handled.items() if source[0] == group}
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
         """Report the lost changes of a partition with a COMPACTED event, and continue at its current position."""
         assert self._cursor is not None, "it has begun"
         here = await polls.current_positions(GroupId(error.facts["group"]))
-        self._cursor = self._cursor._replace(positions=self._cursor.positions | here)
+        others = {source: at for source, at in self._cursor.positions.items() if source[0] != error.facts["group"]}
+        self._cursor = self._cursor._replace(positions=others | here)
         cursor = self._cursor
         self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
 

@@ -123,6 +123,7 @@ class AsyncWatch(KeyspaceView[V]):
         await self.begin()
         polls = self._polls
         assert polls is not None, "it has begun"
+        began = self._runtime.clock()
         while not self._events:
             assert self._cursor is not None, "it has begun"
             polls.request_all(self._cursor)
@@ -132,7 +133,8 @@ class AsyncWatch(KeyspaceView[V]):
             else:
                 await self._queue_changes(polls, self._cursor)
             self._is_scan_next = not self._is_scan_next
-            if not self._events and not is_scanning and not await polls.wait(self._progress_s):
+            wait_s = None if self._progress_s is None else began + self._progress_s - self._runtime.clock()
+            if not self._events and not is_scanning and not await polls.wait(wait_s):
                 silent_s = polls.unavailable_s()
                 kind = EventKind.LAGGING if silent_s else EventKind.PROGRESS
                 self._events.append(Event(kind, behind=silent_s, place=partial(_return_cursor, self._cursor)))

@@ -9,7 +9,7 @@ responses exceed UNREAD_BYTES_MAX, its pending requests are cancelled: there may
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import Final
 
@@ -27,6 +27,8 @@ RETRY_WINDOW_S: Final = 2.0
 """A failed request that was sent again less than this many seconds ago has not found a node yet."""
 TRANSFER_S_MAX: Final = 5.0
 """Seconds allowed for transferring a request and its response."""
+RING_CHECK_S: Final = 1.0
+"""Leaderless: seconds after which a waiting watch checks whether replicas have moved."""
 UNREAD_BYTES_MAX: Final = 16 << 20
 
 
@@ -56,8 +58,6 @@ class LongPolls:
         self._unread = 0
         """Size in bytes of the buffered responses."""
         self._changed = asyncio.Event()
-        self._departed: set[Source] = set()
-        """Leaderless: sources whose replicas have moved to other nodes. They count as having lost the position."""
         self._epoch: int | None = None
         """The epoch of the ring whose replicas the sources are."""
 
@@ -96,31 +96,25 @@ class LongPolls:
     def remove_partition(self, group: GroupId) -> None:
         """Remove a partition."""
         for source in [each for each in self.sources if each[0] == group]:
-            self._remove(source)
-
-    def _remove(self, source: Source) -> None:
-        self._sources.remove(source)
-        self._departed.discard(source)
-        self._cancel(source)
+            self._sources.remove(source)
+            self._cancel(source)
 
     def _cancel(self, source: Source) -> None:
         future = self._pending.pop(source, None)
         if future is not None:
             self._unread -= _size_of(future)
             future.cancel()
+        if source in self._ready:
+            self._ready.remove(source)
 
-    def _follow_replicas(self, positioned: Iterable[Source]) -> None:
-        """Add the sources of new replicas. Former ones, also of a cursor, stay until another one replaces them."""
+    def _follow_replicas(self, positioned: Collection[Source]) -> None:
+        """Leaderless: adopt the replicas of the present ring."""
         self._epoch = self._runtime.cluster_map.epoch
         if self._route.info.mode != "leaderless" or not self._route.is_valid:
             return
-        groups, known = dict.fromkeys(group for group, _ in self.sources), set(self.sources)
+        groups = dict.fromkeys(group for group, _ in self.sources)
         present = [source for group in groups for source in self.sources_of(group)]
-        for source in dict.fromkeys([*present, *(each for each in positioned if each[0] in groups)]):
-            if source not in known:
-                self._sources.add(source)
-        self._departed = set(self.sources).difference(present)
-        for source in self._departed:
+        for source in sorted(self._sources.follow_replicas(present, positioned)):
             self._cancel(source)
 
     def _send_request(self, source: Source, position: bytes, wait_s: float) -> "asyncio.Future[FeedPage]":
@@ -134,9 +128,8 @@ class LongPolls:
 
     async def current_positions(self, group: GroupId | None = None) -> dict[Source, bytes]:
         """Return the current position of every partition, or of one. Raises an error if a partition is unavailable."""
-        self._follow_replicas(())
-        for source in [each for each in self._departed if group in (None, each[0])]:
-            self._remove(source)
+        self._follow_replicas([each for each in self.sources if group not in (None, each[0])])
+        self._epoch = None  # the cursor may have positions of other former replicas
         sources = self.sources if group is None else self.sources_of(group)
         futures = [self._send_request(source, b"", 0) for source in sources]
         responses = dict(zip(sources, await asyncio.gather(*futures, return_exceptions=True), strict=True))
@@ -148,11 +141,10 @@ class LongPolls:
         """Send requests to all sources that have none in flight, unless too much is unread."""
         if self._epoch != self._runtime.cluster_map.epoch:
             self._follow_replicas(cursor.positions)
-        self._sources.lost |= self._departed
         for source in self.sources if self._unread < UNREAD_BYTES_MAX else ():
             if source in self._pending or source in self._sources.lost:
                 continue
-            position = cursor.positions.get(source, b"")
+            position = self._sources.position_for(source, cursor.positions, self._runtime.clock())
             wait_s = POLL_S_MAX if self._sources.on_request(source, position, self._runtime.clock()) else 0.0
             self._pending[source] = future = self._send_request(source, position, wait_s)
             future.add_done_callback(partial(self._on_response, source))
@@ -185,7 +177,7 @@ class LongPolls:
             except FeedCompacted as error:
                 lost = self._sources.on_compacted(source, error, self._runtime.clock())
                 if lost is not None:
-                    return self._restarted(lost)
+                    return lost, None
             except KvError as error:
                 self._sources.on_failure(source, error, self._runtime.clock())
             else:
@@ -193,23 +185,21 @@ class LongPolls:
                 self._sources.on_response(source)
                 return source, response
         lost = self._sources.pop_restartable(FeedCompacted(), self._runtime.clock())
-        return None if lost is None else self._restarted(lost)
-
-    def _restarted(self, source: Source) -> tuple[Source, None]:
-        if source in self._departed:
-            self._remove(source)
-        return source, None
+        return None if lost is None else (lost, None)
 
     async def wait(self, wait_s: float | None) -> bool:
-        """Wait until there is a response or a request to send, for `wait_s` at most. Returns whether there is."""
+        """Wait until there is a response or a request to send, for `wait_s` at most. Returns False if that
+        time has passed.
+        """
         self._changed.clear()
         if self._ready or len(self._pending) + len(self._sources.lost) < len(self.sources):
             return True
+        checks_ring = self._route.info.mode == "leaderless" and (wait_s is None or wait_s > RING_CHECK_S)
         try:
-            async with asyncio.timeout(wait_s):
+            async with asyncio.timeout(RING_CHECK_S if checks_ring else wait_s):
                 return await self._changed.wait()
         except TimeoutError:
-            return False
+            return checks_ring
 
     def close(self) -> None:
         """Cancel all requests."""

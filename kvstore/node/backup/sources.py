@@ -14,6 +14,7 @@ from msgspec.msgpack import encode
 from kvstore.core import causality
 from kvstore.core.backup_data import BackupAnswer, LoggedWrite
 from kvstore.core.causality import Context, Versions, descends, encode_context
+from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import Command, Status
 from kvstore.core.errors import FeedCompacted, NotReady
 from kvstore.core.hybrid_clock import COUNTER_BITS
@@ -22,7 +23,7 @@ from kvstore.core.log_entries import Entry, shares_of
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.backup.loading import decode_rows
-from kvstore.node.feeds.causal_feeds import ACTOR_KEY, ENTRIES_AT_ONCE
+from kvstore.node.feeds.causal_feeds import ENTRIES_AT_ONCE
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import Answer
 from kvstore.node.leader.log_retention import writes_after

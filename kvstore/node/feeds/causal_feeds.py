@@ -17,32 +17,35 @@ A change has the present record of its key, with all siblings. If the value has 
 was where values are plain; otherwise the present record is sent. So the last change of a key in a log has everything
 that the leader knows of it. A client that comes from a leader that knew more gets some changes again: each of two
 leaders may have sent one of two siblings, and only the second one sends both together.
+
+*Moves*: the feed of a new replica begins with the end of an old replica's feed (`feed_history.py`), and continues in
+its own log. A watch that has read the old feed beyond that end continues there too, and gets some changes again.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
+from functools import partial
 from typing import Generic, TypeVar
 
-from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import COMMANDS_OF_NEXT, ChangeBatch, encode_row
+from kvstore.core.causality import Context, decode_context, descends, encode_context
+from kvstore.core.change_feed import ACTOR_KEY, COMMANDS_OF_NEXT, REPLICA_SENT_KEY, ChangeBatch, encode_row
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG
 from kvstore.node.causal_partition import CausalPartition
+from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
 from kvstore.node.feeds.leader_feed import DecodedEntries
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests import Receipt
 from kvstore.placement.keyspace_table import Place
+from kvstore.placement.replica_change import ReplicaChange
 from kvstore.replication.multileader.change_sets import Change, decode_commit
 from kvstore.replication.multileader.conflict_policies import SIBLINGS, build_versions, encode_record
 from kvstore.replication.multileader.log import LoggedStep
 
-ACTOR_KEY = COMMANDS_OF_NEXT
-"""Entry of a position: the actor of the replica whose log index is under LOG."""
-REPLICA_SENT_KEY = COMMANDS_OF_NEXT + 1
-"""Entry of a leaderless position: how many records of the next log entry were sent."""
 VECTOR_SENT_KEY = -COMMANDS_OF_NEXT
 """Entry of a multileader position: how many changes of the next log entry were sent. No actor is negative."""
 ENTRIES_AT_ONCE = 64
@@ -50,7 +53,7 @@ ENTRIES_AT_ONCE = 64
 P = TypeVar("P", bound=CausalPartition)
 
 
-class CausalFeed(Generic[P]):
+class CausalFeed(ABC, Generic[P]):
     """What the feeds of both modes have in common."""
 
     def __init__(self, partition: P, me: NodeId, where: Place) -> None:
@@ -78,6 +81,59 @@ class CausalFeed(Generic[P]):
         mode = place.keyspace.settings.mode
         return Receipt(mode, self.partition.group, place.number, 0, self._me, index=self.end, stamp=self.stamp)
 
+    def after(self, position: Context) -> Iterator[ChangeBatch]:
+        """Yield the changes after a position. Raises FeedCompacted or Corruption."""
+        start = self._start_in_log(position)
+        if start is None:
+            history = self.usable_history()
+            earlier = None if history is None else history.after(partial(self._has_read, position), self.stamp)
+            if history is None or history.continues_at is None or earlier is None:
+                raise FeedCompacted(f"{self._me} does not have all changes since this cursor any more")
+            yield from earlier
+            yield ChangeBatch(encode_context(history.continues_at), self.stamp, [])
+            yield from self.after(history.continues_at)
+        else:
+            yield from self._log_after(*start)
+
+    @property
+    def last_entry(self) -> Context:
+        """The actor, and the last entry of the log, which may not be on disk yet."""
+        return {LOG: self.partition.state.applied.index, ACTOR_KEY: self.partition.replica.actor}
+
+    @property
+    def first_position(self) -> Context:
+        """The position from which a new replica copies this feed."""
+        history = self.usable_history()
+        return self._first_in_log() if history is None else history.first_position
+
+    def usable_history(self) -> FeedHistory | None:
+        """Return the history. It is dropped once the log does not reach back to its end."""
+        history = self.partition.feed_history
+        if history is None or history.continues_at is None:
+            return None
+        if self._start_in_log(history.continues_at) is None:
+            history.clear()
+            return None
+        return history
+
+    @abstractmethod
+    def _start_in_log(self, position: Context) -> tuple[int, int] | None:
+        """Return the entry after which a position continues, and how many changes of the next one it has read; None if
+        the log does not reach back to it.
+        """
+
+    @abstractmethod
+    def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
+        """Yield the changes after the result of `_start_in_log`."""
+
+    @abstractmethod
+    def _first_in_log(self) -> Context:
+        """Return the first position of the log that cursors may need."""
+
+    @abstractmethod
+    def _has_read(self, position: Context, at: Context) -> bool:
+        """Return whether a watch with this position needs nothing up to the position `at` of the history."""
+
 
 class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     """The feed of one replica."""
@@ -85,6 +141,8 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
     @property
     def end_position(self) -> Context:
         """The position after all entries on disk."""
+        if self.partition.tail.first_read is None:
+            self.partition.tail.first_read = self.end
         return self._position(self.end)
 
     def _position(self, index: int, delivered: int = 0) -> Context:
@@ -92,13 +150,36 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
             {REPLICA_SENT_KEY: delivered} if delivered else {}
         )
 
-    def after(self, position: Context) -> Iterator[ChangeBatch]:
-        """Yield the records that came after a position. Raises FeedCompacted or Corruption."""
-        index, end, tail = position.get(LOG, 0), self.end, self.partition.tail
-        if position.get(ACTOR_KEY) != self.partition.replica.actor or index < tail.begins:
-            raise FeedCompacted(f"{self._me} does not have all changes since this cursor any more")
-        delivered = position.get(REPLICA_SENT_KEY, 0)
-        for entry in tail.after(index):
+    def history_sources(self, change: ReplicaChange) -> list[NodeId]:
+        """Return the old replica whose feed this one can continue; none after a restart."""
+        compared = self.partition.replica.compared_source
+        return [] if compared is None else [compared[0]]
+
+    def continuation(self, history: FeedHistory) -> Context | None:
+        """Return the position in the log that follows a history; None if the history may still lack records that the
+        source had in the comparison (`replication/leaderless/catch_up.py`).
+        """
+        compared, end = self.partition.replica.compared_source, decode_context(history.position)
+        is_in_sources_log = end[ACTOR_KEY] == history.source_end[ACTOR_KEY]
+        if compared is None or not is_in_sources_log or end[LOG] < history.source_end[LOG]:
+            return None
+        return self._position(compared[1])
+
+    def _first_in_log(self) -> Context:
+        tail = self.partition.tail
+        return self._position(max(tail.begins, self.end if tail.first_read is None else tail.first_read))
+
+    def _has_read(self, position: Context, at: Context) -> bool:
+        read = _read_of(position, at[ACTOR_KEY])
+        return read is not None and read >= (at[LOG], at.get(REPLICA_SENT_KEY, 0))
+
+    def _start_in_log(self, position: Context) -> tuple[int, int] | None:
+        read = _read_of(position, self.partition.replica.actor)
+        return None if read is None or read[0] < self.partition.tail.begins else read
+
+    def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
+        end = self.end
+        for entry in self.partition.tail.after(index):
             if entry.index > end:
                 return
             yield from (self._cache.get(entry.index) or self._read(entry))[delivered:]
@@ -117,6 +198,13 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         return self._cache.put(entry.index, made, len(entry.payload))
 
 
+def _read_of(position: Context, actor: int) -> tuple[int, int] | None:
+    """Return up to which entry and record a leaderless position has read the log of an actor; None: not at all."""
+    if position.get(ACTOR_KEY) == actor:
+        return position.get(LOG, 0), position.get(REPLICA_SENT_KEY, 0)
+    return (position[actor], 0) if actor in position else None
+
+
 class VectorFeed(CausalFeed[MultileaderPartition]):
     """The feed of one leader."""
 
@@ -133,10 +221,34 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
     def _position(self, index: int, vector: Context) -> Context:
         return {**vector, LOG: index, ACTOR_KEY: self.partition.replica.actor}
 
+    # ── the history ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def history_sources(self, change: ReplicaChange) -> list[NodeId]:
+        """Return the old leaders whose feed this one can continue, the leaving ones first."""
+        return sorted(change.before, key=lambda node: node in change.after)
+
+    def continuation(self, history: FeedHistory) -> Context | None:
+        """Return the position in the log that follows a history; None if the log begins later."""
+        log, end = self.partition.replica.log, Index(self.end)
+        index = log.find_position(decode_context(history.position), log.step.vector, end)
+        return None if index is None or index > end else self._position(index, log.at(index).vector)
+
+    def _first_in_log(self) -> Context:
+        log, end = self.partition.replica.log, Index(self.end)
+        index = min(end, log.floor_for(log.step.vector))
+        if log.step.position - log.at(index).position > HISTORY_BYTES_MAX:
+            index = max(index, log.position_of_last(HISTORY_BYTES_MAX, end))
+        return self._position(index, log.at(index).vector)
+
+    def _has_read(self, position: Context, at: Context) -> bool:
+        if position.get(ACTOR_KEY) == at[ACTOR_KEY]:
+            return (position.get(LOG, 0), position.get(VECTOR_SENT_KEY, 0)) >= (at[LOG], at.get(VECTOR_SENT_KEY, 0))
+        vector = {actor: counter for actor, counter in at.items() if actor > ACTOR_KEY}
+        return VECTOR_SENT_KEY not in at and descends(position, vector)
+
     # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def after(self, position: Context) -> Iterator[ChangeBatch]:
-        """Yield the changes after a position. Raises FeedCompacted or Corruption."""
+    def _start_in_log(self, position: Context) -> tuple[int, int] | None:
         log, end = self.partition.replica.log, Index(self.end)
         index: Index | None = Index(position.get(LOG, 0))
         delivered = position.get(VECTOR_SENT_KEY, 0)
@@ -145,11 +257,13 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             or not log.start_index <= position.get(LOG, 0) <= end
         ):
             index, delivered = log.find_position(position, log.at(end).vector, end), 0
-        if index is None:
-            raise FeedCompacted("the log does not reach back to this cursor any more")
-        vector = log.at(index).vector
+        return None if index is None else (index, delivered)
+
+    def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
+        log, end = self.partition.replica.log, self.end
+        vector = log.at(Index(index)).vector
         while index < end:
-            for number, step in log.after(index, min(ENTRIES_AT_ONCE, end - index)):
+            for number, step in log.after(Index(index), min(ENTRIES_AT_ONCE, end - index)):
                 yield from (self._cache.get(number) or self._read(number, step, vector))[delivered:]
                 index, vector, delivered = number, step.vector, 0
 

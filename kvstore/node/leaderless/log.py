@@ -100,6 +100,8 @@ def load_rounds(reader: Reader, data: int) -> tuple[int, int]:
 
 
 BYTES_MAX = 2 << 20
+ARRIVING_BYTES_MAX = 32 << 20
+"""The limit of a new replica, whose entries watches can read only when the ring names it."""
 
 
 class LogTail:
@@ -108,15 +110,21 @@ class LogTail:
     def __init__(self, last: Index, bytes_max: int = BYTES_MAX) -> None:
         """Begin after the entry `last`."""
         self.begins = last
+        self.first_read: int | None = None
+        """The first index that a change feed has returned as a position."""
         self._bytes_max = bytes_max
         self._entries: deque[Entry] = deque()
         self._bytes = 0
 
-    def extend(self, entries: list[Entry]) -> None:
-        """Add the next entries, and drop the oldest ones above the limit."""
+    def extend(self, entries: list[Entry], *, is_arriving: bool = False) -> None:
+        """Add the next entries, and drop the oldest ones above the limit. A tail that was allowed to be longer shrinks
+        only by as much as is added, so that watches can catch up.
+        """
+        added = sum(len(entry.payload) for entry in entries)
+        limit = ARRIVING_BYTES_MAX if is_arriving else max(self._bytes_max, self._bytes - added)
         self._entries.extend(entries)
-        self._bytes += sum(len(entry.payload) for entry in entries)
-        while self._bytes > self._bytes_max:
+        self._bytes += added
+        while self._bytes > limit:
             oldest = self._entries.popleft()
             self._bytes -= len(oldest.payload)
             self.begins = oldest.index

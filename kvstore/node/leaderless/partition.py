@@ -212,7 +212,8 @@ class LeaderlessPartition(CausalPartition):
     def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.append:
             entry_log.append(out.batch, self.group, effects.append, None)
-            self.tail.extend(effects.append)
+            is_new = self.replica.compared_source is not None and self._me not in self.replica.configuration.before
+            self.tail.extend(effects.append, is_arriving=is_new)
             end = self.replica.last
             out.log_ends[self.group] = end
             self.state.advance(end)

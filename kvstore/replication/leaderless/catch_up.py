@@ -10,6 +10,10 @@ once, and the copy may continue after a restart from a position that is out of d
 
 If the number of replicas falls, those that stay compare too: the only copies of a write may be on those that leave.
 For the same reason the remaining replicas compare with the leaving ones in the last step, if one of them is dead.
+
+Watches continue at a new replica from the feed of its source (`node/feeds/feed_copy.py`). So each of its records must
+be in the source's log, or in its own log after the comparison with the source began. Records that the comparison finds
+only here are logged again for that.
 """
 
 from enum import Enum
@@ -18,7 +22,14 @@ from typing import TYPE_CHECKING
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import FetchOperations, FetchPage, Message, OperationsFetched, PageFetched
+from kvstore.replication.leaderless.messages import (
+    FetchOperations,
+    FetchPage,
+    Message,
+    OperationsFetched,
+    PageFetched,
+    Record,
+)
 from kvstore.replication.leaderless.operation_copy import RUN_BYTES, remember_runs
 
 if TYPE_CHECKING:
@@ -91,6 +102,8 @@ class CatchUp:
         if self.phase is Phase.COMPARE:
             assert replica.anti_entropy is not None, "a replica that catches up has a Merkle tree"
             self._compares_with = peer
+            if self._is_new and peer == self._sources[0]:
+                replica.compared_source = peer, replica.log_index
             replica.anti_entropy.catch_up_with(replica, now, peer, out)
         elif replica.throttle.free_at > now.monotonic:
             self._next_at = replica.throttle.free_at
@@ -158,6 +171,11 @@ class CatchUp:
     def _charge(replica: "LeaderlessReplica", now: Instant, keys: float, size: int) -> None:
         replica.copied_bytes += size
         replica.throttle.charge(now.monotonic, keys, size)
+
+    def on_peer_lacks(self, replica: "LeaderlessReplica", record: Record) -> None:
+        """Handle a record that the peer of the present comparison lacks."""
+        if self._is_new and self._compares_with in self._sources[:1]:
+            replica.step_log.log([record])
 
     def on_compared(self, replica: "LeaderlessReplica", outcome: ExchangeResult) -> None:
         """Handle the end of a comparison. One with a replica that has lost its disk is repeated later, unless that

@@ -113,6 +113,8 @@ class LeaderlessReplica:
         self.rebuild: ReplicaRebuild | None = None
         self.catch_up: CatchUp | None = None
         self.copied_bytes = 0
+        self.compared_source: tuple[NodeId, Index] | None = None
+        """A new replica's source, and the log entry after which their comparison began (`catch_up.py`)."""
         """Bytes that the latest catch-up has received since the start."""
         self.awaited_flush = Index(0)
         """A new replica waits until the rows of this one include this log entry."""

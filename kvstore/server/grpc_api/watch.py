@@ -108,20 +108,12 @@ class WatchCall:
             yield from ((partition.group, node) for node in nodes)
 
     def _follow_replicas(self) -> None:
-        """Add the sources of new replicas. A former replica counts as having compacted the cursor's position."""
+        """Leaderless: adopt the replicas of the present ring."""
         if self._encoder.keyspace.settings.mode != "leaderless":
             return
-        present, known, positions = dict.fromkeys(self._all_sources()), set(self._sources.all), self._cursor.positions
-        groups = {group for group, _ in present}
-        for source in [each for each in present | positions if each[0] in groups and each not in known]:
-            self._sources.add(source)
-        for source in [each for each in self._sources.all if each not in present]:
+        for source in self._sources.follow_replicas(list(self._all_sources()), self._cursor.positions):
             if source in self._pending:
                 _cancel(self._pending.pop(source))
-            if source in positions:
-                self._sources.lost.add(source)
-            else:
-                self._sources.remove(source)
 
     async def replies(self) -> AsyncGenerator[pb.WatchReply, None]:
         """Yield replies endlessly; the caller must close the generator. Raises the error of an unreachable
@@ -222,7 +214,7 @@ class WatchCall:
     def _request_all(self) -> None:
         for source in self._sources.all:
             if source not in self._pending and source not in self._sources.lost:
-                position = self._cursor.positions.get(source, b"")
+                position = self._sources.position_for(source, self._cursor.positions, self._clock())
                 wait_ms = WAIT_MS if self._sources.on_request(source, position, self._clock()) else 0
                 self._pending[source] = asyncio.ensure_future(self._request_feed(source, position, wait_ms))
 

@@ -95,6 +95,17 @@ def test_the_end_of_a_log_is_bounded() -> None:
     assert list(tail.after(9)) == entries[2:] and list(tail.after(11)) == entries[4:]
 
 
+def test_the_log_of_a_new_replica_is_longer_and_shrinks_as_it_is_written() -> None:
+    tail = LogTail(Index(0), bytes_max=20)
+    entries = [Entry(Term(1), Index(index), b"x" * 10) for index in range(1, 10)]
+    tail.extend(entries[:5], is_arriving=True)
+    begins = [tail.begins]
+    for entry in entries[5:]:
+        tail.extend([entry])
+        begins.append(tail.begins)
+    assert begins == [0, 2, 4, 6, 7]
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_a_watch_of_all_replicas_ends_with_the_value_of_each_key(seed: int) -> None:
     """By the rule of clients: a record is delivered if it covers more than the last one."""

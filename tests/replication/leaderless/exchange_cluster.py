@@ -52,6 +52,9 @@ class Map:
     def record(self, key: bytes) -> bytes:
         return self.records.get(key, b"")
 
+    def on_peer_lacks(self, record: Record) -> None:
+        """Do nothing: there is no change feed."""
+
     def merge(self, records: list[Record]) -> None:
         for key, record in records:
             ours = self.records.get(key)

@@ -87,6 +87,10 @@ class ReplicaViewAdapter:
         """Merge records. A record that meets a damaged row waits for the next exchange; the row is repaired by then."""
         self._replica.merge_each(records)
 
+    def on_peer_lacks(self, record: Record) -> None:
+        if self._replica.catch_up is not None:
+            self._replica.catch_up.on_peer_lacks(self._replica, record)
+
 
 class PendingRepair:
     """A client request that waits for comparisons with these peers."""

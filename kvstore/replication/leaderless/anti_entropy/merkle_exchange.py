@@ -91,6 +91,9 @@ class ReplicaView(Protocol):
     def merge(self, records: list[Record]) -> None:
         """Merge these records. They reach the disk later."""
 
+    def on_peer_lacks(self, record: Record) -> None:
+        """Handle a record that the peer lacks, and that a catch-up does not push."""
+
 
 def is_young(record: bytes, wall: Millis, settle_ms: Millis) -> bool:
     """Return whether a sibling was written less than `settle_ms` ago, by its coordinator's clock.
@@ -291,8 +294,19 @@ class Comparison:
         if self.outcome.check:
             return
         peer_lacks = yield from self._pull([each for each in found if each.theirs])
-        if not self.outcome.catch_up:
-            yield from self._push(sorted([each.key for each in found if not each.theirs] + peer_lacks))
+        keys = sorted([each.key for each in found if not each.theirs] + peer_lacks)
+        yield from self._report_lacking(keys) if self.outcome.catch_up else self._push(keys)
+
+    def _report_lacking(self, keys: list[bytes]) -> Steps[None]:
+        """Pass the present records of these keys to the replica, about one batch in each step."""
+        size = 0
+        for key in keys:
+            if size > self._settings.batch_bytes:
+                size = 0
+                yield ExchangePause(Millis(1))
+            if record := self._ours.record(key):
+                self._ours.on_peer_lacks((key, record))
+                size += len(record)
 
     def _pull(self, wanted: list[Difference]) -> Steps[list[bytes]]:
         """Fetch and merge the peer's records of these keys. Return the keys for which the peer lacks something."""

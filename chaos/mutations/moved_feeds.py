@@ -1,0 +1,60 @@
+"""Rules by which watches continue at new leaderless and multileader replicas (`kvstore/node/feeds/feed_copy.py`)."""
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from math import inf
+
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true, wrap_with
+from kvstore.core.change_feed import Source, Sources
+from kvstore.node import change_reports
+from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
+from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.replication.leaderless.catch_up import CatchUp
+
+
+def _offer_all_positions(original: Callable[..., bytes]) -> Callable[..., bytes]:
+    return lambda self, source, positions, now: original(self, source, positions, inf)
+
+
+def _own_position(self: Sources, source: Source, positions: Mapping[Source, bytes], now: float) -> bytes:
+    return positions.get(source, b"")
+
+
+def _continue_at_the_end(self: ReplicaFeed | VectorFeed, history: FeedHistory) -> dict[int, int]:
+    return self.end_position
+
+
+_rule = partial(Rule, mode="leaderless")
+
+RULES = (
+    _rule(
+        "new-replica-copies-the-feed",
+        "A new replica confirms the copying step only when it has the end of an old replica's change feed.",
+        replace_with(change_reports, "feed_copy_waits_for", lambda node, out, change: ""),
+    ),
+    _rule(
+        "feed-history-reaches-the-log",
+        "A copied change feed ends where the new replica's own log has all later changes.",
+        combine(*(replace_with(feed, "continuation", _continue_at_the_end) for feed in (ReplicaFeed, VectorFeed))),
+    ),
+    _rule(
+        "feed-history-refuses-older-cursors",
+        "A cursor from before the beginning of a copied change feed gets FeedCompacted.",
+        combine(*(replace_with(feed, "_has_read", return_true) for feed in (ReplicaFeed, VectorFeed))),
+    ),
+    _rule(
+        "feed-has-what-the-source-lacks",
+        "A new leaderless replica logs the records again that the source of its change feed lacks.",
+        replace_with(CatchUp, "on_peer_lacks", do_nothing),
+    ),
+    _rule(
+        "watch-offers-other-positions",
+        "A leaderless watch sends a new replica its positions at the other replicas.",
+        replace_with(Sources, "position_for", _own_position),
+    ),
+    _rule(
+        "watch-offers-no-gaps",
+        "A leaderless watch does not continue from a replica that it has read with a recent gap.",
+        wrap_with(Sources, "position_for", _offer_all_positions),
+    ),
+)
