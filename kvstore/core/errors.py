@@ -30,6 +30,7 @@ status of the command line.
     ├── ConfigError                     (also ValueError)
     ├── StorageFull · Corruption · VersionSkew · ForeignData · ClockTooFarAhead
     ├── BackupError                     the files of a backup are missing, damaged, foreign or cannot be written
+    │   └── MissingFile
     ├── NotLeader                       internal: the client sends the request to the leader
     ├── WrongPartition                  internal: the caller's ring is old
     ├── UnknownError                    the code of a newer node
@@ -337,6 +338,10 @@ class ForeignData(KvError, definite=True):
 
 class BackupError(KvError, definite=True):
     """The backup cannot be written or read; the message names the file and the cause."""
+
+
+class MissingFile(BackupError, definite=True):
+    """A file of a backup does not exist."""
 
 
 class ClockTooFarAhead(KvError, definite=True, retryable=True):

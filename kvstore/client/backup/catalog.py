@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 from kvstore.client.backup.blocks import check_file, read_block
 from kvstore.client.backup.manifest import FILE_NAME, Block, Manifest, PartitionCopy, read_manifest
 from kvstore.client.backup.results import BackupInfo, BackupProgress, Location, ProgressCallback, format_stamp, time_of
-from kvstore.client.backup.targets import MissingFile, Target, open_target
-from kvstore.core.errors import BackupError
+from kvstore.client.backup.targets import Target, open_target
+from kvstore.core.errors import BackupError, MissingFile
 from kvstore.core.text_format import format_names
 
 _NAME: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{4}")

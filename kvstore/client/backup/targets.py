@@ -12,14 +12,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvstore.client.backup.results import Location
-from kvstore.core.errors import BackupError, InvalidRequest
+from kvstore.core.errors import BackupError, InvalidRequest, MissingFile
 
 _SECRETS: Final = re.compile(r"(?<=://)(?:[^/:]*:[^?]*@|[^/]*@)|\?.*")
 """The user and the password of a URL, and its query. A password may contain slashes."""
-
-
-class MissingFile(BackupError, definite=True):
-    """A file of the backup does not exist."""
 
 
 class Target(ABC):
