@@ -82,7 +82,7 @@ def test_the_url_of_a_local_cluster_means_no_other_cluster(home: Path) -> None:
     target = configured_target(environment=environment)
     assert target.endpoints == ("127.0.0.1:7401",) and target.local is not None
     target.local.check("one", 7)
-    for other in (("two", 7), ("one", 8)):
+    for other in (("two", 7), ("one", 0x107)):
         with pytest.raises(WrongCluster, match=r"local up --name one.* as in -c kv://127.0.0.1:7401/$"):
             target.local.check(*other)
     start(home, "one", pid=0)

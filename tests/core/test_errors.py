@@ -97,7 +97,7 @@ def test_these_errors_have_an_unknown_outcome(kind: type[KvError]) -> None:
 
 def test_no_other_errors_have_an_unknown_outcome() -> None:
     assert {kind.__name__ for kind in KINDS if not kind.definite} == {
-        "DeadlineExceeded", "OutcomeUnknown", "QuorumNotMet", "OperationExpired", "UnknownError",
+        "DeadlineExceeded", "OutcomeUnknown", "QuorumNotMet", "OperationExpired", "UnknownError", "ChangeIncomplete",
     }  # fmt: skip
 
 

@@ -35,7 +35,8 @@ def test_status_shows_last_contact_and_lag_of_offline_leaders(kvstore: CommandLi
 def test_a_leader_that_is_connected_to_any_node_counts_as_connected(kvstore: CommandLine) -> None:
     there = laptop(name="other", connected=True, lag=0, prefix="")
     kvstore.client.store.reports = [report("n1", outside=[laptop(name="other")]), report("n2", outside=[there])]
-    assert kvstore("status", "-o", "table").text.splitlines()[-1].split()[:3] == ["other", "connected", "notes"]
+    rows = [line.split()[:3] for line in kvstore("status", "-o", "table").text.splitlines() if "other" in line]
+    assert rows == [["other", "connected", "notes"]]
 
 
 def test_forget(kvstore: CommandLine) -> None:

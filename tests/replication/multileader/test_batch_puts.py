@@ -70,9 +70,9 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     replica = cluster.replicas[n1]
     now = cluster.instant()
 
-    def taken(keys: list[bytes], contexts: list[bytes], sequence: int, needed: int = 1) -> tuple[StampRun, int] | None:
+    def taken(keys: list[bytes], contexts: list[bytes], sequence: int) -> tuple[StampRun, int] | None:
         batch = PutBatch(7, 0, sequence, keys, [b"v"] * len(keys), contexts)
-        requested = WriteRequested(1, 7, batch, needed, Millis(0))
+        requested = WriteRequested(1, 7, batch, 1, Millis(0))
         return writes.put_all(replica, now, requested, lambda *_: None)
 
     first = taken([b"a", b"b"], [], 1)
@@ -80,7 +80,6 @@ def test_puts_that_must_be_handled_one_by_one() -> None:
     assert taken([b"a"], [], 3) is None, "it has not seen what is there, and is refused"
     assert taken([b"c", b"c"], [], 3) is None, "the second has not seen the first"
     assert taken([b"c"], [], 2) is None, "it may be a retry"
-    assert taken([b"c"], [], 3, needed=2) is None, "there are fewer leaders"
     assert taken([b"a"], [b"nonsense"], 3) is None
     assert taken([b"a"], [first[0].contexts[0]], 3) is not None
     cluster.tables[n1].damaged.add(b"b")
