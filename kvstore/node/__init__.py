@@ -7,6 +7,7 @@ of its groups, with the state that it has applied. One rule connects messages an
     effects.py           events, messages of peers, effects      environment.py      carries out effects; failpoints
     node.py              the step of a node                      step_output.py      collects its effects
     requests.py          requests of clients, and answers        request_router.py   which replica or node answers
+    cluster_requests.py  those about members, moves and backups
     open_requests.py     admission, limits, deadlines            forwards.py         requests that pass between nodes
     replicas.py          all replicas of the node                replica_factory.py  creates them from their rows
     replica_lifecycle.py opens and removes them, by the ring     causal_partition.py leaderless and multileader

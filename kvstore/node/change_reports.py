@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import METADATA_GROUP
+from kvstore.node.cluster_requests import ChangeReport
 from kvstore.node.feeds.feed_copy import feed_copy_waits_for
-from kvstore.node.requests import ChangeReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Confirmers, Progress, ReplicaChange
 

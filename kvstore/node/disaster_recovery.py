@@ -19,10 +19,11 @@ import msgspec
 from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.cluster_requests import ForceVoterRequest, RecoverRequest
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.recovery import Recover, recovered
 from kvstore.node.replica_factory import CausalHost, Host
-from kvstore.node.requests import AdminResult, ForceVoterRequest, RecoverRequest
+from kvstore.node.requests import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.placement.recovery_plan import Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery

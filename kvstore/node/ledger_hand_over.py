@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from kvstore.core.ids import Millis, NodeId
+from kvstore.node.cluster_requests import LedgerPart, LedgerPartStored
 from kvstore.node.conflict_ledger import LedgerEntry
-from kvstore.node.requests import LedgerPart, LedgerPartStored
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.nodes import MembershipState
 

@@ -19,12 +19,12 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis, NodeId, TimelineId, has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.cluster_requests import AddressReport, JoinRequest
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import NODE_LEVEL, ClusterFormation, NodeHeartbeat
 from kvstore.node.liveness import Identity, Liveness
 from kvstore.node.metadata.joining import on_address_report, with_location
 from kvstore.node.replica_factory import description_of
-from kvstore.node.requests import AddressReport, JoinRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.member_list import MemberList
 from kvstore.storage.engine import Engine

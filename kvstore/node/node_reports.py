@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.ids import KeyspaceId, Millis
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.metadata.state import Metadata
-from kvstore.node.requests import NodeReport
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
 from kvstore.node.storage.scrubber import data_of
 from kvstore.placement.keyspaces import Keyspace

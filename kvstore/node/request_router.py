@@ -20,6 +20,18 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
 from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
+from kvstore.node.cluster_requests import (
+    BackupLogRequest,
+    BackupMarkRequest,
+    BackupPageRequest,
+    FeedCopyPage,
+    FeedCopyRequest,
+    ForceVoterRequest,
+    InventoryRequest,
+    LedgerPart,
+    LedgerPartStored,
+    RestorePageRequest,
+)
 from kvstore.node.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.disaster_recovery import inventory_of, on_force_request
 from kvstore.node.feeds.feed_copy import on_feed_copy_page, on_feed_copy_request
@@ -37,27 +49,17 @@ from kvstore.node.requests import (
     LEADERS_EPOCH,
     Acks,
     AdminResult,
-    BackupLogRequest,
-    BackupMarkRequest,
-    BackupPageRequest,
     ConflictsRequest,
     CreateKeyspaceRequest,
     Failure,
-    FeedCopyPage,
-    FeedCopyRequest,
     FeedRequest,
-    ForceVoterRequest,
     HistoryRequest,
     HoldLevelRequest,
-    InventoryRequest,
-    LedgerPart,
-    LedgerPartStored,
     OutcomeRequest,
     PageRequest,
     ReadRequest,
     RepairRequest,
     Request,
-    RestorePageRequest,
     RingRequest,
     ScrubRequest,
     StatusRequest,

@@ -10,8 +10,8 @@ import grpc
 import msgspec
 
 from kvstore.core.errors import KvError, NotConnected, NotYetAvailable
+from kvstore.node.cluster_requests import JoinRequest
 from kvstore.node.effects import MemberListArrived
-from kvstore.node.requests import JoinRequest
 from kvstore.placement.member_list import MemberList
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.offline_sync import OPTIONS

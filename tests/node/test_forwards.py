@@ -1,8 +1,9 @@
 """Forwarded requests around the start of a node, whose first frames may come before its first heartbeat."""
 
+from kvstore.node.cluster_requests import PlanRequest
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.forwards import HELD_MS_MAX
-from kvstore.node.requests import AdminResult, PlanRequest
+from kvstore.node.requests import AdminResult
 from kvstore.placement.cluster_plan import ShowPlan
 from tests.node.three_nodes import SteppedCluster
 

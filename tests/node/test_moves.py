@@ -6,13 +6,13 @@ from msgspec.structs import replace
 from kvstore.core.commands import decode_results
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import LogPosition
+from kvstore.node.cluster_requests import ChangeReplicasRequest
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.leader import move_sender
 from kvstore.node.metadata.state import SetNode
 from kvstore.node.requests import (
     Acks,
     AdminResult,
-    ChangeReplicasRequest,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.node import requests
+from kvstore.node import cluster_requests, requests
 from kvstore.node.effects import Addressed, Forward, ForwardReply, NodeHeartbeat
 from kvstore.node.requests import Acks, ReadLevel, Sloppy
 from kvstore.placement.cluster_plan import Replace, StageChange
@@ -95,32 +95,36 @@ HOMES = drawn(
 ADMIN_REQUESTS = st.one_of(
     drawn(requests.RepairRequest),
     drawn(requests.ScrubRequest),
-    drawn(requests.JoinRequest, node=st.just(NodeInfo(NodeId("n4"), machine="m"))),
-    st.just(requests.AddressReport(NodeInfo(NodeId("n4"), peer_address="a:1"))),
+    drawn(cluster_requests.JoinRequest, node=st.just(NodeInfo(NodeId("n4"), machine="m"))),
+    st.just(cluster_requests.AddressReport(NodeInfo(NodeId("n4"), peer_address="a:1"))),
     drawn(requests.HoldLevelRequest),
     st.just(requests.UsageReport("n1", NodeUsage(5_000, 0.9, 1.5, {1: 7}))),
-    st.just(requests.PlanRequest(StageChange(Replace("n3", "n6")))),
-    st.just(requests.ChangeReplicasRequest(7, ("n1", "n4"))),
-    st.just(requests.ChangeReport("n1", 3, 1, Progress(False, "it copies", 1 << 40, b"\xff"))),
-    st.just(requests.NodeReport("n1", {1: 7}, {1: 0.5}, leads=2)),
-    drawn(requests.InventoryRequest),
-    st.just(requests.ForceVoterRequest("n1", 0, 0, 7, LogPosition(7, 99))),
-    st.just(requests.RecoverRequest(("n2",), {"n1": Inventory(3, {9: ReplicaState(0, True, majorities=(("n1",),))})})),
+    st.just(cluster_requests.PlanRequest(StageChange(Replace("n3", "n6")))),
+    st.just(cluster_requests.ChangeReplicasRequest(7, ("n1", "n4"))),
+    st.just(cluster_requests.ChangeReport("n1", 3, 1, Progress(False, "it copies", 1 << 40, b"\xff"))),
+    st.just(cluster_requests.NodeReport("n1", {1: 7}, {1: 0.5}, leads=2)),
+    drawn(cluster_requests.InventoryRequest),
+    st.just(cluster_requests.ForceVoterRequest("n1", 0, 0, 7, LogPosition(7, 99))),
+    st.just(
+        cluster_requests.RecoverRequest(
+            ("n2",), {"n1": Inventory(3, {9: ReplicaState(0, True, majorities=(("n1",),))})}
+        )
+    ),
     drawn(requests.WhyNotGcRequest),
-    drawn(requests.BackupMarkRequest),
-    drawn(requests.BackupPageRequest),
-    drawn(requests.BackupLogRequest),
-    drawn(requests.RestorePageRequest),
-    drawn(requests.LedgerPart),
-    drawn(requests.LedgerPartStored),
-    drawn(requests.FeedCopyRequest),
-    drawn(requests.FeedCopyPage),
+    drawn(cluster_requests.BackupMarkRequest),
+    drawn(cluster_requests.BackupPageRequest),
+    drawn(cluster_requests.BackupLogRequest),
+    drawn(cluster_requests.RestorePageRequest),
+    drawn(cluster_requests.LedgerPart),
+    drawn(cluster_requests.LedgerPartStored),
+    drawn(cluster_requests.FeedCopyRequest),
+    drawn(cluster_requests.FeedCopyPage),
     drawn(requests.CreateKeyspaceRequest, settings=SETTINGS, home=st.none() | HOMES),
     drawn(requests.AdmitRequest, before=SESSIONS),
     drawn(requests.ForgetRequest),
     drawn(requests.ChangeHomeRequest, home=HOMES),
     drawn(requests.DropKeyspaceRequest),
-    drawn(requests.AlterKeyspaceRequest, settings=SETTINGS),
+    drawn(cluster_requests.AlterKeyspaceRequest, settings=SETTINGS),
     drawn(requests.TransferRequest),
     drawn(requests.StatusRequest),
     drawn(requests.RingRequest),

@@ -12,15 +12,15 @@ from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.sources import source_of
-from kvstore.node.open_requests import check_bound
-from kvstore.node.requests import (
-    AdminResult,
+from kvstore.node.cluster_requests import (
     BackupLogRequest,
     BackupMarkRequest,
     BackupPageRequest,
     BackupRequest,
     RestorePageRequest,
 )
+from kvstore.node.open_requests import check_bound
+from kvstore.node.requests import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.ring import Ring
 

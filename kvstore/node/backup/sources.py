@@ -23,6 +23,7 @@ from kvstore.core.log_entries import Entry, shares_of
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.backup.loading import decode_rows
+from kvstore.node.cluster_requests import BackupPageRequest
 from kvstore.node.feeds.causal_feeds import ENTRIES_AT_ONCE
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import Answer
@@ -33,7 +34,6 @@ from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.leaderless.state import CausalState
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replica_factory import AnyPartition
-from kvstore.node.requests import BackupPageRequest
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.messages import Record
 from kvstore.replication.leaderless.record_store import merge_versions, new_writes_in

@@ -33,6 +33,7 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, NotYetAvailable, OutcomeUnknown, Unavailable
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition, has_commands
+from kvstore.node.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.raft_group import RaftGroup
@@ -65,7 +66,6 @@ from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import (
     AdminResult,
     AdmitRequest,
-    AlterKeyspaceRequest,
     ChangeHomeRequest,
     ChangeRequest,
     CreateKeyspaceRequest,

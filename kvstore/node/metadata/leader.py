@@ -1,5 +1,14 @@
 """The leader of group 0: passes requests, reports and time to the components that decide changes of the cluster."""
 
+from kvstore.node.cluster_requests import (
+    AddressReport,
+    ChangeReplicasRequest,
+    ChangeReport,
+    JoinRequest,
+    NodeReport,
+    PlanRequest,
+    RecoverRequest,
+)
 from kvstore.node.config import NodeConfig
 from kvstore.node.disaster_recovery import on_recover_request
 from kvstore.node.liveness import Liveness
@@ -8,20 +17,7 @@ from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.joining import on_address_report, on_join_request
 from kvstore.node.metadata.plan_coordinator import PlanCoordinator
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
-from kvstore.node.requests import (
-    AddressReport,
-    AdminResult,
-    ChangeReplicasRequest,
-    ChangeReport,
-    ChangeRequest,
-    HandOverReport,
-    HandOverRequest,
-    JoinRequest,
-    NodeReport,
-    PlanRequest,
-    RecoverRequest,
-    UsageReport,
-)
+from kvstore.node.requests import AdminResult, ChangeRequest, HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
 
 Report = AddressReport | ChangeReport | HandOverReport | NodeReport | UsageReport

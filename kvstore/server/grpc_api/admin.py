@@ -28,19 +28,17 @@ from kvstore.core.errors import (
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.cluster_requests import ChangeReplicasRequest, JoinRequest, PlanRequest
 from kvstore.node.metadata.keyspace_planning import default_partitions
 from kvstore.node.metadata.state import ALTERING_NEEDS_LEVEL
 from kvstore.node.requests import (
     LEADERS_EPOCH,
     AdminResult,
-    ChangeReplicasRequest,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
     ForgetRequest,
     HandOverRequest,
-    JoinRequest,
-    PlanRequest,
     Request,
     RingRequest,
     StatusRequest,

@@ -12,7 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.errors import ChangeIncomplete, UnknownMergeFunction
-from kvstore.node.requests import AdminResult, AlterKeyspaceRequest, Request, RingRequest, StatusRequest
+from kvstore.node.cluster_requests import AlterKeyspaceRequest
+from kvstore.node.requests import AdminResult, Request, RingRequest, StatusRequest
 from kvstore.placement.alteration import (
     altered,
     check_alteration,

@@ -9,7 +9,7 @@ from kvstore.core.causality import encode_context
 from kvstore.core.errors import HistoryGone
 from kvstore.core.ids import METADATA_GROUP, GroupId
 from kvstore.core.session_token import LOG
-from kvstore.node import requests
+from kvstore.node import cluster_requests, requests
 from kvstore.node.backup.service import check_level
 from kvstore.node.requests import AdminResult, Failure, Found, PageRequest, ReadLevel, ReadRequest
 from kvstore.server.grpc_api.maintenance import NodeHandle
@@ -29,7 +29,9 @@ class BackupApi:
         check_level(node.ring)
         if group != METADATA_GROUP and node.groups.place_of(group).keyspace.settings.mode == "leader":
             return await self._mark_at_leader(group, request.closes, deadline_ms)
-        return await self._at_replica(requests.BackupMarkRequest(group, request.node, request.closes), deadline_ms)
+        return await self._at_replica(
+            cluster_requests.BackupMarkRequest(group, request.node, request.closes), deadline_ms
+        )
 
     async def _mark_at_leader(self, group: GroupId, closes: int, deadline_ms: int) -> pb.BackupReply:
         """Return a position after all writes and transactions that take effect up to `closes`.
@@ -45,21 +47,21 @@ class BackupApi:
         return pb.BackupReply(position=encode_context({LOG: found.receipt.index}), stamp=found.receipt.stamp)
 
     async def backup_page(self, call: pb.BackupPageRequest, deadline_ms: int) -> pb.BackupReply:
-        request = requests.BackupPageRequest(
+        request = cluster_requests.BackupPageRequest(
             GroupId(call.group), call.node, call.start, call.end, call.bytes_max, call.after, call.digest, call.others
         )
         return await self._at_replica(request, deadline_ms)
 
     async def backup_log(self, call: pb.BackupLogRequest, deadline_ms: int) -> pb.BackupReply:
         return await self._at_replica(
-            requests.BackupLogRequest(GroupId(call.group), call.node, call.after), deadline_ms
+            cluster_requests.BackupLogRequest(GroupId(call.group), call.node, call.after), deadline_ms
         )
 
     async def restore_page(self, call: pb.RestorePageRequest, deadline_ms: int) -> pb.BackupReply:
-        request = requests.RestorePageRequest(GroupId(call.group), call.node, call.rows, call.after)
+        request = cluster_requests.RestorePageRequest(GroupId(call.group), call.node, call.rows, call.after)
         return await self._at_replica(request, deadline_ms)
 
-    async def _at_replica(self, request: requests.BackupRequest, deadline_ms: int) -> pb.BackupReply:
+    async def _at_replica(self, request: cluster_requests.BackupRequest, deadline_ms: int) -> pb.BackupReply:
         check_level(self._host.node.ring)
         result = await self._request(request, deadline_ms, AdminResult)
         return pb.BackupReply(**msgspec.structs.asdict(_ANSWER.decode(result.json)))

@@ -9,8 +9,9 @@ import msgspec
 from kvstore.core.errors import InvalidRequest, KvError, NotReady, NotYetAvailable, OutcomeUnknown
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.cluster_requests import ForceVoterRequest, InventoryRequest, RecoverRequest
 from kvstore.node.disaster_recovery import NEEDS_LEVEL
-from kvstore.node.requests import ForceVoterRequest, InventoryRequest, RecoverRequest, Request
+from kvstore.node.requests import Request
 from kvstore.placement.recovery_plan import GroupRecovery, Inventory, RecoveryPlan, plan_recovery
 from kvstore.placement.ring import Ring
 from kvstore.server.grpc_api.maintenance import NodeHandle

@@ -5,7 +5,7 @@ from msgspec import msgpack
 
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
-from kvstore.node.requests import RestorePageRequest
+from kvstore.node.cluster_requests import RestorePageRequest
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
 from kvstore.storage.group_metadata import load_metadata
 from tests.node.leaderless.moving import Moving

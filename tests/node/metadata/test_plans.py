@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
+from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.metadata import plan_executor, state
-from kvstore.node.requests import NodeReport
 from kvstore.placement.cluster_plan import (
     CancelPlan,
     ClearPlan,

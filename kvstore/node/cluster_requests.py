@@ -1,0 +1,200 @@
+"""Requests that change a running cluster or copy its data: members, moves, plans, recovery, backups.
+
+They need format level 2. `requests.py` has all other requests, and the answers.
+"""
+
+import msgspec
+
+from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, KeyspaceId, NodeId
+from kvstore.core.log_entries import LogPosition
+from kvstore.placement.cluster_plan import PlanAction
+from kvstore.placement.keyspaces import Settings
+from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.recovery_plan import Inventory
+from kvstore.placement.replica_change import Progress
+
+
+class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
+    """Replace the settings of a keyspace, if it still has this revision. The answer is the epoch of the new ring."""
+
+    keyspace: KeyspaceId
+    revision: int
+    settings: Settings
+    group: GroupId = METADATA_GROUP
+
+
+class ChangeReplicasRequest(msgspec.Struct, frozen=True, gc=False):
+    """Change the replicas of a group, or of the group that has this partition. Without replicas, cancel its change.
+
+    The first is the preferred leader. The answer is the epoch of the ring in which the change has begun.
+    """
+
+    partition: GroupId
+    replicas: tuple[str, ...]
+    group: GroupId = METADATA_GROUP
+
+
+class ChangeReport(msgspec.Struct, frozen=True, gc=False):
+    """The progress of `node` in a step of a change (`placement/replica_change.py`). It ignores the answer."""
+
+    node: str
+    change: int
+    step: int
+    progress: Progress
+    group: GroupId = METADATA_GROUP
+
+
+class InventoryRequest(msgspec.Struct, frozen=True, gc=False):
+    """List the replicas of `node`. The answer is MessagePack, an `Inventory`."""
+
+    node: str
+    group: GroupId = METADATA_GROUP
+
+
+class RecoverRequest(msgspec.Struct, frozen=True):
+    """Log the recovery from a disaster (`disaster_recovery.py`). The answer is JSON, a `RecoveryPlan`."""
+
+    lost_nodes: tuple[NodeId, ...]
+    inventories: dict[NodeId, Inventory]
+    group: GroupId = METADATA_GROUP
+
+
+class ForceVoterRequest(msgspec.Struct, frozen=True, gc=False):
+    """Make the replica of `target` on `node` its only voter, after the recovery with the number `change`."""
+
+    node: str
+    target: GroupId
+    change: int
+    term: int
+    last: LogPosition | None = None
+    """Group 0, which is forced before the recovery is logged: where its log must end."""
+    group: GroupId = METADATA_GROUP
+
+
+class PlanRequest(msgspec.Struct, frozen=True, gc=False):
+    """Show or change the plan of the cluster (`placement/cluster_plan.py`)."""
+
+    action: PlanAction
+    group: GroupId = METADATA_GROUP
+
+
+class JoinRequest(msgspec.Struct, frozen=True, gc=False):
+    """Admit a node to the cluster. The answer is JSON, a `MemberList`; if it is empty, the request is repeated."""
+
+    cluster: str
+    node: NodeInfo
+    incarnation: Incarnation
+    timeline: int
+    """Not 0: the node has data. The request only checks that it belongs to this cluster, and the answer is empty."""
+    newest_level: int
+    functions: list[str]
+    """The merge functions of the node."""
+    group: GroupId = METADATA_GROUP
+
+
+class AddressReport(msgspec.Struct, frozen=True, gc=False):
+    """A member as its configuration describes it, which differs from the metadata. It ignores the answer."""
+
+    node: NodeInfo
+    group: GroupId = METADATA_GROUP
+
+
+class NodeReport(msgspec.Struct, frozen=True, gc=False):
+    """What the planner needs to know of `node` (`node_reports.py`). It ignores the answer."""
+
+    node: str
+    sizes: dict[KeyspaceId, int] = {}
+    """Mean bytes of a partition, for its largest keyspaces."""
+    load: dict[KeyspaceId, float] = {}
+    """Operations per second, for its busiest keyspaces."""
+    leads: int = 0
+    is_leaving: bool = False
+    """Whether its own metadata says so."""
+    hint_stores: int = 0
+    ledger_entries: int = 0
+    """The size of its conflict ledger; 0 if other nodes have all entries."""
+    group: GroupId = METADATA_GROUP
+
+
+class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the position of the replica on `node`, and set its clock beyond the stamp `closes`.
+
+    admin.proto describes the requests of backups. Their answer is MessagePack, a `core.backup_data.BackupAnswer`.
+    """
+
+    group: GroupId
+    node: str
+    closes: int = 0
+
+
+class BackupPageRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the next rows of the replica on `node`, as they are stored."""
+
+    group: GroupId
+    node: str
+    start: bytes
+    end: bytes = b""
+    bytes_max: int = 0
+    after: bytes = b""
+    digest: bytes = b""
+    others: bytes = b""
+
+
+class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the next writes in the log of the replica on `node`."""
+
+    group: GroupId
+    node: str
+    after: bytes
+
+
+class RestorePageRequest(msgspec.Struct, frozen=True, gc=False):
+    """Multileader and leaderless: write rows of a backup to the replica on `node`."""
+
+    group: GroupId
+    node: str
+    rows: bytes
+    after: bytes = b""
+
+
+BackupRequest = BackupMarkRequest | BackupPageRequest | BackupLogRequest | RestorePageRequest
+
+
+class LedgerPart(msgspec.Struct, frozen=True, gc=False):
+    """Store entries of the conflict ledger of a node that leaves (`ledger_hand_over.py`)."""
+
+    sender: str
+    upto: int
+    """The stamp of the last entry."""
+    entries: bytes
+    """MessagePack, a list of `LedgerEntry`."""
+    group: GroupId = METADATA_GROUP
+
+
+class LedgerPartStored(msgspec.Struct, frozen=True, gc=False):
+    """Confirms that a `LedgerPart` is on disk."""
+
+    upto: int
+    group: GroupId = METADATA_GROUP
+
+
+class FeedCopyRequest(msgspec.Struct, frozen=True, gc=False):
+    """Send `sender` the page of a change feed after a position; empty: the first page (`feeds/feed_copy.py`)."""
+
+    group: GroupId
+    sender: str
+    copy: int
+    """Identifies the copy."""
+    after: bytes
+
+
+class FeedCopyPage(msgspec.Struct, frozen=True, gc=False):
+    """The response to a `FeedCopyRequest`. `position` is the end of the page, `log_end` that of the sender's log."""
+
+    group: GroupId
+    copy: int
+    after: bytes
+    feed: bytes
+    position: bytes
+    is_first: bool
+    log_end: bytes
