@@ -1,8 +1,8 @@
 """The part of every node in planned changes: measures its keyspaces, and reports them to the leader of group 0.
 
 A node reports with every measurement of its CPU, and each second while the cluster changes. Keys are hashed, so a few
-partitions show the size of a keyspace's others. They are read in slices, and again only when the disk has grown or
-shrunk by an eighth.
+partitions show the size of a keyspace's others. They are read in slices, and again when the disk has grown or
+shrunk by an eighth, a node has joined, or a change was staged.
 """
 
 from collections.abc import Iterator
@@ -31,6 +31,8 @@ SAMPLE_ROWS: Final = 1_000
 """A keyspace is measured when this many of its partitions are read, or whole partitions with this many rows."""
 PAUSE_FACTOR: Final = 10
 """The pause after a pass, in multiples of its duration."""
+HURRIED_SLICES: Final = 10
+"""Slices per heartbeat in the pass for a plan, which is made a few seconds after a node joins."""
 REPORTED_SIZES_MAX: Final = 1_024
 LOAD_SMOOTHING: Final = 0.1
 
@@ -44,8 +46,9 @@ class NodeReporter:
         self._load: dict[KeyspaceId, float] = {}
         self._pass: Iterator[tuple[int, int]] | None = None
         self._slices = self._pause = 0
-        self._measured_for = (-1, 0)
-        """The size of the disk and the version of the plan at the start of the last pass."""
+        self._measured_bytes, self._measured_for = -1, (0, 0)
+        """At the start of the last pass: the size of the disk; the version of the plan and the number of nodes."""
+        self._is_hurried = False
         self._has_usage = self._is_due = False
         self._report_at, self._last = Millis(0), NodeReport("")
 
@@ -82,16 +85,19 @@ class NodeReporter:
         return report
 
     def _measure(self, metadata: Metadata) -> None:
-        if self._pass is None:
+        purpose = metadata.plan.version, len(metadata.nodes)
+        if self._pass is None or purpose != self._measured_for:
             self._pause -= 1
-            (size, version), present = self._measured_for, self._node.engine.size_bytes()
-            if version == metadata.plan.version and (self._pause > 0 or abs(present - size) <= size // 8):
+            size, present = self._measured_bytes, self._node.engine.size_bytes()
+            if purpose == self._measured_for and (self._pause > 0 or abs(present - size) <= size // 8):
                 return
-            self._pass, self._slices = self._read_all(metadata), 0
-            self._measured_for = present, metadata.plan.version
-        self._slices += 1
-        if continue_pass(self._pass):
-            self._pass, self._pause = None, PAUSE_FACTOR * self._slices
+            self._pass, self._slices, self._is_hurried = self._read_all(metadata), 0, _is_changing(metadata)
+            self._measured_bytes, self._measured_for = present, purpose
+        for _ in range(HURRIED_SLICES if self._is_hurried else 1):
+            self._slices += 1
+            if continue_pass(self._pass):
+                self._pass, self._pause = None, PAUSE_FACTOR * self._slices
+                return
 
     def _read_all(self, metadata: Metadata) -> Iterator[tuple[int, int]]:
         """Measure all keyspaces. Yield the rows and bytes of each scan, between which no reader is open."""
