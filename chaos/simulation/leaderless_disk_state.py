@@ -18,7 +18,7 @@ class DiskView:
     def __init__(self, machine: Machine, group: GroupId) -> None:
         self._machine, self._group = machine, group
         self._replica = (machine.wipes, 0, 0)
-        """Tells the replicas apart that the machine had of this group: lost disks, data id, and change."""
+        """Distinguishes the replicas that the machine had of this group: lost disks, data id, and change."""
         self._upto = Index(0)
         self._logged: dict[bytes, Versions] = {}
 
