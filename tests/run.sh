@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Everything that must be green: formatting, lint, types, all tests. Arguments go to pytest: tests/run.sh -k raft
+# Everything that must be green: formatting, lint, types, tests. Arguments go to pytest: tests/run.sh -k raft
+# Slow tests of the benchmarks and of the chaos harness are left out: tests/run.sh -m heavy
 # Needs bash and Python 3.11 or later. A failed check does not stop the tests, it makes the exit status 1 and is named
 # above pytest's closing line, which is always the last line printed.
 set -uo pipefail
@@ -21,7 +22,7 @@ check "ruff check" "$kvstore_bin/python" -m ruff check .
 check "mypy --strict" "$kvstore_bin/python" -m mypy
 
 echo "== pytest"
-KVSTORE_FAILED_CHECKS="$failed" "$kvstore_bin/python" -m pytest -n 2 "$@"
+KVSTORE_FAILED_CHECKS="$failed" "$kvstore_bin/python" -m pytest -n 2 -m "not heavy" "$@"
 status=$?
 if [ "$status" -eq 0 ] && [ -n "$failed" ]; then
     status=1

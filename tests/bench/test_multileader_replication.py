@@ -14,6 +14,8 @@ from bench.multileader_replication import CaughtUp, TopologyResult, measure_catc
 from bench.report import Row, row_of
 from bench.workload import LoadResult
 
+pytestmark = pytest.mark.heavy
+
 RESULT = LoadResult(
     ops=1_000, calls=1_000, errors=0, seconds=1.0, p50_us=1_000, p99_us=2_000, p999_us=3_000, cpu_seconds=0.01,
     node_cpu_seconds=0.1, other_cpu_share=0.0,

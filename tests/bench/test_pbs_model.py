@@ -25,6 +25,8 @@ from bench.pbs_model import (
     of_paper,
 )
 
+pytestmark = pytest.mark.heavy
+
 SHARED = Path(__file__).parents[3] / "shared" / "data" / "pbs"
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="the shared figures are not beside this checkout")
 TRIALS, SEED = 150_000, 2

@@ -2,9 +2,12 @@
 
 import json
 
+import pytest
 from click.testing import CliRunner
 
 from bench import simulator
+
+pytestmark = pytest.mark.heavy
 
 
 def run(*arguments):

@@ -14,6 +14,8 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store, Stored
 from kvstore.sim.scheduler import RandomStreams
 
+pytestmark = pytest.mark.heavy
+
 GROUP = GroupId(1)
 
 

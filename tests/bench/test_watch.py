@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from bench.__main__ import main
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
 
 
 def test_the_command() -> None:

@@ -9,6 +9,7 @@ from chaos.campaigns.jobs import Live
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.heavy
 def test_a_live_run_is_counted(tmp_path: Path) -> None:
     outcome = Live("leader", "register", "kill", 1, 2, tmp_path).apply()
     assert not outcome.violation and not outcome.unknown_reason, outcome

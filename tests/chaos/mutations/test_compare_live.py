@@ -11,6 +11,8 @@ from chaos.mutations.rules import rule_for_nodes
 from chaos.runner import run
 from chaos.runner.run_config import RunPlan
 
+pytestmark = pytest.mark.heavy
+
 QUICK = ("reads-are-validated", "writes-merge", "log-is-replayed", "applied-once")
 
 

@@ -89,7 +89,7 @@ def test_elle(judge: Callable[..., IsolationVerdict], case: Any, asked: Any) -> 
 @pytest.mark.parametrize(
     ("file", "level", "valid"),
     (
-        ("huge-scc.edn", "strict-serializable", False),
+        pytest.param("huge-scc.edn", "strict-serializable", False, marks=pytest.mark.heavy),
         ("si-without-g-single.edn", "snapshot-isolation", True),
         ("si-without-g-single.edn", "repeatable-read", False),
     ),
@@ -145,6 +145,7 @@ def database_histories() -> list[Any]:
     return skipped_without(found, "polysi and cobra")
 
 
+@pytest.mark.heavy
 @pytest.mark.parametrize(("path", "level", "valid"), database_histories())
 def test_databases(path: Path, level: str, valid: bool) -> None:
     """None of them has to stay unknown, though most of their writes are blind."""
