@@ -120,6 +120,8 @@ def test_a_busy_keyspace_spreads_and_goes_back_if_that_is_slower(tmp_path: Path,
         def led() -> list[int]:
             return sorted(Counter(partition.replicas[0] for partition in db.partitions()).values())
 
+        # A node that serves writes before the preferred leader takes over counts as busy, and gets no share.
+        assert wait_until(lambda: all(each.leader == each.replicas[0] for each in db.partitions()), TIMEOUT_S)
         written: dict[bytes, bytes] = {}
         end = time.monotonic() + TIMEOUT_S
         while not trials(cluster) and time.monotonic() < end:
@@ -129,5 +131,5 @@ def test_a_busy_keyspace_spreads_and_goes_back_if_that_is_slower(tmp_path: Path,
             written |= rows
             time.sleep(0.05)
         assert trials(cluster) == {result: 1}
-        assert wait_until(lambda: led() == shares, TIMEOUT_S)
+        assert wait_until(lambda: led() == shares, TIMEOUT_S), led()
         assert dict(db.scan("key:")) == written
