@@ -17,7 +17,7 @@ clocks, random numbers, grpc or lmdb. I/O is done behind three interfaces: `kvst
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications
-    5  kvstore.local                                    real nodes on this machine: start, kill, pause, partition, heal
+    5  kvstore.local · kvstore.gateway                  real nodes on this machine · Redis protocol, HTTP API, page
     4  kvstore.server · kvstore.client · kvstore.sim    node process: asyncio, gRPC · client · simulated cluster
     3  kvstore.node · kvstore.wire                      a whole node without I/O · encoding of messages
     2  kvstore.replication.raft · .multileader · .leaderless · kvstore.txn      protocols, independent of each other

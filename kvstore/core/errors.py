@@ -21,6 +21,7 @@ status of the command line.
     ├── OutcomeUnknown                  the write was in progress when leadership changed
     ├── ChangeIncomplete                a change of a keyspace or of the members has not reached its end
     ├── Overloaded                      `.retry_after_ms`
+    ├── Unauthenticated · PermissionDenied
     ├── InvalidRequest                  (also ValueError)
     │   ├── KeyTooLarge · EmptyKey · ValueTooLarge · RequestTooLarge · ConsistencyNotSupported
     │   ├── UnknownKeyspace · KeyspaceExists · WrongMode · NotYetAvailable · WrongType · UnknownMergeFunction
@@ -213,6 +214,14 @@ class Overloaded(KvError, definite=True, retryable=True, exit_code=5):
     @property
     def retry_after_ms(self) -> int:
         return int(self.facts.get("retry_after_ms", 100))
+
+
+class Unauthenticated(KvError, definite=True, exit_code=10):
+    """The credentials are missing or wrong; nothing was done. Give a user and a password, a token or a certificate."""
+
+
+class PermissionDenied(KvError, definite=True, exit_code=10):
+    """The user does not have the right for this request; nothing was done. An administrator can grant it."""
 
 
 class InvalidRequest(KvError, ValueError, definite=True, exit_code=2):

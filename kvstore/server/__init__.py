@@ -7,6 +7,7 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     joining.py           asks a member to admit this node
     shared_machine.py    several nodes on one server
     sessions/            sessions of the Python client, and their framed TCP endpoint
+    access/              authentication, rights and limits of clients
     grpc_api/            gRPC services for clients and administration
     http_server.py       health checks, metrics and status over HTTP
     offline_sync.py      streams between a cluster and offline leaders

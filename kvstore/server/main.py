@@ -8,9 +8,9 @@ import gc
 import logging
 import signal
 import sys
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -66,7 +66,22 @@ _SERVICES = (
 )
 
 
-def run(config: NodeConfig) -> int:
+class Frontend(Protocol):
+    """Further ways into a node, which a higher layer provides: `kvstore.gateway`."""
+
+    async def open(self) -> None:
+        """Open ports and add HTTP routes. Raises ConfigError naming the port that is taken."""
+        ...
+
+    async def close(self) -> None:
+        """Close all connections. Called while the node still runs."""
+        ...
+
+
+FrontendFactory = Callable[[NodeRuntime, ListenConfig, HttpServer], Frontend]
+
+
+def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
     """Serve until SIGTERM or SIGINT. Return the exit status: 1 if the node could not start or failed, or REMOVED."""
     if not __debug__:
         raise SystemExit("kvstore refuses to run with python -O: its assertions are safety checks")
@@ -75,7 +90,7 @@ def run(config: NodeConfig) -> int:
     gc.freeze()  # objects created by imports are never garbage
     gc.set_threshold(*GC_THRESHOLDS)
     try:
-        return _run_loop(_serve(config))
+        return _run_loop(_serve(config, frontend))
     except KvError as error:
         log.critical("%s", error)
         return 1
@@ -121,23 +136,25 @@ def open_runtime(config: NodeConfig) -> NodeRuntime:
         raise
 
 
-async def _serve(config: NodeConfig) -> int:
+async def _serve(config: NodeConfig, frontend: FrontendFactory | None) -> int:
     listen = config.listen
     if listen is None:
         raise ConfigError("listen: a node that runs as a process needs the addresses client, peer and http")
     stop = asyncio.Event()
     _handle_signals(stop)
-    while (status := await _serve_once(config, listen, stop)) is None:
+    while (status := await _serve_once(config, listen, frontend, stop)) is None:
         pass
     return status
 
 
-async def _serve_once(config: NodeConfig, listen: ListenConfig, stop: asyncio.Event) -> int | None:
+async def _serve_once(
+    config: NodeConfig, listen: ListenConfig, frontend: FrontendFactory | None, stop: asyncio.Event
+) -> int | None:
     """Run the node once. Return the exit status, or None if it must be started again as a new incarnation."""
     folder = Path(config.node.data)
     is_new = bool(config.cluster.join) and is_unused(folder)
     runtime = open_runtime(config)
-    listeners = Listeners(runtime, listen)
+    listeners = Listeners(runtime, listen, frontend)
     try:
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
@@ -187,9 +204,10 @@ def _handle_signals(stop: asyncio.Event) -> None:
 class Listeners:
     """A node's listeners: gRPC and framed TCP for clients, TCP for peers, HTTP for health checks and metrics."""
 
-    def __init__(self, runtime: NodeRuntime, listen: ListenConfig) -> None:
+    def __init__(self, runtime: NodeRuntime, listen: ListenConfig, frontend: FrontendFactory | None = None) -> None:
         self._runtime, self._listen = runtime, listen
         self._http = HttpServer(runtime, listen.http)
+        self.frontend = frontend(runtime, listen, self._http) if frontend is not None else None
         self._calls = RunningCalls()
         self.framed = FramedEndpoint()
         self.fault_injector = _create_fault_injector(runtime)
@@ -233,6 +251,8 @@ class Listeners:
             raise _port_error("listen.client", listen.client, error) from error
         await self._open_framed()
         await self._grpc.start()
+        if self.frontend is not None:
+            await self.frontend.open()
         try:
             await self._http.open()
         except OSError as error:
@@ -260,6 +280,8 @@ class Listeners:
     async def close(self) -> None:
         await self.drain(0)
         await self._runtime.wait_for_replies(RESPONSE_GRACE_S)
+        if self.frontend is not None:
+            await self.frontend.close()
         self.framed.close()
         close_connections(split_address(self._listen.client)[1])
         await self._grpc.stop(RESPONSE_GRACE_S)

@@ -37,6 +37,7 @@ from kvstore.node.replicas import can_serve
 from kvstore.node.request_router import read_key
 from kvstore.node.requests import Answer, Request
 from kvstore.node.storage.rollback import recover_if_older
+from kvstore.server.access.gate import Gate
 from kvstore.server.clock import Clock
 from kvstore.server.cpu_load import CpuMeter
 from kvstore.server.event_log import ClusterEventLog
@@ -125,6 +126,7 @@ class NodeRuntime:
         self._periodic_timer: asyncio.TimerHandle | None = None
         self._event_log = ClusterEventLog()
         self._cpu_meter = CpuMeter()
+        self.gate = Gate(self)
         self.submit(TimePassed())
         self._run_periodic_work()
 

@@ -8,6 +8,7 @@ import multiprocessing
 import os
 import signal
 import threading
+from collections.abc import Callable
 from dataclasses import replace
 from multiprocessing.connection import wait
 from multiprocessing.process import BaseProcess
@@ -68,14 +69,14 @@ def _check_ports(config: NodeConfig, first: ListenConfig | MemberConfig, count: 
             )
 
 
-def run_all(configs: list[NodeConfig]) -> int:
+def run_all(configs: list[NodeConfig], run: Callable[[NodeConfig], int]) -> int:
     """Run the nodes until a signal. If one fails, stop the others and return its exit status.
 
     A node that was removed from the cluster ends alone. Must be called before gRPC is imported, because it forks.
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED_SIGNALS)  # each node unblocks them when it can handle them
     context = multiprocessing.get_context("fork")
-    running: list[BaseProcess] = [context.Process(target=_run_one, args=(config,)) for config in configs]
+    running: list[BaseProcess] = [context.Process(target=_run_one, args=(config, run)) for config in configs]
     for process in running:
         process.start()
 
@@ -99,9 +100,7 @@ def run_all(configs: list[NodeConfig]) -> int:
     return next((status for status in statuses if status not in (0, REMOVED)), min(statuses))
 
 
-def _run_one(config: NodeConfig) -> None:
-    from kvstore.server.main import run
-
+def _run_one(config: NodeConfig, run: Callable[[NodeConfig], int]) -> None:
     threading.Thread(target=_stop_with_parent, daemon=True).start()
     raise SystemExit(run(config))
 

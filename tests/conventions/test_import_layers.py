@@ -22,7 +22,7 @@ LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("kvstore.node",),
     ("kvstore.wire",),  # above the node, whose requests and effects it encodes; the node handles no encoded messages
     ("kvstore.server", "kvstore.client", "kvstore.sim"),
-    ("kvstore.local",),
+    ("kvstore.local", "kvstore.gateway"),
     ("kvstore.cli", "kvstore.testing"),
     ("kvstore", "chaos", "bench"),
     ("cluster",),  # its demo uses the workload and the checker of chaos
@@ -44,7 +44,8 @@ IO_MODULES = frozenset(
 ALLOWED_TYPES = ("random.Random",)  # the type may be imported for annotations; the generator is passed as an argument
 
 GENERATED = "kvstore.v1"
-USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client")  # packages that may import the generated code
+# packages that may import the generated code
+USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client", "kvstore.gateway")
 
 # Third-party packages that modules without I/O may import, and which of them.
 PURE_DEPENDENCIES = {

@@ -14,6 +14,7 @@ import pytest
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
+from kvstore.gateway.gateways import Gateways
 from kvstore.local.cluster_files import free_ports
 from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig, StorageConfig
 from kvstore.server.grpc_api.errors import METADATA_KEY
@@ -79,7 +80,7 @@ class InProcessCluster:
         config = config or self.config(name)
         assert config.listen is not None, "every node of this cluster has listeners"
         runtime = self.runtimes[name] = open_runtime(config)
-        self.listeners[name] = Listeners(runtime, config.listen)
+        self.listeners[name] = Listeners(runtime, config.listen, Gateways)
         await self.listeners[name].open()
         return runtime
 

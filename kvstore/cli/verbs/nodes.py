@@ -13,6 +13,7 @@ from kvstore.cli.error_messages import with_plain_keys
 from kvstore.cli.formats import format_count, size
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
+from kvstore.gateway import run_node
 
 DAMAGED = 1
 INLINE_COLUMNS_MAX = 100
@@ -45,9 +46,7 @@ def run(context: Context, parsed: Parsed) -> CliResult:
     if count is not None:
         from kvstore.server.shared_machine import configs_on_machine, run_all
 
-        return CliResult(exit_code=run_all(configs_on_machine(config, count)))
-    from kvstore.server.main import run as run_node
-
+        return CliResult(exit_code=run_all(configs_on_machine(config, count), run_node))
     return CliResult(exit_code=run_node(config))
 
 

@@ -48,6 +48,7 @@ from kvstore.placement.cluster_plan import ShowPlan
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
+from kvstore.server.access.caller import Caller
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 from kvstore.server.grpc_api.backup import BackupApi
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
@@ -84,8 +85,8 @@ CALLS = {
 class AdminApi(BackupApi):
     """Implements the calls of proto/kvstore/v1/admin.proto: `WhyNotGc` is `why_not_gc`. Every method raises KvError."""
 
-    def __init__(self, host: NodeHandle) -> None:
-        self._host = host
+    def __init__(self, host: NodeHandle, caller: Caller | None = None) -> None:
+        self._host, self._caller = host, caller
 
     async def call(self, request: Message, deadline_ms: int) -> Any:
         """Execute the call that takes this request. A method that returns None has an empty reply."""

@@ -53,6 +53,8 @@ _STATUS: tuple[tuple[type[errors.KvError], grpc.StatusCode], ...] = (  # the fir
     (errors.PreconditionFailed, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.SiblingsExceeded, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.DeadlineExceeded, grpc.StatusCode.DEADLINE_EXCEEDED),
+    (errors.Unauthenticated, grpc.StatusCode.UNAUTHENTICATED),
+    (errors.PermissionDenied, grpc.StatusCode.PERMISSION_DENIED),
     (errors.Overloaded, grpc.StatusCode.RESOURCE_EXHAUSTED),
     (errors.StorageFull, grpc.StatusCode.RESOURCE_EXHAUSTED),
     (errors.Corruption, grpc.StatusCode.DATA_LOSS),

@@ -29,6 +29,7 @@ from kvstore.core.errors import (
 from kvstore.node.config import NodeConfig
 from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound
 from kvstore.placement.ring import Ring
+from kvstore.server.access.caller import Caller
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_failure, put_reply, reply_size
 from kvstore.wire.rings import RingFeed
@@ -89,8 +90,10 @@ class FramedOffers(Protocol):
 class ServerSession:
     """Submits the calls of a client to the node, and queues the replies until its stream can take them."""
 
-    def __init__(self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers) -> None:
-        self._runtime, self._offers = runtime, offers
+    def __init__(
+        self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers | None, caller: Caller | None = None
+    ) -> None:
+        self._runtime, self._offers, self._caller = runtime, offers, caller or runtime.gate.anonymous
         self._streams = [stream]
         """The gRPC stream, then the framed connection."""
         self.stream = stream
@@ -160,7 +163,7 @@ class ServerSession:
     def _on_hello(self, request: pb.SessionRequest) -> None:
         """Check the client's first message and answer it. Raises the errors of `check_hello`."""
         welcome = check_hello(request, self._runtime.config, self._runtime.node.ring)
-        offer = self._offers.offer(self) if request.hello.wants_framed else None
+        offer = self._offers.offer(self) if self._offers is not None and request.hello.wants_framed else None
         if offer is not None:
             welcome.framed.CopyFrom(offer)
             self._ticket = offer.ticket
@@ -279,7 +282,8 @@ class ServerSession:
             return
         self._is_ending = self._is_closed = True
         self._runtime.unwatch_ring(self._on_ring)
-        self._offers.withdraw(self._ticket)
+        if self._offers is not None:
+            self._offers.withdraw(self._ticket)
         self._count_unread(-self._unread_bytes)
         self._replies.clear()
         for stream in self._streams:

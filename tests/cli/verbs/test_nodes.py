@@ -59,7 +59,7 @@ def test_run_ends_with_the_nodes_exit_code(
     file = tmp_path / "n1.toml"
     file.write_text(kvstore("node", "show-config").text)
     seen: list[Any] = []
-    monkeypatch.setattr(main, "run", lambda config: seen.append(config) or 7)
+    monkeypatch.setattr(main, "run", lambda config, frontend: seen.append(config) or 7)
     run = kvstore("node", "run", "--config", str(file))
     assert (run.code, run.out) == (7, b"")
     assert seen[0].node.id == "n1"

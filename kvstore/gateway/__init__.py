@@ -1,0 +1,21 @@
+"""Gateways: the ways into a node for programs without a kvstore client (layer 5).
+
+A gateway translates its protocol into calls of an ordinary client that runs inside the node. So it gets batches,
+retries, transactions and watches from the client, and the node checks its rights as those of any other session.
+
+    gateways.py  opens and closes the gateways of a node
+    clients.py   the clients inside the node, one for each user
+"""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from kvstore.node.config import NodeConfig
+
+
+def run_node(config: "NodeConfig") -> int:
+    """Run a node with its gateways; see `kvstore.server.main.run`. Imports gRPC, so call it after any fork."""
+    from kvstore.gateway.gateways import Gateways
+    from kvstore.server.main import run
+
+    return run(config, Gateways)

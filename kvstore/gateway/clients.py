@@ -1,0 +1,118 @@
+"""Clients inside a node: ordinary asynchronous clients whose transport is a session of this node.
+
+The client opens one transport for each node that it wants to reach. All of them end at this node, which forwards the
+requests over its peer connections. So a gateway needs no credentials for other nodes, and the client still treats a
+silent leader as it does over the network.
+"""
+
+from collections.abc import Awaitable, Callable
+from typing import TypeVar
+
+from kvstore.client.aio.client import AsyncClient
+from kvstore.client.rpc.transport import Listener
+from kvstore.core.errors import NotConnected
+from kvstore.server.access.caller import Caller
+from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
+from kvstore.server.runtime import NodeRuntime
+from kvstore.server.sessions.session import ServerSession
+from kvstore.v1 import kv_pb2 as pb
+
+T = TypeVar("T")
+URL = "kv://this-node:1/"
+
+
+class LocalClients:
+    """The clients of a node's gateways. All connections of a caller share one, so that their requests share batches."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._runtime = runtime
+        self._clients: dict[Caller, AsyncClient] = {}
+
+    async def of(self, caller: Caller) -> AsyncClient:
+        """Return the client with the rights of this caller. It connects at its first call; do not close it."""
+        client = self._clients.get(caller)
+        if client is None:
+            runtime = self._runtime
+            client = AsyncClient(URL, link=lambda address: LocalTransport(runtime, caller, address))
+            self._clients[caller] = client
+        return client
+
+    async def close(self) -> None:
+        while self._clients:
+            await self._clients.popitem()[1].close()
+
+
+class LocalTransport(InProcessAdmin):
+    """See `kvstore.client.rpc.transport.Transport`."""
+
+    def __init__(self, runtime: NodeRuntime, caller: Caller, address: str) -> None:
+        self._runtime, self._caller, self._address = runtime, caller, address
+        self._session: ServerSession | None = None
+        self._listener: Listener | None = None
+
+    @property
+    def writable(self) -> bool:
+        return self._session is not None and self._session.is_reading
+
+    def open(self, hello: pb.SessionHello, listener: Listener) -> None:
+        self._listener = listener
+        self._session = ServerSession(self._runtime, _LocalStream(self), None, self._caller)
+        self._runtime.loop.call_soon(self._session.receive, pb.SessionRequest(hello=hello))
+
+    def send(self, request: pb.SessionRequest) -> None:
+        assert self._session is not None, "allowed only while `writable`"
+        self._session.receive(request)
+
+    async def close(self) -> None:
+        self._listener = None
+        if self._session is not None:
+            self._session.close()
+
+    async def _run_admin(self, work: Callable[[AdminApi, int], Awaitable[T]], timeout_s: float) -> T:
+        return await work(AdminApi(self._runtime, self._caller), int(timeout_s * 1000))
+
+    # ── events of the session ──
+
+    def post(self, handle: Callable[..., None], *arguments: object) -> None:
+        """Handle an event in the next turn of the loop: the listener must not be called from `send` or from a step."""
+        self._runtime.loop.call_soon(handle, *arguments)
+
+    def on_message(self, message: pb.SessionReply) -> None:
+        if self._listener is None:
+            return
+        if not message.HasField("welcome"):
+            self._listener.on_reply(message)
+            return
+        ring = self._runtime.node.ring
+        for node in ring.nodes.values() if ring is not None else ():
+            if node.client_address == self._address:
+                message.welcome.node = node.id  # the client files the connection under this name
+        self._listener.on_reply(message)
+        self.on_writable()
+
+    def on_writable(self) -> None:
+        if self._listener is not None and self.writable:
+            self._listener.on_writable()
+
+    def on_closed(self, reason: str) -> None:
+        listener, self._listener, self._session = self._listener, None, None
+        if listener is not None:
+            listener.on_lost(NotConnected(reason or "the node has ended the session"))
+
+
+class _LocalStream:
+    """See `kvstore.server.sessions.session.SessionStream`."""
+
+    writable = True
+
+    def __init__(self, transport: LocalTransport) -> None:
+        self._transport = transport
+
+    def write(self, message: pb.SessionReply) -> None:
+        self._transport.post(self._transport.on_message, message)
+
+    def resume_reading(self) -> None:
+        self._transport.on_writable()
+
+    def close(self, broken: str = "") -> None:
+        self._transport.post(self._transport.on_closed, broken)

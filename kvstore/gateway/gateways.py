@@ -1,0 +1,32 @@
+"""Opens and closes the gateways of a node. The code of a gateway is imported when it is first used."""
+
+from functools import cached_property
+from typing import TYPE_CHECKING
+
+from kvstore.node.config import ListenConfig
+from kvstore.server.http_server import HttpServer
+from kvstore.server.runtime import NodeRuntime
+
+if TYPE_CHECKING:
+    from kvstore.gateway.clients import LocalClients
+
+
+class Gateways:
+    """See `kvstore.server.main.Frontend`."""
+
+    def __init__(self, runtime: NodeRuntime, listen: ListenConfig, http: HttpServer) -> None:
+        self._runtime, self._listen, self._http = runtime, listen, http
+
+    @cached_property
+    def clients(self) -> "LocalClients":
+        """The clients that all gateways share."""
+        from kvstore.gateway.clients import LocalClients
+
+        return LocalClients(self._runtime)
+
+    async def open(self) -> None:
+        """Open the gateways. Raises ConfigError naming the port that is taken."""
+
+    async def close(self) -> None:
+        if "clients" in vars(self):
+            await self.clients.close()
