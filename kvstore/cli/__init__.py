@@ -16,7 +16,6 @@
     help.py                help pages; aliases and hints for commands of Redis and of system shells
     completion.py          completion for the shell and for bash, zsh and fish
     terminal.py            standard streams, colours, line folding, the progress bar
-    cluster_view.py        combines the status reports of all nodes
     file_formats/          the files that import reads and export writes
     programs.py            runs programs of the user; supervisor.py is their parent process and ends them with kvstore
 

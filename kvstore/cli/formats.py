@@ -17,6 +17,7 @@ import msgspec
 from kvstore.cli.lexer import ENCODING, ERRORS, escape, printable
 from kvstore.cli.results import Column, Shape
 from kvstore.core.errors import InvalidRequest
+from kvstore.core.text_format import format_count as format_count
 
 KEY_FORMATS = ("text", "hex", "base64")
 OUTPUTS = ("table", "raw", "json", "jsonl", "csv")
@@ -208,11 +209,6 @@ def span(seconds: float) -> str:
 def format_time_left(wall_ms: int) -> str:
     """Format the time left until an instant, by this machine's clock: in 58 s."""
     return f"in {span(max(0.0, wall_ms / 1000 - time.time()))}"
-
-
-def format_count(count: int, one: str, many: str = "") -> str:
-    """Format a number with its noun: 1 key, 2,000 keys."""
-    return f"{count:,} {one if count == 1 else many or one + 's'}"
 
 
 def iso_time(wall_ms: int) -> str:

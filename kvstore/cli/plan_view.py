@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.cluster_view import natural_order
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.results import Column, Shape, StyledLine, TableResult
+from kvstore.client.cluster_view import natural_order
 
 if TYPE_CHECKING:
     from kvstore.placement.cluster_plan import ClusterPlan, Member, Move, RunningMove

@@ -54,7 +54,8 @@ partitions return the same snapshot. The history of a key is read in pages, like
 expire.
 
 *Both clients share* `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
-and `deadlines.py` (arguments); `records.py` and `results.py` (results); and `method_hints.py`.
+and `deadlines.py` (arguments); `records.py` and `results.py` (results); and `method_hints.py`. `cluster_view.py`
+combines the status reports of all nodes, and `request_rates.py` their counters, for the command line and the page.
 
 Modules are imported on first use; gRPC is imported with the first connection.
 """

@@ -62,6 +62,11 @@ def shortened(text: str, bytes_max: int) -> str:
     return text if len(raw) <= bytes_max else raw[: bytes_max - 3].decode("utf-8", "ignore") + "…"
 
 
+def format_count(count: int, one: str, many: str = "") -> str:
+    """Format a number with its noun: 1 key, 2,000 keys."""
+    return f"{count:,} {one if count == 1 else many or one + 's'}"
+
+
 def format_names(names: Iterable[str], most: int = 20) -> str:
     """Return names in alphabetical order, for a message.
 

@@ -123,6 +123,8 @@ class Node:
         """Peers whose connections were refused, and the reasons."""
         self.operations = {"write": 0, "read": 0, "page": 0, "outcome": 0}
         """Operations that this node served itself, by kind."""
+        self.call_durations: dict[str, list[int]] = {}
+        """Calls in each bucket of the server's histogram, by kind. The server counts; only reports read them."""
         self.usage = UsageCounter()
         self.feeds = Feeds(self.me, self.liveness)
         self.epoch_waiters = EpochWaiters(self.open_requests)

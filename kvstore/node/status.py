@@ -218,6 +218,11 @@ class NodeStatus(msgspec.Struct, frozen=True):
     partitions_lacking_replicas: int = 0
     quotas: dict[str, tuple[int, int]] = {}
     """The size and the quota of each keyspace that has one, and a replica here."""
+    operations: dict[str, int] = {}
+    """Operations that the node has served since its start, by kind."""
+    call_durations: dict[str, list[int]] = {}
+    """Reads and writes since its start, in each bucket of `kvstore_request_seconds`; not cumulative."""
+    storage_free_bytes: int = 0
 
 
 def node_status(node: "Node", now: Instant) -> NodeStatus:
@@ -283,6 +288,9 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         moves=moves_status(node),
         partitions_lacking_replicas=partitions_lacking_replicas(node),
         quotas=node.quota_meter.usage(),
+        operations=dict(node.operations),
+        call_durations=node.call_durations,
+        storage_free_bytes=max(0, node.open_requests.free_bytes),
     )
 
 

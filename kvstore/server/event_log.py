@@ -1,17 +1,33 @@
-"""Writes changes of the cluster to the node's log, each once: peers, leaderships, disk space, keys with many
-siblings.
+"""Writes changes of the cluster to the node's log, each once: peers, leaderships, keyspaces, moves, disk space, keys
+with many siblings. The latest ones stay in memory, for the page.
 """
 
 import logging
-from typing import TYPE_CHECKING
+import time
+from collections import deque
+from logging import INFO, WARNING
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.core.text_format import quoted
+from kvstore.core.text_format import format_names, quoted
+from kvstore.node.member_status import moves_status
 from kvstore.node.status import disk_space_problem
+from kvstore.placement.keyspace_table import KeyspaceTable
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node
 
 log = logging.getLogger("kvstore.server.cluster")
+
+RECENT_EVENTS_MAX: Final = 100
+
+
+class ClusterEvent(NamedTuple):
+    """One line of the log."""
+
+    at_ms: int
+    """Milliseconds since 1970."""
+    is_warning: bool
+    text: str
 
 
 class ClusterEventLog:
@@ -27,19 +43,45 @@ class ClusterEventLog:
         self._disk_state = (True, False)
         """Whether the disk has enough space, and whether it is full."""
         self._metadata_damage = ""
+        self._keyspaces: KeyspaceTable | None = None
+        self._moves: dict[int, str] = {}
+        self.recent: deque[ClusterEvent] = deque(maxlen=RECENT_EVENTS_MAX)
+
+    def _log(self, level: int, text: str, *values: object) -> None:
+        log.log(level, text, *values)
+        self.recent.append(ClusterEvent(time.time_ns() // 1_000_000, level >= WARNING, text % values))
 
     def log_peers(self, node: "Node") -> None:
         """Log peers that came up, went down, or were removed."""
         for name in sorted(self._peers - node.liveness.peers.keys()):
-            log.info("%s was removed from the cluster", name)
+            self._log(INFO, "%s was removed from the cluster", name)
         self._peers = set(node.liveness.peers)
         for name, peer in node.liveness.peers.items():
             if peer.up and name not in self._peers_up:
                 self._peers_up.add(name)
-                log.info("%s is up", name)
+                self._log(INFO, "%s is up", name)
             elif not peer.up and name in self._peers_up:
                 self._peers_up.remove(name)
-                log.warning("%s is down", name)
+                self._log(WARNING, "%s is down", name)
+
+    def log_changes(self, node: "Node") -> None:
+        """Log keyspaces that were created or dropped, and moves that have begun or ended, since the node was ready."""
+        keyspaces = node.groups.metadata.keyspaces
+        if self._keyspaces is not None and self._keyspaces is not keyspaces:
+            changes = keyspaces.changes_since(self._keyspaces)
+            if created := [after.name for before, after in changes if after and not before]:
+                self._log(INFO, "keyspace created: %s", format_names(created))
+            if dropped := [before.name for before, after in changes if before and not after]:
+                self._log(INFO, "keyspace dropped: %s", format_names(dropped))
+        if self._keyspaces is not None or node.is_ready:
+            self._keyspaces = keyspaces
+        moves = {move.group: move for move in moves_status(node)} if node.groups.metadata.changes else {}
+        for group in sorted(self._moves.keys() - moves.keys()):
+            self._log(INFO, "the move of %s has ended", self._moves.pop(group))
+        for group in sorted(moves.keys() - self._moves.keys()):
+            move = moves[group]
+            self._moves[group] = move.what
+            self._log(INFO, "%s moves from %s to %s", move.what, " ".join(move.before), " ".join(move.after))
 
     def log_leaderships(self, node: "Node") -> None:
         """Log the number of groups that this node leads. Called periodically only, as an election changes it many
@@ -49,7 +91,7 @@ class ClusterEventLog:
         leads = sum(host.raft.is_leader for host in hosts)
         if leads != self._leader_count:
             self._leader_count = leads
-            log.info("leads %d of %d groups", leads, len(hosts))
+            self._log(INFO, "leads %d of %d groups", leads, len(hosts))
 
     def log_disk(self, node: "Node") -> None:
         """Log whether the disk is full or nearly full."""
@@ -57,14 +99,14 @@ class ClusterEventLog:
         state = (problem is None, node.open_requests.is_disk_full)
         if state != self._disk_state:
             self._disk_state = state
-            log.warning("%s", problem or "the disk has free space again")
+            self._log(WARNING, "%s", problem or "the disk has free space again")
 
     def log_metadata(self, node: "Node") -> None:
         """Log that the metadata on disk is damaged, and that a peer has replaced it."""
         damage = node.groups.metadata_group.damage if node.identity.founded else ""
         if damage != self._metadata_damage:
             self._metadata_damage = damage
-            log.warning("%s", damage or "the damaged metadata was replaced by a copy")
+            self._log(WARNING, "%s", damage or "the damaged metadata was replaced by a copy")
 
     def log_siblings(self, node: "Node") -> None:
         """Log keys that have reached the warning level of siblings, each once."""
@@ -72,7 +114,8 @@ class ClusterEventLog:
             for key, count in host.replica.sibling_counter.keys.items():
                 if (host.group, key) not in self._reported_keys:
                     self._reported_keys.add((host.group, key))
-                    log.warning(
+                    self._log(
+                        WARNING,
                         "key %s of group %d has %d siblings: its writers do not send the version that they read, or do "
                         "not merge siblings; from 100 siblings on writes are refused", quoted(key), host.group, count,
                     )  # fmt: skip

@@ -97,6 +97,9 @@ class NodeRuntime:
         )
         recover_if_older(engine, manifest.incarnation)
         self.node = Node(config, self.identity, engine, self.now(), Random(secrets.randbits(64)), functions)
+        self.node.call_durations = {
+            kind: self.metrics.request_seconds.labels(kind).counts for kind in ("read", "write")
+        }
         self.peer_connections = PeerConnections(config, self.node.liveness, self.submit, self.metrics)
         self.peer_connections.level = manifest.format
         self.sync_streams = SyncStreams(self)
@@ -124,7 +127,7 @@ class NodeRuntime:
         self.draining = False
         """Whether the process was asked to stop: running calls finish, and new ones are refused."""
         self._periodic_timer: asyncio.TimerHandle | None = None
-        self._event_log = ClusterEventLog()
+        self.event_log = ClusterEventLog()
         self._cpu_meter = CpuMeter()
         self.gate = Gate(self)
         self.submit(TimePassed())
@@ -287,7 +290,8 @@ class NodeRuntime:
 
     def publish_ring(self) -> None:
         self.metrics.ring_changes.inc()
-        self._event_log.log_peers(self.node)
+        self.event_log.log_peers(self.node)
+        self.event_log.log_changes(self.node)
         for watcher in list(self._ring_watchers):
             watcher()
 
@@ -352,10 +356,10 @@ class NodeRuntime:
         """Close old snapshots, as they pin old pages of the data file, log changes of the cluster, and measure CPU."""
         if self.node.liveness.peers and (measured := self._cpu_meter.measure()) is not None:
             self.submit(measured)
-        self._event_log.log_peers(self.node)
-        self._event_log.log_leaderships(self.node)
-        self._event_log.log_siblings(self.node)
-        self._event_log.log_disk(self.node)
-        self._event_log.log_metadata(self.node)
+        self.event_log.log_peers(self.node)
+        self.event_log.log_leaderships(self.node)
+        self.event_log.log_siblings(self.node)
+        self.event_log.log_disk(self.node)
+        self.event_log.log_metadata(self.node)
         self.engine.close_old_snapshots()
         self._periodic_timer = self.loop.call_later(PERIODIC_WORK_S, self._run_periodic_work)

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 import kvstore
-from kvstore.cli.cluster_view import combine_reports
+from kvstore.client.cluster_view import combine_reports
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import (
     ClonedLeader,

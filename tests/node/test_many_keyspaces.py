@@ -4,7 +4,7 @@ import sys
 
 import msgspec
 
-from kvstore.cli.cluster_view import combine_reports
+from kvstore.client.cluster_view import combine_reports
 from kvstore.node import status
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests import (

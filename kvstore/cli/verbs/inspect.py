@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from kvstore.cli.cluster_view import ALL_TO_ALL, LEADER, ClusterView, NodeView, PartitionView, combine_reports
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, wall_ms
 from kvstore.cli.lexer import printable
@@ -15,6 +14,7 @@ from kvstore.cli.registry import Argument, ArgumentType, Availability, CliComman
 from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import read_info, sibling_document, sibling_table
 from kvstore.cli.verbs.maintenance import offline_leaders_document, offline_leaders_table
+from kvstore.client.cluster_view import ALL_TO_ALL, LEADER, ClusterView, NodeView, PartitionView, combine_reports
 from kvstore.core.errors import NotFound
 
 NOT_HEALTHY = 5

@@ -6,11 +6,11 @@ An offline leader is an embedded database outside the cluster that is a leader o
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from kvstore.cli.cluster_view import ClusterView, natural_order
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, local_time
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
+from kvstore.client.cluster_view import ClusterView, natural_order
 
 if TYPE_CHECKING:
     from kvstore.client.results import RepairResult, ScrubResult

@@ -7,7 +7,8 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter, Histogram, generate_latest
 
 from kvstore.cli.verbs import top
-from kvstore.cli.verbs.top import MetricsSample, parse_metrics, quantile_ms, rates
+from kvstore.cli.verbs.top import parse_metrics
+from kvstore.client.request_rates import MetricsSample, quantile_ms, rates
 from tests.cli.fake_client import CommandLine
 
 INFINITE = float("inf")

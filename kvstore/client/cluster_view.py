@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kvstore.cli.formats import format_count
+from kvstore.core.text_format import format_count
 
 METADATA_GROUP = 0
 LEADER = "leader"
