@@ -206,11 +206,17 @@ class UsageCounter:
 
     def __init__(self) -> None:
         self.operations: Counter[KeyspaceId] = Counter()
+        self._earlier: Counter[KeyspaceId] = Counter()
         self.idle_cores = 0.0
         """At the last measurement."""
 
     def take(self, duration_ms: int, used_cores: float, idle_cores: float) -> NodeUsage:
         """Return the usage in the time of a measurement, and begin to count anew."""
         busiest, self.idle_cores = dict(self.operations.most_common(REPORTED_KEYSPACES_MAX)), idle_cores
+        self._earlier.update(self.operations)
         self.operations.clear()
         return NodeUsage(duration_ms, used_cores, idle_cores, busiest)
+
+    def totals(self) -> Counter[KeyspaceId]:
+        """Return the operations since the node has started."""
+        return self._earlier + self.operations

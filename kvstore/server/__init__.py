@@ -14,6 +14,7 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     home_cluster.py      the connections of an offline leader to its cluster
     storage/             data directory, journal and disk writer
     metrics.py           Prometheus metrics
+    keyspace_metrics.py  those with the names of keyspaces
     merge_functions.py   finds, tries and admits merge functions
     clock.py             wall clock and monotonic clock
     cpu_load.py          used and idle cores

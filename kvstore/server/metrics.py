@@ -9,13 +9,14 @@ Those of `prometheus_client` take a lock and several calls for each update.
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, product
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, generate_latest
+from prometheus_client import CollectorRegistry, Counter, Gauge, ProcessCollector, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from kvstore.core import errors
 from kvstore.core.ids import METADATA_GROUP, GroupId, Instant
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedState
@@ -36,6 +37,7 @@ from kvstore.node.status import (
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import HedgingCounts
+from kvstore.server.keyspace_metrics import keyspace_metrics
 
 
 class _Host(Protocol):
@@ -240,6 +242,17 @@ if TYPE_CHECKING:
 
 BOUNDS_S: Final = (0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0)
 """Upper bounds of the buckets of all histograms."""
+SERVER_ERRORS: Final = (
+    errors.NoLeader,
+    errors.QuorumUnreachable,
+    errors.QuorumNotMet,
+    errors.Overloaded,
+    errors.OutcomeUnknown,
+    errors.DeadlineExceeded,
+    errors.Corruption,
+    errors.StorageFull,
+)
+"""Their series begin at 0, because `rate` does not see the first increment of a new series."""
 
 
 class Count(Collector):
@@ -300,6 +313,9 @@ class Metrics:
             "kvstore_request_seconds", "Time from a call's arrival to its answer.", self.registry, ["operation"]
         )
         self.errors = self._counter("kvstore_errors", "Calls that failed, by error.", ["operation", "code"])
+        self.loop_lag_seconds = Durations(
+            "kvstore_event_loop_lag_seconds", "Delay of the node's timer, caused by other work.", self.registry
+        ).labels()
         self.frames_dropped = self._counter(
             "kvstore_peer_frames_dropped", "Frames dropped: no connection or a full queue."
         )
@@ -328,8 +344,11 @@ class Metrics:
         return Counter(name, text, labels or [], registry=self.registry)
 
     def export_node(self, node: "Node", now: Callable[[], Instant]) -> None:
-        """Export the node's state at each scrape."""
+        """Export the state of the node and of its process at each scrape."""
         self.registry.register(NodeCollector(node, now))
+        ProcessCollector(registry=self.registry)
+        for operation, error in product(("read", "write"), SERVER_ERRORS):
+            self.errors.labels(operation, error.code)
 
     def text(self) -> bytes:
         return generate_latest(self.registry)
@@ -376,11 +395,9 @@ class NodeCollector(Collector):
             "1 while the node catches up because its disk is an older copy.",
             int(recovers_from_older_disk(node)),
         )
-        yield _gauge(
-            "kvstore_clock_ahead_ms",
-            "How far the wall clock is ahead of most peers.",
-            node.open_requests.clock_ahead_ms,
-        )
+        ahead_ms = node.open_requests.clock_ahead_ms
+        yield _gauge("kvstore_clock_ahead_seconds", "How far the wall clock is ahead of most peers.", ahead_ms / 1_000)
+        yield _gauge("kvstore_clock_ahead_ms", "The released name of kvstore_clock_ahead_seconds, in ms.", ahead_ms)
         level = node.level_raise.status
         yield _gauge("kvstore_format_level", "The format level of the cluster.", level.level)
         yield _gauge("kvstore_format_level_newest", "The newest format level that this node reads.", level.newest)
@@ -399,6 +416,7 @@ class NodeCollector(Collector):
         yield from self._groups()
         yield from raft_group_metrics(node.groups)
         yield from plan_metrics(node)
+        yield from keyspace_metrics(node)
         yield from leaderless_metrics(node.groups.leaderless_partitions())
         yield from hedging_metrics(node.groups.hedging.counts)
         yield from multileader_metrics(node.groups.multileader_partitions())

@@ -183,6 +183,8 @@ class NodeRuntime:
         self._timer = self.loop.call_later(self.clock.seconds_until(when), self._on_timer)
 
     def _on_timer(self) -> None:
+        assert self._timer_at is not None, "`set_wake_up` has armed the timer"
+        self.metrics.loop_lag_seconds.observe(max(0, self.clock.monotonic() - self._timer_at) / 1_000)
         self._timer_at = self._timer = None
         self.submit(TimePassed())
 

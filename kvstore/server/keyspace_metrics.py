@@ -1,0 +1,38 @@
+"""Metrics with the names of keyspaces. Their number is bounded, for a cluster may have many thousands of keyspaces."""
+
+from collections.abc import Iterator
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+
+from kvstore.node.status import listed_partitions
+
+if TYPE_CHECKING:
+    from kvstore.node.node import Node
+
+KEYSPACES_MAX: Final = 1_000
+"""Operations are exported for this many keyspaces, the busiest ones."""
+
+
+def keyspace_metrics(node: "Node") -> Iterator[Metric]:
+    """Return the operations of each keyspace, and the names that belong to the label `group` of other metrics."""
+    replicas, keyspaces = node.groups, node.groups.metadata.keyspaces
+    operations = CounterMetricFamily(
+        "kvstore_keyspace_operations", "Reads and writes of keys that this node has served.", labels=["keyspace"]
+    )
+    for number, count in node.usage.totals().most_common(KEYSPACES_MAX):
+        if (keyspace := keyspaces.by_id(number)) is not None:
+            operations.add_metric([keyspace.name], count)
+    yield operations
+
+    names = GaugeMetricFamily(
+        "kvstore_partition_info",
+        "1 for each partition on this node, with the group that replicates it.",
+        labels=["group", "keyspace", "partition", "mode"],
+    )
+    shared = listed_partitions(replicas.metadata)
+    for host in chain(replicas.raft_groups(), replicas.leaderless_partitions(), replicas.multileader_partitions()):
+        for place in shared.get(host.group) or filter(None, [keyspaces.place_of(host.group)]):
+            names.add_metric([str(host.group), place.keyspace.name, str(place.number), place.keyspace.settings.mode], 1)
+    yield names
