@@ -1,6 +1,23 @@
-"""Rights: what a user may do with keys, keyspaces and the cluster."""
+"""Grants, and the keys that they allow.
 
+`admin` includes `read` and `write`. `write` does not include `read`.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterable
 from enum import StrEnum
+from operator import itemgetter
+from typing import Final
+
+import msgspec
+
+from kvstore.core.ranges import range_after
+from kvstore.core.text_format import quoted
+
+CLUSTER: Final = ""
+"""In the place of a keyspace: the cluster with all its keyspaces."""
+KeyRange = tuple[bytes, bytes]
+"""From a key to before another one; an empty end means no end."""
 
 
 class Right(StrEnum):
@@ -9,3 +26,64 @@ class Right(StrEnum):
     READ = "read"
     WRITE = "write"
     ADMIN = "admin"
+
+
+class Grant(msgspec.Struct, frozen=True, order=True):
+    """A right for the cluster, for the keyspace of this name, or for its keys with a prefix."""
+
+    right: Right
+    keyspace: str = CLUSTER
+    prefix: bytes = b""
+
+    def __str__(self) -> str:
+        place = f"keyspace {quoted(self.keyspace)}" if self.keyspace else "the cluster"
+        return f"{self.right} on {f'prefix {quoted(self.prefix)} of ' if self.prefix else ''}{place}"
+
+
+class Rights:
+    """The union of some grants. A check takes one binary search."""
+
+    __slots__ = ("_ranges",)
+
+    def __init__(self, grants: Iterable[Grant] = ()) -> None:
+        prefixes: dict[tuple[str, str], list[bytes]] = {}
+        for grant in grants:
+            for right in Right if grant.right == Right.ADMIN else (grant.right,):
+                prefixes.setdefault((right, grant.keyspace), []).append(grant.prefix)
+        self._ranges = {place: _merged(each) for place, each in prefixes.items()}
+
+    def ranges(self, right: Right, keyspace: str) -> tuple[KeyRange, ...]:
+        """Return the allowed keys of a keyspace, as ranges that are sorted and do not touch."""
+        return self._ranges.get((right, CLUSTER)) or self._ranges.get((right, keyspace), ())
+
+    def allows(self, right: Right, keyspace: str = CLUSTER, prefix: bytes = b"") -> bool:
+        """Return whether the right holds for all keys with this prefix. A key is checked as a prefix."""
+        return self.allows_range(right, keyspace, prefix, range_after(prefix))
+
+    def allows_range(self, right: Right, keyspace: str, start: bytes, end: bytes) -> bool:
+        """Return whether the right holds for `start` and all further keys before `end`; empty: no end."""
+        ranges = self.ranges(right, keyspace)
+        index = bisect_right(ranges, start, key=itemgetter(0))
+        if not index:
+            return False
+        allowed_end = ranges[index - 1][1]
+        return not allowed_end or (start < allowed_end and b"" < end <= allowed_end)
+
+
+def _merged(prefixes: Iterable[bytes]) -> tuple[KeyRange, ...]:
+    """Return the ranges of the keys with these prefixes.
+
+    >>> _merged([b"b", b"a", b"ab", b"d"])
+    ((b'a', b'c'), (b'd', b'e'))
+    """
+    ranges: list[KeyRange] = []
+    for prefix in sorted(prefixes):
+        if not ranges or b"" < ranges[-1][1] < prefix:
+            ranges.append((prefix, range_after(prefix)))
+        elif ranges[-1][1] == prefix and prefix:
+            ranges[-1] = (ranges[-1][0], range_after(prefix))
+    return tuple(ranges)
+
+
+NO_RIGHTS: Final = Rights()
+ALL_RIGHTS: Final = Rights([Grant(Right.ADMIN)])

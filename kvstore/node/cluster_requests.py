@@ -5,6 +5,7 @@ They need format level 2. `requests.py` has all other requests, and the answers.
 
 import msgspec
 
+from kvstore.core.access.actions import AccessAction
 from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, KeyspaceId, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.placement.cluster_plan import PlanAction
@@ -20,6 +21,13 @@ class AlterKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     keyspace: KeyspaceId
     revision: int
     settings: Settings
+    group: GroupId = METADATA_GROUP
+
+
+class AccessRequest(msgspec.Struct, frozen=True):
+    """Change users, roles or tokens. The answer is the epoch of the metadata with the change."""
+
+    action: AccessAction
     group: GroupId = METADATA_GROUP
 
 

@@ -199,6 +199,8 @@ class Node:
         groups.gathering.finish(out, groups.touched, disk_is_busy=bool(self._pending_writes.batches))
         if METADATA_GROUP in groups.touched:
             self.lifecycle.finish(out)
+            if groups.metadata_group.has_unstored_access:
+                self.flush_scheduler.flush_now(groups.metadata_group)
         if self.feeds.polls:
             self.feeds.finish(out, groups)
         if out.now.monotonic >= self.scrubber.wake_at:

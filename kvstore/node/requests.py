@@ -14,6 +14,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
 from kvstore.node.cluster_requests import (
+    AccessRequest,
     AddressReport,
     AlterKeyspaceRequest,
     BackupRequest,
@@ -330,7 +331,8 @@ class RingRequest(msgspec.Struct, frozen=True, gc=False):
 
 DataRequest = WriteRequest | ReadRequest | PageRequest | HistoryRequest | OutcomeRequest | FeedRequest
 ChangeRequest = (
-    AlterKeyspaceRequest
+    AccessRequest
+    | AlterKeyspaceRequest
     | CreateKeyspaceRequest
     | DropKeyspaceRequest
     | AdmitRequest

@@ -6,6 +6,8 @@ from typing import Any, NewType, Union, get_args, get_origin, get_type_hints
 import msgspec
 from hypothesis import strategies as st
 
+from kvstore.core.access.actions import AlterRole
+from kvstore.core.rights import Grant, Right
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node import cluster_requests, requests
@@ -94,6 +96,7 @@ HOMES = drawn(
 )
 ADMIN_REQUESTS = st.one_of(
     drawn(requests.RepairRequest),
+    st.just(cluster_requests.AccessRequest(AlterRole("r", (Grant(Right.READ, "k", b"\xff"),)))),
     drawn(requests.ScrubRequest),
     drawn(cluster_requests.JoinRequest, node=st.just(NodeInfo(NodeId("n4"), machine="m"))),
     st.just(cluster_requests.AddressReport(NodeInfo(NodeId("n4"), peer_address="a:1"))),

@@ -33,10 +33,11 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, NotYetAvailable, OutcomeUnknown, Unavailable
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition, has_commands
-from kvstore.node.cluster_requests import AlterKeyspaceRequest
+from kvstore.node.cluster_requests import AccessRequest, AlterKeyspaceRequest
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.metadata.access import ChangeAccess, plan_access
 from kvstore.node.metadata.keyspace_planning import (
     check_partition_limits,
     plan_in_groups,
@@ -261,6 +262,11 @@ class MetadataGroup(RaftGroup):
         """The latest metadata; while a snapshot is being installed, the one before it."""
         return self._latest
 
+    @property
+    def has_unstored_access(self) -> bool:
+        """Whether the node would restart with older users and roles. Their flush does not wait for the interval."""
+        return self._state is not None and self._state.on_disk.access is not self._state.now.access
+
     def read_epoch(self, out: StepOutput, handle: int) -> None:
         """Answer with the latest epoch. This is a linearizable read: a leader that was replaced does not answer."""
         self.step_replica(out, ReadRequested(handle))
@@ -348,6 +354,8 @@ class MetadataGroup(RaftGroup):
             return DropKeyspace(request.name)
         if isinstance(request, AlterKeyspaceRequest):
             return plan_alteration(now, AlterKeyspace(request.keyspace, request.revision, request.settings))
+        if isinstance(request, AccessRequest):
+            return plan_access(now, request.action)
         if isinstance(request, AdmitRequest):
             return AdmitLeader(request.keyspace, request.leader, request.before)
         if isinstance(request, ForgetRequest):
@@ -400,7 +408,7 @@ class MetadataGroup(RaftGroup):
             if handle and (error or term != entry.term):
                 out.reply(handle, Failure.of(error or self._not_leader()))
             elif handle:
-                has_epoch = isinstance(change, BeginHandOver | BeginChange | AlterKeyspace)
+                has_epoch = isinstance(change, BeginHandOver | BeginChange | AlterKeyspace | ChangeAccess)
                 out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_epoch else result))
         self._notify_if_changed(out)
 

@@ -11,6 +11,7 @@ from functools import reduce
 import msgspec
 
 from kvstore.core import format_levels
+from kvstore.core.access.state import Access
 from kvstore.core.errors import (
     InvalidRequest,
     KeyspaceExists,
@@ -23,6 +24,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import ClusterId, GroupId, Incarnation, KeyspaceId, NodeId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.core.text_format import format_names, quoted
+from kvstore.node.metadata.access import ChangeAccess, with_access
 from kvstore.node.metadata.plan_state import DropGroup, PlanState, SetPlan, with_plan, without_group
 from kvstore.node.metadata.recovery import Recover, recovered
 from kvstore.node.metadata.replica_state import (
@@ -78,6 +80,8 @@ class Metadata(msgspec.Struct, frozen=True):
     lineages: dict[GroupId, Lineage] = {}
     """Of the groups that had a change."""
     plan: PlanState = PlanState()
+    access: Access = Access()
+    """Users, roles and tokens. The ring does not have them."""
 
     def view(self) -> MetadataView:
         return MetadataView(self.hand_over, self.next_hand_over, self.next_group, self.keyspaces)
@@ -224,6 +228,7 @@ GroupChange = (
     | Recover
     | SetPlan
     | DropGroup
+    | ChangeAccess
 )
 """Changes that need format level 2."""
 Change = (
@@ -294,6 +299,8 @@ def _after_change(state: Metadata, change: Change) -> Metadata:
             return reduce(_after_change, parts, with_plan(state, change))
         case DropGroup(group=group):
             return without_group(state, group)
+        case ChangeAccess():
+            return with_access(state, change)
         case Recover():
             state = recovered(state, change)
             for group, replicas in change.replicas.items():

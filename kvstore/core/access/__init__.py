@@ -1,0 +1,4 @@
+"""Users, roles and tokens: the data that group 0 replicates, and the rules for its changes.
+
+`state.py` has the data, and `actions.py` changes it. `core/rights.py` decides what the grants of a role allow.
+"""
