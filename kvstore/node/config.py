@@ -313,6 +313,17 @@ class MergeConfig(Section):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class AuthConfig(Section):
+    """`[auth]`: how a new cluster is locked."""
+
+    TABLE: ClassVar[str] = "auth"
+    root_password_file: Annotated[str, Meta(description='a file such as "./root-password"')] = ""
+    """Unless authentication has ever been enabled, the node creates the user `root` with the password in this file and
+    enables it. It admits no client until then.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class LogConfig(Section):
     """`[log]`: level and format of the node's log messages."""
 
@@ -347,6 +358,7 @@ class NodeConfig:
     multileader: MultileaderConfig = field(default_factory=MultileaderConfig)
     conflicts: ConflictsConfig = field(default_factory=ConflictsConfig)
     merge: MergeConfig = field(default_factory=MergeConfig)
+    auth: AuthConfig = field(default_factory=AuthConfig)
     log: LogConfig = field(default_factory=LogConfig)
     testing: TestingConfig = field(default_factory=TestingConfig)
 

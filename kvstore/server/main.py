@@ -20,6 +20,7 @@ from kvstore.core.errors import ConfigError, KvError
 from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
+from kvstore.server.access.root_password import start_setting_root
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
@@ -209,6 +210,7 @@ class Listeners:
         self._http = HttpServer(runtime, listen.http)
         self.frontend = frontend(runtime, listen, self._http) if frontend is not None else None
         self._calls = RunningCalls()
+        self._setting_root: asyncio.Task[None] | None = None
         self.framed = FramedEndpoint()
         self.fault_injector = _create_fault_injector(runtime)
         self._grpc = grpc.aio.server(
@@ -235,6 +237,7 @@ class Listeners:
         if self.fault_injector is not None:
             self.fault_injector.open(self._grpc)
         runtime, listen = self._runtime, self._listen
+        self._setting_root = start_setting_root(runtime)
         runtime.metrics.export_node(runtime.node, runtime.now)
         kv_pb2_grpc.add_KvServicer_to_server(KvService(runtime, self._open_session), self._grpc)
         admin_pb2_grpc.add_AdminServicer_to_server(AdminService(AdminApi(runtime)), self._grpc)
@@ -278,6 +281,8 @@ class Listeners:
         await self._calls.drain(seconds)
 
     async def close(self) -> None:
+        if self._setting_root is not None:
+            self._setting_root.cancel()
         await self.drain(0)
         await self._runtime.wait_for_replies(RESPONSE_GRACE_S)
         if self.frontend is not None:

@@ -78,6 +78,7 @@ SECTIONS = [
     ("multileader", "stuck_ms", 77),
     ("conflicts", "kept_s", 77),
     ("merge", "functions", ("shop.merging:cart",)),
+    ("auth", "root_password_file", "root-password"),
     ("log", "level", "debug"),
     ("testing", "faults", True),
 ]

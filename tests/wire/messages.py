@@ -7,9 +7,9 @@ import msgspec
 from hypothesis import strategies as st
 
 from kvstore.core.access.actions import AlterRole
-from kvstore.core.rights import Grant, Right
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
+from kvstore.core.rights import Grant, Right
 from kvstore.node import cluster_requests, requests
 from kvstore.node.effects import Addressed, Forward, ForwardReply, NodeHeartbeat
 from kvstore.node.requests import Acks, ReadLevel, Sloppy

@@ -9,10 +9,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.rights import Grant
 from kvstore.core.access.state import ROOT, Access, PasswordHash, Token, User, UserLimits
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.rights import Grant
 from kvstore.core.text_format import format_names, quoted
 
 NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
@@ -217,7 +217,7 @@ def _altered(user: User, action: AlterUser) -> User:
     removed = set(action.remove_roles)
     if missing := removed.difference(user.roles):
         raise InvalidRequest(
-            f"user {quoted(action.name)} does not have the role {quoted(min(missing))}, only: {format_names(user.roles)}"
+            f"user {quoted(action.name)} does not have the role {quoted(min(missing))}: see `kvstore user list`"
         )
     limits = UserLimits(
         user.limits.operations_per_s if action.operations_per_s is None else action.operations_per_s,

@@ -77,7 +77,7 @@ class Access(msgspec.Struct, frozen=True):
     """Whether clients need credentials."""
     was_enabled: bool = False
     users: dict[str, User] = {}
-    roles: dict[str, tuple[Grant, ...]] = {ROOT: ROOT_GRANTS}
+    roles: dict[str, tuple[Grant, ...]] = msgspec.field(default_factory=lambda: {ROOT: ROOT_GRANTS})
     tokens: dict[str, Token] = {}
     """By their ids."""
 

@@ -3,5 +3,7 @@
 Start reading at `gate.py`.
 
     authentication.py  credentials, and the user that they prove
+    passwords.py       hashes of passwords and tokens; password_checks.py queues and caches the checks
+    root_password.py   the password of root from a file on the node
     caller.py          the rights of one user
 """

@@ -67,7 +67,9 @@ def test_no_sequence_of_actions_leaves_a_locked_cluster_without_an_administrator
     steps += [AlterRole(role, **{how: (ADMIN,)}) for role in ("ops", "root") for how in ("grant", "revoke")]
     for name in ("root", "ada"):
         steps += [AddUser(name), DeleteUser(name), AlterUser(name, NEW), AlterUser(name, removes_password=True)]
-        steps += [AlterUser(name, **{how: (role,)}) for role in ("ops", "root") for how in ("add_roles", "remove_roles")]
+        steps += [
+            AlterUser(name, **{how: (role,)}) for role in ("ops", "root") for how in ("add_roles", "remove_roles")
+        ]
     state, rng, locked = LOCKED, Random(1), 0
     for _ in range(3_000):
         with suppress(InvalidRequest):

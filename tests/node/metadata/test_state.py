@@ -262,6 +262,7 @@ def test_an_offline_leader_has_one_name_in_one_keyspace_until_it_is_forgotten() 
 def test_a_state_from_before_offline_leaders_is_read() -> None:
     state, engine, batch = apply_change(FORMED, create("carts")), MemoryEngine(), DiskBatch()
     plain = msgspec.to_builtins(state, enc_hook=list)
+    del plain["access"]
     plain["keyspaces"] = [keyspace[:3] for keyspace in plain["keyspaces"]]
     batch.put(meta_key(5), seal(bytes(16) + msgspec.msgpack.encode(plain)))
     engine.commit(batch)

@@ -1,0 +1,72 @@
+"""Sets the password of `root` from a file on the node: to found a locked cluster, or after the password was lost."""
+
+import asyncio
+import logging
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvstore.core.access.actions import SetRoot
+from kvstore.core.errors import ConfigError, InvalidRequest
+from kvstore.node.cluster_requests import AccessRequest
+from kvstore.node.metadata.access import known_access
+from kvstore.node.requests import Failure
+from kvstore.server.access.passwords import check_new_password, hash_password
+from kvstore.server.config_file import read_text
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime
+
+log = logging.getLogger("kvstore.audit")
+
+RESET_FILE: Final = "reset-root-password"
+"""In the data directory. A node that starts with this file gives `root` the password in it, and deletes it."""
+RETRY_S: Final = 0.1
+REQUEST_MS_MAX: Final = 3_000
+WARN_AFTER_ATTEMPTS: Final = 50
+
+
+def start_setting_root(runtime: "NodeRuntime") -> asyncio.Task[None] | None:
+    """Read the files, and set the password in the background if one asks for it. Raises ConfigError."""
+    first, reset = runtime.config.auth.root_password_file, Path(runtime.config.node.data) / RESET_FILE
+    wanted: list[tuple[str, Path | None]] = []
+    if first and not runtime.node.groups.metadata.access.was_enabled:
+        wanted.append((_read_password(Path(first), "auth.root_password_file: "), None))
+    if reset.exists():
+        wanted.append((_read_password(reset), reset))
+    return asyncio.ensure_future(_set_passwords(runtime, wanted)) if wanted else None
+
+
+def _read_password(path: Path, setting: str = "") -> str:
+    try:
+        password = read_text(path).rstrip("\r\n")
+        check_new_password(password)
+    except InvalidRequest as error:
+        raise ConfigError(f"{setting}{path}: {error}") from None
+    except ConfigError as error:
+        raise ConfigError(f"{setting}{error}") from None
+    return password
+
+
+async def _set_passwords(runtime: "NodeRuntime", wanted: list[tuple[str, Path | None]]) -> None:
+    for password, reset in wanted:
+        action = SetRoot(await asyncio.to_thread(hash_password, password), locks=reset is None)
+        await _commit(runtime, action)
+        if reset is not None:
+            with suppress(FileNotFoundError):
+                await asyncio.to_thread(reset.unlink)
+            log.warning("user=- address=local action=reset_root_password result=ok")
+
+
+async def _commit(runtime: "NodeRuntime", action: SetRoot) -> None:
+    """Submit the action until the metadata group accepts it."""
+    attempts = 0
+    while True:
+        if known_access(runtime.node) is not None:
+            answer = await runtime.request(AccessRequest(action), REQUEST_MS_MAX)
+            if not isinstance(answer, Failure):
+                return
+            attempts += 1
+            if attempts == WARN_AFTER_ATTEMPTS:
+                log.warning("the password of root is not set yet: %s", answer.message)
+        await asyncio.sleep(RETRY_S)
