@@ -1,6 +1,7 @@
 """AsyncTransaction: several reads and writes that succeed or fail together, for asyncio."""
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from random import Random
 from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeVar, overload
@@ -13,6 +14,7 @@ from kvstore.client.deadlines import seconds_of
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.method_hints import with_method_hints
 from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
+from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
@@ -90,6 +92,14 @@ class AsyncTransactionSpace(KeyspaceView[V]):
         route = self._known_route() or await self._route(deadline)
         row = await self._attempt.get(route, stored, deadline, exclusive=True)
         return default if row is None else self._decode(row.value)
+
+    async def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
+        """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
+        stored, deadline = self._stored_key(key), self._deadline(timeout)
+        route = self._known_route() or await self._route(deadline)
+        row = await self._attempt.get(route, stored, deadline)
+        record = self._record(route, stored, row)
+        return record if row is None or row.stamp else replace(record, version=None)
 
     async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""

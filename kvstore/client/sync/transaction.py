@@ -13,6 +13,7 @@ from kvstore.client.codecs import Codec
 from kvstore.client.keys import Key
 from kvstore.client.method_hints import with_method_hints
 from kvstore.client.options import Ttl
+from kvstore.client.records import Record
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.core.ids import OperationId
@@ -61,6 +62,10 @@ class TransactionSpace(Handle, Generic[V]):
         lock for reading, they cannot both write.
         """
         return self._thread.run(self._inner.get_for_update(key, default, timeout=timeout))
+
+    def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
+        """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
+        return self._thread.run(self._inner.read(key, timeout=timeout))
 
     def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
