@@ -5,6 +5,7 @@ retries, transactions and watches from the client, and the node checks its right
 
     gateways.py  opens and closes the gateways of a node
     clients.py   the clients inside the node, one for each user
+    http/        the HTTP API
 """
 
 from typing import TYPE_CHECKING

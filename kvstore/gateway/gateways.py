@@ -9,6 +9,7 @@ from kvstore.server.runtime import NodeRuntime
 
 if TYPE_CHECKING:
     from kvstore.gateway.clients import LocalClients
+    from kvstore.gateway.http.api import HttpApi
 
 
 class Gateways:
@@ -24,8 +25,15 @@ class Gateways:
 
         return LocalClients(self._runtime)
 
+    @cached_property
+    def _http_api(self) -> "HttpApi":
+        from kvstore.gateway.http.api import HttpApi
+
+        return HttpApi(self._runtime, self._http, self.clients)
+
     async def open(self) -> None:
         """Open the gateways. Raises ConfigError naming the port that is taken."""
+        self._http.gateway = lambda request: self._http_api.respond(request)
 
     async def close(self) -> None:
         if "clients" in vars(self):

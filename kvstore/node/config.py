@@ -22,8 +22,10 @@ from kvstore.node.config_schema import (
     Address,
     Addresses,
     Folder,
+    HostNames,
     Name,
     OptionalName,
+    Origins,
     References,
     Section,
     as_table,
@@ -62,7 +64,7 @@ class ListenConfig(Section):
     peer: Address
     """Framed TCP from other nodes."""
     http: Address
-    """Health, metrics and status."""
+    """Health, metrics, status and the HTTP API."""
 
     def check_section(self) -> None:
         check_distinct(self.TABLE, [("client", self.client), ("peer", self.peer), ("http", self.http)])
@@ -76,6 +78,21 @@ class FramedConfig(Section):
     enabled: bool = True
     port: Annotated[int, Meta(ge=0, le=65_535)] = 0
     """0: the kernel chooses a port at each start. Firewalls and port mappings need a fixed one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HttpConfig(Section):
+    """`[http]`: which web pages may use the HTTP port."""
+
+    TABLE: ClassVar[str] = "http"
+    cors_origins: Origins = ()
+    """Origins of other sites whose pages may send requests."""
+    hosts: HostNames = ()
+    """Further host names of this node, for requests without credentials."""
+
+    def check_section(self) -> None:
+        object.__setattr__(self, "cors_origins", tuple(self.cors_origins))  # TOML has lists
+        object.__setattr__(self, "hosts", tuple(self.hosts))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -351,6 +368,7 @@ class NodeConfig:
     cluster: ClusterConfig
     listen: ListenConfig | None = None
     framed: FramedConfig = field(default_factory=FramedConfig)
+    http: HttpConfig = field(default_factory=HttpConfig)
     raft: RaftConfig = field(default_factory=RaftConfig)
     storage: StorageConfig = field(default_factory=StorageConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)

@@ -37,6 +37,14 @@ Address = Annotated[
     ),
 ]
 Addresses = Annotated[tuple[Address, ...], Meta(description='a list of addresses such as ["10.0.0.1:7401"]')]
+HostNames = Annotated[
+    tuple[Annotated[str, Meta(pattern=r"\A[\w.-]+\Z")], ...],
+    Meta(description='a list of host names such as ["kv.example.org"]'),
+]
+Origins = Annotated[
+    tuple[Annotated[str, Meta(pattern=r"\Ahttps?://[\w.:\[\]-]+\Z")], ...],
+    Meta(description='a list of origins such as ["https://shop.example.org"], without a path or "*"'),
+]
 References = Annotated[
     tuple[Annotated[str, Meta(pattern=r"\A[A-Za-z_][\w.]*:[A-Za-z_]\w*\Z")], ...],
     Meta(description='a list of functions such as ["shop.merging:cart"]'),

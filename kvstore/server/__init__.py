@@ -9,7 +9,10 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     sessions/            sessions of the Python client, and their framed TCP endpoint
     access/              authentication, rights and limits of clients
     grpc_api/            gRPC services for clients and administration
-    http_server.py       health checks, metrics and status over HTTP
+    http_server.py       the HTTP port: health checks, metrics and status
+    http_connection.py   reads requests and writes responses, within limits
+    http_messages.py     requests, responses, and errors as problem documents
+    http_access.py       credentials in headers; rules against foreign web pages
     offline_sync.py      streams between a cluster and offline leaders
     home_cluster.py      the connections of an offline leader to its cluster
     storage/             data directory, journal and disk writer

@@ -1,154 +1,150 @@
-"""The HTTP port: `/healthz`, `/readyz`, `/metrics` and `/api/v1/status`. All routes are read-only.
-
-The event loop reads the head of each request, and `http.server` parses it and formats the response. A web framework
-would take a seventh of an idle node's memory.
+"""The HTTP port. It serves `/healthz`, `/readyz`, `/metrics` and `/api/v1/status`, and passes other requests to the
+gateway, which has the API and the page.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+import time
+from collections.abc import Awaitable, Callable
 from http import HTTPStatus
-from http.server import BaseHTTPRequestHandler
-from io import BytesIO
-from typing import Any, Final, NamedTuple
-from urllib.parse import parse_qs, urlsplit
+from typing import Final
+from urllib.parse import parse_qs
 
 import msgspec
 
-from kvstore.core.errors import UnknownKeyspace
+from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
 from kvstore.node.config_schema import split_address
 from kvstore.node.status import node_status, problems_of, recovers_from_older_disk
+from kvstore.server.access.caller import Caller
+from kvstore.server.http_access import BrowserRules, challenge_of, credentials_of
+from kvstore.server.http_connection import BodyLimits, HttpConnection
+from kvstore.server.http_messages import (
+    JSON,
+    HttpError,
+    Request,
+    Response,
+    error_response,
+    problem_of,
+    problem_response,
+)
 from kvstore.server.runtime import NodeRuntime
 
 log = logging.getLogger("kvstore.server.http")
 
-HEAD_BYTES_MAX: Final = 16 << 10
-REQUEST_S_MAX: Final = 120.0
-"""A connection is closed if waiting for a request and answering it take longer."""
-
-
-class Response(NamedTuple):
-    """What a route returns."""
-
-    body: bytes
-    status: HTTPStatus = HTTPStatus.OK
-    content_type: str = "text/plain; charset=utf-8"
-
-
-class _Exchange(BaseHTTPRequestHandler):
-    """One request and its response, both in memory."""
-
-    protocol_version = default_request_version = "HTTP/1.1"
-
-    def __init__(self, head: bytes, respond: Callable[[str, str], Response]) -> None:
-        """`respond` gets the method and the target."""
-        self.rfile = BytesIO(head)
-        self.wfile = self.output = BytesIO()
-        self.raw_requestline = self.rfile.readline()
-        if not self.parse_request():
-            return
-        if "Transfer-Encoding" in self.headers or self.headers.get("Content-Length", "0") != "0":
-            self.close_connection = True  # no route reads a body, so the next request would not be found
-        response = respond(self.command, self.path)
-        self.send_response(response.status)
-        self.send_header("Content-Type", response.content_type)
-        self.send_header("Content-Length", str(len(response.body)))
-        self.send_header("Connection", "close" if self.close_connection else "keep-alive")
-        if response.status == HTTPStatus.METHOD_NOT_ALLOWED:
-            self.send_header("Allow", "GET,HEAD")
-        self.end_headers()
-        if self.command != "HEAD":
-            self.output.write(response.body)
-
-    def version_string(self) -> str:
-        return "kvstore"
-
-    def log_message(self, format: str, *args: Any) -> None:
-        log.debug(format, *args)
+CLOSE_GRACE_S: Final = 1.0
+"""Seconds for running requests to be answered when the node stops."""
+GATEWAY_PATHS: Final = ("/v1/", "/page/")
+_METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
+Handler = Callable[[Request], Awaitable[Response]]
 
 
 class HttpServer:
     """The HTTP server of one node."""
 
     def __init__(self, runtime: NodeRuntime, address: str) -> None:
-        self._runtime = runtime
+        config, self._runtime = runtime.config, runtime
         self._host, self._port = split_address(address)
         self._server: asyncio.Server | None = None
-        self._connections: dict[asyncio.StreamWriter, asyncio.Task[None]] = {}
-        self._routes: dict[str, Callable[[dict[str, list[str]]], Response]] = {
+        self._connections: dict[HttpConnection, asyncio.Task[None]] = {}
+        self._limits = BodyLimits(
+            request_bytes_max=config.limits.request_bytes_max, free_bytes=config.limits.queue_bytes_max
+        )
+        hosts = [self._host, *(split_address(member.http)[0] for member in config.cluster.nodes)]
+        self._browsers = BrowserRules(config.http, hosts)
+        self._routes: dict[str, Handler] = {
             "/": self._index,
-            "/healthz": lambda _: Response(b"ok\n"),  # the process runs, and its event loop is not blocked
+            "/healthz": self._healthz,
             "/readyz": self._readyz,
-            "/metrics": lambda _: Response(runtime.metrics.text(), content_type="text/plain; version=0.0.4"),
+            "/metrics": self._metrics,
             "/api/v1/status": self._status,
         }
+        self.gateway: Handler | None = None
+        """Answers requests for `GATEWAY_PATHS`, and those for `/` that accept HTML."""
 
     async def open(self) -> None:
         """Open the port. Raises OSError if it is taken."""
-        self._server = await asyncio.start_server(self._accept, self._host, self._port, limit=HEAD_BYTES_MAX)
+        self._runtime.metrics.http_connections.set_function(lambda: len(self._connections))
+        self._server = await asyncio.start_server(self._accept, self._host, self._port)
 
     async def close(self) -> None:
         if self._server is not None:
             self._server.close()
-        for writer in self._connections:
-            writer.transport.abort()
-        await asyncio.gather(*self._connections.values())
+        deadline = time.monotonic() + CLOSE_GRACE_S
+        while any(each.is_busy for each in self._connections) and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for task in self._connections.values():
+            task.cancel()
+        await asyncio.gather(*self._connections.values(), return_exceptions=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._connections[writer] = asyncio.create_task(self._serve(reader, writer))
+        connection = HttpConnection(reader, writer, self._limits)
 
-    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            with suppress(OSError, ValueError):  # lost, too slow, or a line that is too long
-                while await self._serve_request(reader, writer):
-                    pass
-        finally:
-            del self._connections[writer]
+        def on_done(_: object) -> None:
+            del self._connections[connection]
             writer.transport.abort()
 
-    async def _serve_request(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
-        """Answer the next request. Return whether the connection stays open."""
-        async with asyncio.timeout(REQUEST_S_MAX):
-            head, bytes_left = b"", HEAD_BYTES_MAX
-            while not head.endswith((b"\n\r\n", b"\n\n")):
-                line = await reader.readline()
-                head += line if head or line.strip() else b""
-                bytes_left -= len(line)  # also the empty lines before a request
-                if not line or bytes_left < 0 or writer.is_closing():
-                    return False
-            exchange = _Exchange(head, self._respond)
-            writer.transport.set_write_buffer_limits(0)  # so that `drain` waits for the last byte
-            writer.write(exchange.output.getvalue())
-            await writer.drain()
-            await asyncio.sleep(0)  # pipelined requests must not block the node
-            if exchange.close_connection and not writer.is_closing():
-                writer.write_eof()
-                while await reader.read(HEAD_BYTES_MAX):  # closing with unread bytes could discard the response
-                    pass
-            return not exchange.close_connection
+        self._connections[connection] = asyncio.create_task(connection.serve(self._respond))
+        self._connections[connection].add_done_callback(on_done)
 
-    def _respond(self, method: str, target: str) -> Response:
-        url = urlsplit(target)
-        route = self._routes.get(url.path)
+    async def _respond(self, request: Request) -> Response:
+        began = time.monotonic()
+        try:
+            response = await self._route(request)
+        except (KvError, HttpError) as error:
+            response = error_response(error)
+        except Exception:
+            log.exception("an HTTP request failed")  # its path may contain a key
+            failure = UnknownError("the request failed in the node: its log has the cause")
+            response = problem_response(problem_of(failure, writes=request.method not in ("GET", "HEAD")))
+        if response.status == HTTPStatus.UNAUTHORIZED:
+            response = response.with_headers(challenge_of(request))
+        method = request.method if request.method in _METHODS else "other"
+        self._runtime.metrics.http_seconds.labels(method, str(response.status.value)).observe(time.monotonic() - began)
+        return response.with_headers(self._browsers.cors_headers(request))
+
+    async def _route(self, request: Request) -> Response:
+        if preflight := self._browsers.preflight(request):
+            return preflight
+        is_page = request.path == "/" and request.accepts("text/html")
+        if self.gateway is not None and (is_page or request.path.startswith(GATEWAY_PATHS)):
+            self._browsers.check_origin(request)
+            return await self.gateway(request)
+        route = self._routes.get(request.path)
         if route is None:
             return _error(HTTPStatus.NOT_FOUND)
-        if method not in ("GET", "HEAD"):
-            return _error(HTTPStatus.METHOD_NOT_ALLOWED)
-        try:
-            return route(parse_qs(url.query))
-        except Exception:
-            log.exception("%s failed", url.path)
-            return _error(HTTPStatus.INTERNAL_SERVER_ERROR)
+        if request.method not in ("GET", "HEAD"):
+            return _error(HTTPStatus.METHOD_NOT_ALLOWED).with_headers({"Allow": "GET,HEAD"})
+        return await route(request)
 
-    def _index(self, _: object) -> Response:
+    # ── access ──
+
+    async def authenticate(self, request: Request) -> Caller:
+        """Return the caller of a request. Raises Unauthenticated, Overloaded or HttpError."""
+        caller = await self._runtime.gate.authenticate(credentials_of(request), request.address)
+        if not caller.name:  # a foreign page has no credentials
+            self._browsers.check_host(request)
+        return caller
+
+    async def _admit_monitor(self, request: Request) -> Caller:
+        """Authenticate a request for metrics or status. Monitoring tools may use any host name, browsers may not."""
+        if request.headers.get("user-agent", "").startswith("Mozilla/"):
+            return await self.authenticate(request)
+        return await self._runtime.gate.authenticate(credentials_of(request), request.address)
+
+    # ── routes ──
+
+    async def _index(self, _: Request) -> Response:
         name = self._runtime.config.node.id
         return Response(f"kvstore node {name}: /healthz /readyz /metrics /api/v1/status\n".encode())
 
-    def _readyz(self, query: dict[str, list[str]]) -> Response:
+    async def _healthz(self, _: Request) -> Response:
+        """Show that the process runs, and that its event loop is not blocked."""
+        return Response(b"ok\n")
+
+    async def _readyz(self, request: Request) -> Response:
         """Answer 503 until the node can serve, and while it stops. With `?keyspace=NAME`, check that keyspace only."""
         try:
-            if self._runtime.is_ready(query.get("keyspace", [""])[0]):
+            if self._runtime.is_ready(parse_qs(request.query).get("keyspace", [""])[0]):
                 older = recovers_from_older_disk(self._runtime.node)
                 return Response(b"ready\n" + b"this node recovers from an older copy of its disk\n" * older)
         except UnknownKeyspace as error:
@@ -156,9 +152,14 @@ class HttpServer:
         problems = "; ".join(problems_of(self._runtime.node)) or "starting"
         return Response(f"not ready: {problems}\n".encode(), HTTPStatus.SERVICE_UNAVAILABLE)
 
-    def _status(self, _: object) -> Response:
+    async def _metrics(self, request: Request) -> Response:
+        await self._admit_monitor(request)
+        return Response(self._runtime.metrics.text(), content_type="text/plain; version=0.0.4")
+
+    async def _status(self, request: Request) -> Response:
+        await self._admit_monitor(request)
         body = msgspec.json.encode(node_status(self._runtime.node, self._runtime.now()))
-        return Response(body, content_type="application/json")
+        return Response(body, content_type=JSON)
 
 
 def _error(status: HTTPStatus) -> Response:

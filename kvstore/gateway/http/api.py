@@ -1,0 +1,78 @@
+"""All routes of the gateway, and the way of a request through them."""
+
+from functools import cache
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+
+from kvstore.core.errors import KvError, NotReady
+from kvstore.gateway.clients import LocalClients
+from kvstore.gateway.http import batches, conflicts, keys, keyspaces, ranges, transactions, watch
+from kvstore.gateway.http.openapi import openapi_document
+from kvstore.gateway.http.routing import Call, Route, find_route
+from kvstore.gateway.http.schema import ApiProblem
+from kvstore.server.http_messages import JSON, HttpError, Request, Response, problem_response
+from kvstore.server.http_server import HttpServer
+from kvstore.server.runtime import NodeRuntime
+
+API_ROUTES: Final = tuple(
+    route for module in (keys, ranges, batches, transactions, watch, conflicts, keyspaces) for route in module.ROUTES
+)
+_UNSUPPORTED_HEADERS: Final = {
+    "idempotency-key": "a repeated request would be executed again; use a condition, or look up the outcome",
+    "content-encoding": "send the body without compression",
+    "content-range": "a value is written as a whole",
+    "if-unmodified-since": "use If-Match",
+    "if-match": "only single keys have versions",
+    "if-none-match": "only single keys have versions",
+}
+"""Headers that would change the meaning of a write, so that ignoring them could cost data."""
+
+
+@cache
+def _document() -> bytes:
+    return msgspec.json.encode(openapi_document(API_ROUTES))
+
+
+async def get_document(call: Call) -> Response:
+    return Response(_document(), content_type=JSON)
+
+
+ROUTES: Final = (
+    *API_ROUTES,
+    Route("GET", "/v1/openapi.json", get_document, public=True),
+)
+
+
+class HttpApi:
+    """Answers the requests that the HTTP server passes to the gateway."""
+
+    def __init__(self, runtime: NodeRuntime, server: HttpServer, clients: LocalClients) -> None:
+        self._runtime, self._server, self._clients = runtime, server, clients
+
+    async def respond(self, request: Request) -> Response:
+        """Raises HttpError or KvError if the request is refused before its route runs."""
+        route, parts = find_route(ROUTES, request)
+        caller = self._runtime.gate.anonymous if route.public else await self._server.authenticate(request)
+        if self._runtime.draining:
+            raise NotReady
+        if route.writes:
+            _check_headers(route, request)
+        call = Call(request, self._runtime, caller, await self._clients.of(caller))
+        arguments = await route.arguments(request, parts)
+        try:
+            result = await route.handler(call, **arguments)
+        except KvError as error:
+            return problem_response(ApiProblem.of(error, writes=route.writes))
+        if not isinstance(result, Response):
+            result = Response(b"" if result is None else msgspec.json.encode(result), route.status, JSON)
+        if not route.writes and isinstance(result.body, bytes):
+            request.reserve(len(result.body))
+        return result
+
+
+def _check_headers(route: Route, request: Request) -> None:
+    for name, advice in _UNSUPPORTED_HEADERS.items():
+        if name in request.headers and name.title() not in route.headers:
+            raise HttpError(HTTPStatus.BAD_REQUEST, f"{name.title()} is not supported here: {advice}")

@@ -1,0 +1,156 @@
+"""Many reads or writes of one keyspace in one request."""
+
+from http import HTTPStatus
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from kvstore.client.aio.batch import AsyncBatch
+from kvstore.client.aio.view import time_limit_of
+from kvstore.core.errors import InvalidRequest, KvError
+from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.gateway.http.routing import Call, Content, Route
+from kvstore.gateway.http.schema import (
+    ITEMS_MAX,
+    KEYSPACE_PATH,
+    ApiProblem,
+    Data,
+    Input,
+    KeyspaceName,
+    Output,
+    ReadOptions,
+    Record,
+    Token,
+    Ttl,
+    WriteOptions,
+    bytes_of,
+    check_result_size,
+    data_of,
+    size_of,
+    space_of,
+    token_of,
+)
+from kvstore.server.http_messages import JSON, Response
+
+READ_BYTES_MAX: Final = 4 * REQUEST_BYTES_MAX
+"""The most bytes that the keys which are read at once may have, by the keyspace's limit for a value."""
+
+
+class Keys(Input):
+    """Keys to be read."""
+
+    keys: Annotated[list[Data], Meta(max_length=ITEMS_MAX)]
+
+
+class Records(Output):
+    """A record for each key, in the order of the request."""
+
+    records: list[Record]
+
+
+class BatchDelete(Input, tag_field="op", tag="delete"):
+    """A delete. `if_version` needs a leader, `context` a keyspace without one."""
+
+    key: Data
+    if_version: Token | None = None
+    context: Token | None = None
+
+
+class BatchPut(Input, tag_field="op", tag="put"):
+    """A put. `if_absent` and `if_version` need a leader, `context` a keyspace without one."""
+
+    key: Data
+    value: Data
+    ttl: Ttl | None = None
+    if_absent: bool = False
+    if_version: Token | None = None
+    context: Token | None = None
+
+
+class Batch(Input):
+    """Writes of different keys. With `atomic` they must be in one partition, and succeed or fail together."""
+
+    writes: Annotated[list[BatchPut | BatchDelete], Meta(max_length=ITEMS_MAX)]
+    atomic: bool = False
+
+
+class WriteResult(Output):
+    """The new version of a key, or the error of its write. A delete that found nothing has neither."""
+
+    key: Data
+    version: Token | None = None
+    problem: ApiProblem | None = None
+
+
+class BatchResult(Output):
+    """A result for each write, in the order of the request."""
+
+    results: list[WriteResult]
+
+
+async def read_keys(call: Call, keyspace: KeyspaceName, query: ReadOptions, body: Keys) -> Records:
+    """Read many keys.
+
+    They are read at one instant only with `as_of`.
+    """
+    space, keys = space_of(call, keyspace, query), [bytes_of(key) for key in body.keys]
+    found, size = [], 0
+    with time_limit_of(space, None):
+        step = READ_BYTES_MAX // (await space.info()).value_bytes_max
+        for first in range(0, len(keys), step):
+            some = keys[first : first + step]
+            by_key = await space.read_many(some)
+            size += sum(size_of(by_key[key]) for key in some)
+            check_result_size(size)
+            found += [Record.of(by_key[key]) for key in some]
+    return Records(records=found)
+
+
+async def write_batch(call: Call, keyspace: KeyspaceName, query: WriteOptions, body: Batch) -> Response:
+    """Write many keys.
+
+    The writes are independent of each other, unless the batch is atomic.
+    """
+    batch = space_of(call, keyspace, query).batch(atomic=body.atomic)
+    for count, write in enumerate(body.writes, 1):
+        _add(batch, write)
+        if len(batch) < count:
+            raise InvalidRequest(f"{bytes_of(write.key)!r} is in this batch twice; nothing was written")
+    try:
+        await batch.send()
+    except KvError:
+        if body.atomic or not batch.failed:
+            raise
+    results = [_result_of(batch, bytes_of(write.key)) for write in body.writes]
+    status = HTTPStatus.MULTI_STATUS if batch.failed else HTTPStatus.OK
+    return Response(msgspec.json.encode(BatchResult(results=results)), status, JSON)
+
+
+def _add(batch: AsyncBatch[bytes], write: BatchPut | BatchDelete) -> None:
+    key, version, context = bytes_of(write.key), write.if_version, write.context
+    if isinstance(write, BatchDelete):
+        batch.delete(key, if_version=version, context=context)
+    else:
+        value = bytes_of(write.value)
+        batch.put(key, value, if_absent=write.if_absent, if_version=version, context=context, ttl=write.ttl)
+
+
+def _result_of(batch: AsyncBatch[bytes], key: bytes) -> WriteResult:
+    if key in batch.failed:
+        return WriteResult(key=data_of(key), problem=ApiProblem.of(batch.failed[key], writes=True))
+    return WriteResult(key=data_of(key), version=token_of(batch.versions[key]))
+
+
+ROUTES: Final = (
+    Route("POST", KEYSPACE_PATH + "/read", read_keys, only_reads=True),
+    Route(
+        "POST",
+        KEYSPACE_PATH + "/batch",
+        write_batch,
+        returns={
+            HTTPStatus.OK: Content("All writes have succeeded.", {JSON: BatchResult}),
+            HTTPStatus.MULTI_STATUS: Content("Some or all writes have failed.", {JSON: BatchResult}),
+        },
+    ),
+)

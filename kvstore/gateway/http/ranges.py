@@ -1,0 +1,125 @@
+"""Pages of the keys in a range, and the history of a key."""
+
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Annotated, Final, cast
+
+from msgspec import Meta
+
+from kvstore.client import records
+from kvstore.client.aio.space import AsyncSpace
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.ranges import range_after
+from kvstore.gateway.http.routing import Call, Route
+from kvstore.gateway.http.schema import (
+    KEYSPACE_PATH,
+    PAGE_BYTES,
+    BytesInUrl,
+    KeyInUrl,
+    KeyspaceName,
+    Limit,
+    Output,
+    ReadOptions,
+    Record,
+    Timed,
+    Token,
+    bytes_of,
+    count_on_page,
+    data_of,
+    size_of,
+    space_of,
+)
+
+SEARCHED_KEYS_MAX: Final = 2_000
+"""Keys that one request searches for siblings."""
+
+
+class RangeQuery(ReadOptions):
+    prefix: BytesInUrl = ""
+    start: BytesInUrl = ""
+    end: Annotated[BytesInUrl, Meta(title="The first key after the range")] = ""
+    limit: Limit = 100
+    page: Token | None = None
+    keys_only: bool = False
+    siblings_only: bool = False
+
+
+class Page(Output):
+    """Records in the order of their keys. If there is `next`, repeat the request with it as `page`."""
+
+    records: list[Record]
+    next: Token | None = None
+
+
+class HistoryQuery(Timed):
+    limit: Limit = 100
+
+
+class History(Output):
+    """Versions of a key, newest first. `more`: whether older ones are left out."""
+
+    records: list[Record]
+    more: bool
+
+
+async def list_keys(call: Call, keyspace: KeyspaceName, query: RangeQuery) -> Page:
+    """Read the keys with a prefix, or from `start` to before `end`.
+
+    A page ends after `limit` records or 4 MiB. With `siblings_only` it has the keys with concurrent values, and may be
+    empty although there is a next one. Pages are a snapshot only with the same version or time in `as_of`.
+    """
+    limit = SEARCHED_KEYS_MAX if query.siblings_only else query.limit
+    found: list[Record] = []
+    size = searched = 0
+    async with aclosing(_scan(space_of(call, keyspace, query), query, limit + 1)) as scan:
+        async for record in scan:
+            if searched == limit or len(found) == query.limit or size >= PAGE_BYTES:
+                return Page(records=found, next=urlsafe_b64encode(record.key).decode().rstrip("="))
+            searched, size = searched + 1, size + size_of(record)
+            if len(record.siblings) > 1 or not query.siblings_only:
+                found.append(Record(key=data_of(record.key), exists=True) if query.keys_only else Record.of(record))
+    return Page(records=found)
+
+
+async def _scan(space: AsyncSpace[bytes], query: RangeQuery, limit: int) -> AsyncGenerator[records.Record[bytes], None]:
+    start, end = _range_of(query)
+    if query.keys_only and not query.siblings_only:  # the values are not transferred
+        keys = space.scan(start=start, end=end, limit=limit, keys_only=True)
+        async with aclosing(cast(AsyncGenerator[bytes, None], keys)) as scan:
+            async for key in scan:
+                yield records.Record(key, True, None, None)
+    else:
+        rows = space.scan_records(start=start, end=end, limit=limit)
+        async with aclosing(cast(AsyncGenerator[records.Record[bytes], None], rows)) as full_scan:
+            async for record in full_scan:
+                yield record
+
+
+def _range_of(query: RangeQuery) -> tuple[bytes, bytes]:
+    """Return the rest of the range. A page token is the next key, so it cannot lead out of the range."""
+    if query.prefix and (query.start or query.end):
+        raise InvalidRequest("a range takes either prefix, or start and end")
+    page = query.page or ""
+    try:
+        next_key = urlsafe_b64decode(page + "=" * (-len(page) % 4))
+    except ValueError:
+        raise InvalidRequest("page must be the field `next` of an earlier response") from None
+    start = bytes_of(query.prefix or query.start)
+    return max(start, next_key), range_after(start) if query.prefix else bytes_of(query.end)
+
+
+async def get_history(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: HistoryQuery) -> History:
+    """Read the stored versions of a key, in a keyspace with a leader.
+
+    A deletion is a record that does not exist.
+    """
+    versions = await space_of(call, keyspace, query).history(bytes_of(key), limit=query.limit + 1)
+    count = count_on_page(map(size_of, versions[: query.limit]))
+    return History(records=[Record.of(each) for each in versions[:count]], more=count < len(versions))
+
+
+ROUTES: Final = (
+    Route("GET", KEYSPACE_PATH + "/keys", list_keys),
+    Route("GET", KEYSPACE_PATH + "/history/{key}", get_history),
+)

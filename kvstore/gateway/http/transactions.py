@@ -1,0 +1,137 @@
+"""Transactions in one request: conditions, and operations for each of their two results."""
+
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta
+
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
+from kvstore.client.aio.view import time_limit_of
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.versions import Version
+from kvstore.gateway.http.routing import Call, Route
+from kvstore.gateway.http.schema import (
+    ITEMS_MAX,
+    KEYSPACE_PATH,
+    Data,
+    Input,
+    KeyspaceName,
+    Output,
+    Record,
+    Timed,
+    Token,
+    Ttl,
+    bytes_of,
+    check_result_size,
+    size_of,
+    space_of,
+)
+
+
+class _OfKey(Input):
+    key: Data
+    keyspace: KeyspaceName | None = None
+
+
+class Condition(_OfKey):
+    """Holds if the key has all the given properties, at least one. The default keyspace is that of the path."""
+
+    exists: bool | None = None
+    version: Token | None = None
+    value: Data | None = None
+
+
+class Get(_OfKey, tag_field="op", tag="get"):
+    """Reads a key, with the earlier writes of the transaction. These have no version yet."""
+
+
+class Put(_OfKey, tag_field="op", tag="put", kw_only=True):
+    """Writes a key."""
+
+    value: Data
+    ttl: Ttl | None = None
+
+
+class Delete(_OfKey, tag_field="op", tag="delete"):
+    """Deletes a key if it exists."""
+
+
+class Add(_OfKey, tag_field="op", tag="add"):
+    """Adds to a counter."""
+
+    amount: Annotated[int, Meta(ge=-(1 << 53), le=1 << 53)] = 1
+
+
+Operation = Get | Put | Delete | Add
+Operations = Annotated[tuple[Operation, ...], Meta(max_length=ITEMS_MAX)]
+
+
+class Transaction(Input):
+    """If all conditions hold, the operations of `then` are executed, otherwise those of `else`."""
+
+    conditions: Annotated[tuple[Condition, ...], Meta(max_length=ITEMS_MAX)] = msgspec.field(default=(), name="if")
+    then: Operations = ()
+    otherwise: Operations = msgspec.field(default=(), name="else")
+
+
+class TransactionResult(Output):
+    """Whether all conditions held, and a record for each `get` that was executed."""
+
+    succeeded: bool
+    records: list[Record]
+
+
+async def run_transaction(call: Call, keyspace: KeyspaceName, query: Timed, body: Transaction) -> TransactionResult:
+    """Test conditions and execute operations in one serializable step.
+
+    The keys may be in any keyspaces with a leader. The node repeats the transaction after conflicts.
+    """
+    for each in body.conditions:
+        if (each.exists, each.version, each.value) == (None, None, None):
+            raise InvalidRequest(f"the condition of {bytes_of(each.key)!r} needs exists, version or value")
+        if each.version is not None:
+            Version.parse(each.version)
+    space = space_of(call, keyspace, query)
+    with time_limit_of(space, None):
+        await space.info()  # an empty transaction would not notice an unknown keyspace
+        return await space.run_transaction(_execute, call, body)
+
+
+async def _execute(tx: AsyncTransaction[bytes], call: Call, body: Transaction) -> TransactionResult:
+    succeeded = await _all_hold(tx, body.conditions)
+    records, size = [], 0
+    for operation in body.then if succeeded else body.otherwise:
+        space, key = _space_in(tx, operation), bytes_of(operation.key)
+        match operation:
+            case Get():
+                record = await space.read(key)
+                size += size_of(record)
+                check_result_size(size)  # before the commit, so that the refusal is definite
+                call.request.reserve(size_of(record))
+                records.append(Record.of(record))
+            case Put():
+                await space.put(key, bytes_of(operation.value), ttl=operation.ttl)
+            case Delete():
+                await space.delete(key)
+            case Add():
+                await space.counter(key).add(operation.amount)
+    return TransactionResult(succeeded=succeeded, records=records)
+
+
+async def _all_hold(tx: AsyncTransaction[bytes], conditions: tuple[Condition, ...]) -> bool:
+    for condition in conditions:
+        record = await _space_in(tx, condition).read(bytes_of(condition.key))
+        if (
+            condition.exists not in (None, record.exists)
+            or (condition.version is not None and condition.version != str(record.version))
+            or (condition.value is not None and bytes_of(condition.value) != record.value)
+        ):
+            return False
+    return True
+
+
+def _space_in(tx: AsyncTransaction[bytes], item: _OfKey) -> AsyncTransactionSpace[bytes]:
+    return tx if item.keyspace is None else tx.keyspace(item.keyspace)
+
+
+ROUTES: Final = (Route("POST", KEYSPACE_PATH + "/transaction", run_transaction),)

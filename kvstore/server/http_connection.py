@@ -1,0 +1,222 @@
+"""One connection to the HTTP port: reads requests and writes responses, within limits of size and time.
+
+h11 parses and formats the messages. A web framework would take a seventh of an idle node's memory.
+"""
+
+import asyncio
+import re
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from email.utils import formatdate
+from http import HTTPStatus
+from typing import Final
+
+import h11
+
+from kvstore.core.errors import Overloaded, RequestTooLarge
+from kvstore.server.http_messages import HttpError, Request, Response, error_response
+
+HEAD_BYTES_MAX: Final = 48 << 10
+"""Leaves room for the cursor of a watch, which grows with the number of partitions."""
+READ_BYTES: Final = 64 << 10
+SMALL_BYTES: Final = 64 << 10
+"""Requests up to this size are served even if large ones have taken all the memory."""
+WAIT_S_MAX: Final = 120.0
+"""Seconds for which the node waits for the head of a request, for its body, and for the client to read."""
+LINGER_S: Final = 5.0
+"""Seconds for which input is discarded after the last response: closing with unread bytes could discard it."""
+DEFAULT_HEADERS: Final = {
+    "Server": "kvstore",
+    "Cache-Control": "no-store",
+    # stored values are the users' bytes: a browser must neither run them nor embed them in another site
+    "Content-Security-Policy": "sandbox; default-src 'none'",
+    "X-Content-Type-Options": "nosniff",
+    "Cross-Origin-Resource-Policy": "same-origin",
+}
+_HEAD_END: Final = re.compile(rb"\n\r?\n")
+_API_REQUEST: Final = re.compile(rb"[A-Z]+ /v1/")
+_ORIGIN_IN_TARGET: Final = re.compile(r"\Ahttps?://[^/?]*")
+_WITHOUT_BODY: Final = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
+
+
+@dataclass(slots=True, kw_only=True)
+class BodyLimits:
+    """The memory for bodies, which all connections of a node share."""
+
+    request_bytes_max: int
+    free_bytes: int
+
+
+class HttpConnection:
+    """Serves the requests of one client, one after the other."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, limits: BodyLimits) -> None:
+        self._reader, self._writer, self._limits = reader, writer, limits
+        self._unparsed = b""
+        self._parser = h11.Connection(h11.SERVER)
+        """A new one for each request."""
+        self._reserved_bytes = 0
+        self.is_busy = False
+        """Whether a response is due that is not a stream."""
+        writer.transport.set_write_buffer_limits(1)  # so that `drain` waits for the last bytes
+
+    async def serve(self, respond: Callable[[Request], Awaitable[Response]]) -> None:
+        """Serve until the connection ends. The caller closes the socket."""
+        with suppress(OSError):  # lost, or too slow
+            while await self._serve_request(respond):  # noqa: ASYNC110
+                await asyncio.sleep(0)  # pipelined requests must not block the node
+            async with asyncio.timeout(LINGER_S):
+                if self._writer.can_write_eof() and not self._writer.is_closing():
+                    self._writer.write_eof()
+                else:
+                    self._writer.close()
+                while await self._reader.read(READ_BYTES):
+                    pass
+
+    async def _serve_request(self, respond: Callable[[Request], Awaitable[Response]]) -> bool:
+        """Answer the next request. Return whether the connection stays open."""
+        self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        try:
+            request = await self._read_request()
+        except HttpError as error:
+            await self._send(error_response(error), has_body=True)
+            return False
+        if request is None:
+            return False
+        try:
+            self.is_busy = True
+            await self._send(await respond(request), has_body=request.method != "HEAD")
+        finally:
+            self._limits.free_bytes += self._reserved_bytes
+            self._reserved_bytes, self.is_busy = 0, False
+        self._unparsed = self._parser.trailing_data[0]
+        return self._parser.our_state is h11.DONE
+
+    # ── requests ──
+
+    async def _read_request(self) -> Request | None:
+        """Return the next request; None if there is none. Raises HttpError."""
+        if not await self._receive_head():
+            return None
+        try:
+            head = self._parser.next_event()
+        except h11.RemoteProtocolError:  # its message may quote credentials
+            raise HttpError(HTTPStatus.BAD_REQUEST, "the request line or a header is not valid HTTP/1.1") from None
+        assert isinstance(head, h11.Request), "the head is complete"
+        headers: dict[str, list[str]] = {}
+        for name, value in head.headers:
+            headers.setdefault(name.decode(), []).append(value.decode("latin-1"))
+        if "content-length" in headers and "transfer-encoding" in headers:  # a proxy may find another end of the body
+            raise HttpError(HTTPStatus.BAD_REQUEST, "send either Content-Length or Transfer-Encoding")
+        length = int(headers.get("content-length", ["0"])[0])
+        if not length and "transfer-encoding" not in headers:
+            self._parser.next_event()  # the end of the message
+        path, _, query = _ORIGIN_IN_TARGET.sub("", head.target.decode("latin-1")).partition("?")
+        return Request(
+            method=head.method.decode(),
+            path=path,
+            query=query,
+            headers={name: ", ".join(values) for name, values in headers.items()},
+            address="{}:{}".format(*self._writer.get_extra_info("peername") or ("unknown", 0)),
+            certificate_name="",
+            read_body=lambda: self._read_body(length),
+            reserve=self._reserve,
+        )
+
+    async def _receive_head(self) -> bool:
+        """Pass a complete head to the parser. Return False if none arrives, or a long one that is not for the API."""
+        data, self._unparsed = self._unparsed, b""
+        async with asyncio.timeout(WAIT_S_MAX):
+            while not (end := _HEAD_END.search(data, len(data) - len(data.lstrip(b"\r\n")), HEAD_BYTES_MAX)):
+                if len(data) >= HEAD_BYTES_MAX and _API_REQUEST.match(data):
+                    detail = f"the URL and the headers have more than {HEAD_BYTES_MAX} bytes together"
+                    raise HttpError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, detail)
+                if len(data) >= HEAD_BYTES_MAX or not (more := await self._reader.read(READ_BYTES)):
+                    return False
+                data += more
+        head, rest = data[: end.start()].lstrip(b"\r\n"), data[end.start() :]
+        if b"\nhost:" not in head.lower():  # h11 requires it, but simple health probes send none
+            head += b"\nHost:"
+        self._parser.receive_data(head + rest)
+        return True
+
+    async def _read_body(self, announced_bytes: int) -> bytes:
+        self._check_size(announced_bytes)
+        body = bytearray()
+        try:
+            async with asyncio.timeout(WAIT_S_MAX):
+                if self._parser.they_are_waiting_for_100_continue:
+                    await self._write(h11.InformationalResponse(status_code=100, headers=[], reason="Continue"))
+                while self._parser.their_state is h11.SEND_BODY:
+                    event = self._parser.next_event()
+                    if event is h11.NEED_DATA:
+                        self._parser.receive_data(await self._reader.read(READ_BYTES))
+                    elif isinstance(event, h11.Data):
+                        self._check_size(len(body) + len(event.data))
+                        self._reserve(len(event.data))
+                        body += event.data
+                        await asyncio.sleep(0)  # thousands of tiny chunks must not block the node
+        except TimeoutError:
+            raise HttpError(HTTPStatus.REQUEST_TIMEOUT, f"the body took more than {WAIT_S_MAX:.0f} s") from None
+        except (h11.RemoteProtocolError, OSError):
+            raise HttpError(HTTPStatus.BAD_REQUEST, "the body is incomplete, or its chunks are not valid") from None
+        return bytes(body)
+
+    def _check_size(self, size: int) -> None:
+        if size > self._limits.request_bytes_max:
+            raise RequestTooLarge(f"the body has more than {self._limits.request_bytes_max} bytes: send less at once")
+
+    def _reserve(self, size: int) -> None:
+        if size > self._limits.free_bytes and self._reserved_bytes + size > SMALL_BYTES:
+            raise Overloaded("the node has no memory left for large HTTP bodies; nothing was written. Try again later")
+        self._limits.free_bytes -= size
+        self._reserved_bytes += size
+
+    # ── responses ──
+
+    async def _send(self, response: Response, *, has_body: bool) -> None:
+        body, head = response.body, self._head_of(response)
+        if isinstance(body, bytes):
+            await self._write(head, *[h11.Data(body)] * bool(has_body and body), h11.EndOfMessage())
+            return
+        self.is_busy = False
+        async with aclosing(body):
+            await self._write(head)
+            if has_body:
+                await self._stream(body)
+            await self._write(h11.EndOfMessage())
+
+    def _head_of(self, response: Response) -> h11.Response:
+        headers = {**DEFAULT_HEADERS, "Date": formatdate(usegmt=True), **response.headers}
+        if response.status not in _WITHOUT_BODY:
+            headers["Content-Type"] = response.content_type
+            if isinstance(response.body, bytes):
+                headers["Content-Length"] = str(len(response.body))
+        if self._parser.their_state is not h11.DONE or not isinstance(response.body, bytes):
+            headers["Connection"] = "close"  # the next request would begin after input that is not parsed
+        return h11.Response(status_code=response.status, headers=list(headers.items()), reason=response.status.phrase)
+
+    async def _stream(self, body: AsyncGenerator[bytes, None]) -> None:
+        """Send the pieces of a body. Raises TimeoutError as soon as the client disconnects."""
+        async with asyncio.timeout(None) as limit:
+            watcher = asyncio.create_task(self._expire_at_disconnect(limit))
+            try:
+                async for piece in body:
+                    await self._write(h11.Data(piece))
+                    await asyncio.sleep(0)
+            finally:
+                watcher.cancel()
+
+    async def _expire_at_disconnect(self, limit: asyncio.Timeout) -> None:
+        with suppress(OSError):
+            while await self._reader.read(READ_BYTES):
+                pass
+        limit.reschedule(0)
+
+    async def _write(self, *events: h11.Event) -> None:
+        if self._writer.is_closing():
+            raise ConnectionResetError
+        self._writer.write(b"".join(self._parser.send(event) or b"" for event in events))
+        async with asyncio.timeout(WAIT_S_MAX):
+            await self._writer.drain()

@@ -1,0 +1,332 @@
+"""The routes of the HTTP API, against a real node and its Python client."""
+
+import asyncio
+from datetime import UTC, datetime
+
+import pytest
+
+from kvstore.gateway.http import ranges, watch
+from kvstore.gateway.http.api import API_ROUTES
+from kvstore.gateway.http.keys import JSON_FORM
+from tests.server.real_nodes import until
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+WITHOUT_LEADER = pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+
+
+def put(key, value, **more):
+    return {"op": "put", "key": key, "value": value, **more}
+
+
+# ── keys ──
+
+
+@pytest.mark.parametrize("keyspace", ["default", "leaderless", "multileader"])
+async def test_the_python_client_and_http_share_binary_keys_and_values(api, keyspace):
+    space, path = api.db.keyspace(keyspace), f"{keyspace}/keys/a/b%2F%FF%20+"
+    version = (await api.put(path, b"\xff\x00")).json["version"]
+    record = await space.read(b"a/b/\xff +")
+    assert (record.value, str(record.version)) == (b"\xff\x00", version)
+    shown = (await api.get(path + "?format=json")).json
+    assert (shown["key"], shown["value"]) == ({"b64": "YS9iL/8gKw=="}, {"b64": "/wA="})
+    assert (await api.get(f"{keyspace}/keys?prefix=a/b/%FF")).json == {"records": [shown]}
+    await space.put("é", b"")
+    assert (await api.get(f"{keyspace}/keys/%C3%A9"))[::2] == (200, b"")
+    assert (await api.get(f"{keyspace}/keys/%C3%A9", headers={"Accept": JSON_FORM})).json["value"] == ""
+    assert [(await api.delete(path)).json["deleted"] for _ in range(2)] == [True, False]
+    assert (await api.get(path)).problem == (404, "NotFound")
+
+
+async def test_only_the_json_form_is_decoded(api):
+    body = b'{"value": {"b64": "/w=="}}'
+    for content_type, stored in (("application/json", body), (JSON_FORM, b"\xff")):
+        await api.put("default/keys/form", body, headers={"Content-Type": content_type})
+        assert await api.db.get("form") == stored
+
+
+async def test_a_ttl_is_shown_as_an_expiry(api):
+    await api.put("default/keys/ttl?ttl=1h", b"v")
+    answer = await api.get("default/keys/ttl?format=json")
+    assert answer.json["expires"] == answer.headers["Kvstore-Expires"]
+    assert 3500 < (datetime.fromisoformat(answer.json["expires"]) - datetime.now(UTC)).total_seconds() <= 3601
+
+
+@pytest.mark.parametrize("method", ["PUT", "DELETE"])
+@pytest.mark.parametrize(
+    ("header", "tags", "if_present", "if_absent"),
+    [
+        ("If-Match", "NEW", 200, 412),
+        ("If-Match", "OLD", 412, 412),
+        ("If-Match", "OLD, NEW", 200, 412),
+        ("If-Match", "W/NEW", 412, 412),
+        ("If-Match", '"other"', 412, 412),
+        ("If-Match", '""', 412, 412),
+        ("If-Match", "*", 200, 412),
+        ("If-Match", "unquoted", 400, 400),
+        ("If-Match", "", 400, 400),
+        ("If-None-Match", "*", 412, 200),
+        ("If-None-Match", "OLD, W/NEW", 412, 200),
+        ("If-None-Match", "OLD", 200, 200),
+    ],
+)
+async def test_conditions_of_writes(api, method, header, tags, if_present, if_absent):
+    old, new = [(await api.put("default/keys/c", b"before")).headers["ETag"] for _ in range(2)]
+    headers = {header: tags.replace("OLD", old, 1).replace("NEW", new, 1) if "OLD" in tags or "NEW" in tags else tags}
+    for before, status in ((b"before", if_present), (None, if_absent)):
+        answer = await api.send(method, "default/keys/c", b"after" if method == "PUT" else None, headers=headers)
+        assert answer.status == status
+        assert await api.db.get("c") == (before if status != 200 else b"after" if method == "PUT" else None)
+        if status == 412:
+            assert (answer.json["current"]["exists"], answer.json["maybe_applied"]) == (before is not None, False)
+        await api.db.delete("c")
+
+
+@pytest.mark.parametrize("more_tags", ["", ', "other"'])
+async def test_one_of_concurrent_conditional_writes_succeeds(api, more_tags):
+    headers = {"If-Match": (await api.put("default/keys/race", b"0")).headers["ETag"] + more_tags}
+    answers = await asyncio.gather(*(api.put("default/keys/race", b"%d" % i, headers=headers) for i in range(8)))
+    assert sorted(answer.status for answer in answers) == [200] + [412] * 7
+
+
+async def test_conditional_and_old_reads(api):
+    first = await api.put("second/keys/k", b"1")
+    unchanged = {"If-None-Match": first.headers["ETag"]}
+    assert (await api.get("second/keys/k", headers=unchanged))[::2] == (304, b"")
+    await api.put("second/keys/k?acks=all", b"22")
+    assert (await api.get("second/keys/k?consistency=follower", headers=unchanged)).body == b"22"
+    assert (await api.get("second/keys/k", headers={"If-Match": first.headers["ETag"]})).status == 412
+    assert (await api.send("HEAD", "second/keys/k")).headers["Content-Length"] == "2"
+    await api.delete("second/keys/k")
+    assert (await api.get(f"second/keys/k?as_of={first.json['version']}")).body == b"1"
+    history = (await api.get("second/history/k")).json
+    assert ([each.get("value") for each in history["records"]], history["more"]) == ([None, "22", "1"], False)
+    assert (await api.get("second/history/k?limit=2")).json["more"]
+
+
+async def test_the_outcome_of_a_write_is_found(api):
+    written = await api.db.write("outcome", b"v")
+    found = (await api.get(f"default/operations/{written.operation}?key=outcome")).json
+    assert found == {"verdict": "written", "version": str(written.version)}
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "problem"),
+    [
+        ("PUT", "default/keys/bad?tll=1", {}, (400, "BadRequest")),
+        ("PUT", "default/keys/bad?ttl=", {}, (400, "BadRequest")),
+        ("PUT", "default/keys/bad?ttl=%FF&%FF=1", {}, (400, "BadRequest")),
+        ("PUT", "default/keys/bad?ttl=1&ttl=2", {}, (400, "BadRequest")),
+        ("PUT", "default/keys/bad?ttl=0", {}, (422, "InvalidRequest")),
+        ("PUT", "default/keys/bad?timeout=1h", {}, (422, "InvalidRequest")),
+        ("PUT", "default/keys/bad?write=all", {}, (422, "ConsistencyNotSupported")),
+        ("PUT", "default/keys/bad?context=AA", {}, (422, "WrongMode")),
+        ("PUT", "default/keys/bad", {"Idempotency-Key": "1"}, (400, "BadRequest")),
+        ("PUT", "default/keys/bad", {"Content-Encoding": "gzip"}, (400, "BadRequest")),
+        ("PUT", "default/keys/bad", {"Content-Type": JSON_FORM}, (400, "BadRequest")),
+        ("PUT", "default/keys/" + "k" * 481, {}, (422, "KeyTooLarge")),
+        ("PUT", "missing/keys/bad", {}, (404, "UnknownKeyspace")),
+        ("DELETE", "second", {"If-Match": '"x"'}, (400, "BadRequest")),
+        ("DELETE", "second?prefix=a", {}, (400, "BadRequest")),
+        ("DELETE", "default/keys/", {}, (404, "NotFound")),
+        ("POST", "default/keys/bad", {}, (405, "MethodNotAllowed")),
+        ("GET", "default/keys?limit=1001", {}, (400, "BadRequest")),
+        ("GET", "default/keys?prefix=a&end=b", {}, (422, "InvalidRequest")),
+        ("GET", "default/keys?page=A", {}, (422, "InvalidRequest")),
+        ("GET", "default/keys/bad?as_of=%FF", {}, (422, "InvalidRequest")),
+        ("GET", "default/watch", {"Last-Event-ID": "nonsense"}, (422, "InvalidRequest")),
+        ("GET", "missing/watch", {}, (404, "UnknownKeyspace")),
+    ],
+)
+async def test_bad_requests_are_refused(api, method, path, headers, problem):
+    answer = await api.send(method, path, headers=headers)
+    assert (answer.problem, answer.json["maybe_applied"]) == (problem, False)
+    assert not await api.db.exists("bad")
+
+
+# ── without a leader ──
+
+
+@WITHOUT_LEADER
+async def test_siblings_are_shown_found_and_replaced_by_a_context(api, mode):
+    for key, value in (("s:0", b"alone"), ("s:1", b"tea"), ("s:1", b"milk")):
+        await api.put(f"{mode}/keys/{key}", value)
+    refused = await api.get(f"{mode}/keys/s:1")
+    assert refused.problem == (409, "ConflictError")
+    record = refused.json["current"]
+    assert "value" not in record and [each["value"] for each in record["siblings"]] == ["tea", "milk"]
+    assert (await api.get(f"{mode}/keys?siblings_only=true")).json == {"records": [record]}
+    assert len((await api.get(f"{mode}/keys?prefix=s:&keys_only=true")).json["records"]) == 2
+    await api.put(f"{mode}/keys/s:1?context={record['version']}", b"both")
+    answer = await api.get(f"{mode}/keys/s:1")
+    assert answer.body == b"both" and "ETag" not in answer.headers
+    await api.put(f"{mode}/keys/s:1", b"concurrent")
+    await api.delete(f"{mode}/keys/s:1?context={answer.headers['Kvstore-Context']}")
+    assert (await api.get(f"{mode}/keys/s:1")).body == b"concurrent"
+
+
+@WITHOUT_LEADER
+async def test_what_needs_a_leader_is_refused_by_name(api, mode):
+    for method in ("PUT", "DELETE"):
+        for header in ("If-Match", "If-None-Match"):
+            answer = await api.send(method, f"{mode}/keys/no", headers={header: "*"})
+            assert answer.problem == (422, "WrongMode") and f"so {header} is not possible" in answer.json["detail"]
+    for answer in (
+        await api.get(f"{mode}/history/no"),
+        await api.get(f"{mode}/keys/no?as_of=1s"),
+        await api.post(f"{mode}/transaction", json={"then": [put("no", "v")]}),
+        await api.post(f"{mode}/batch", json={"writes": [put("no", "v", if_absent=True)]}),
+    ):
+        assert answer.problem == (422, "WrongMode")
+
+
+async def test_a_dropped_value_is_listed_and_restored(api):
+    await asyncio.gather(*(api.db.keyspace("leaderless").put("crowded", b"%d" % i) for i in range(100)))
+    assert (await api.put("leaderless/keys/crowded", b"last")).problem == (409, "SiblingsExceeded")
+    (lost,) = (await api.get("leaderless/conflicts?prefix=c")).json["values"]
+    assert (lost["key"], lost["loser"]["value"], lost["reason"]) == ("crowded", "last", "siblings")
+    assert (await api.post(f"leaderless/conflicts/{lost['id']}/restore")).json["key"] == "crowded"
+    assert (await api.get("leaderless/keys/crowded")).body == b"last"
+    assert (await api.post("leaderless/conflicts/1-1/restore")).problem == (404, "NotFound")
+
+
+async def test_a_keyspace_is_created_used_and_dropped(api):
+    created = await api.put("sets", json={"mode": "leaderless", "conflicts": "crdt", "partitions": 1})
+    assert created.json == (await api.get("sets")).json in (await api.get("/v1/keyspaces")).json["keyspaces"]
+    assert (await api.put("sets")).problem == (409, "KeyspaceExists")
+    await api.db.keyspace("sets").set("cart").add("tea")
+    assert (await api.get("sets/keys/cart")).json == ["tea"]
+    assert (await api.delete("sets"))[::2] == (204, b"")
+    assert (await api.get("sets/keys/cart")).problem == (404, "UnknownKeyspace")
+
+
+# ── many keys ──
+
+
+async def pages_of(api, path):
+    pages, more = [], ""
+    while True:
+        page = (await api.get(path + more)).json
+        pages.append([record["key"] for record in page["records"]])
+        if "next" not in page:
+            return pages
+        more = f"&page={page['next']}"
+
+
+async def test_pages_end_at_the_limit_and_at_their_size(api, monkeypatch):
+    await api.db.put_many({f"p{mark}{i}": b"v" * 100 for i in range(4) for mark in ":;"})
+    assert await pages_of(api, "default/keys?prefix=p:&limit=2") == [["p:0", "p:1"], ["p:2", "p:3"]]
+    assert await pages_of(api, "default/keys?start=p:3&end=p;1&keys_only=true&limit=1") == [["p:3"], ["p;0"]]
+    assert (await api.get("default/keys?prefix=p;&limit=1&page=AA")).json["records"][0]["key"] == "p;0"
+    monkeypatch.setattr(ranges, "PAGE_BYTES", 250)
+    assert await pages_of(api, "default/keys?prefix=p:") == [["p:0", "p:1", "p:2"], ["p:3"]]
+    monkeypatch.setattr(ranges, "SEARCHED_KEYS_MAX", 2)
+    assert await pages_of(api, "default/keys?prefix=p:&siblings_only=true") == [[], []]
+
+
+async def test_a_batch_reports_each_write(api):
+    await api.db.put_many({"b:taken": b"old", "b:gone": b"old"})
+    writes = [put("b:new", "v", ttl=60), put("b:taken", "v", if_absent=True), {"op": "delete", "key": "b:gone"}]
+    answer = await api.post("default/batch", json={"writes": writes})
+    assert answer.status == 207
+    assert [each.get("problem", {}).get("status") for each in answer.json["results"]] == [None, 412, None]
+    records = (await api.post("default/read", json={"keys": ["b:new", "b:taken", "b:gone", "b:new"]})).json["records"]
+    assert [each.get("value") for each in records] == ["v", "old", None, "v"] and "expires" in records[0]
+    twice = await api.post("default/batch", json={"writes": [put("b:2", "1"), put("b:2", "2")]})
+    assert twice.problem == (422, "InvalidRequest")
+    assert (await api.post("default/batch", json={"writes": [put("b:2", "1", if_absnt=True)]})).status == 400
+
+
+async def test_an_atomic_batch_fails_as_a_whole(api):
+    await api.put("one", json={"partitions": 1})
+    await api.put("one/keys/taken", b"old")
+    writes = [put("new", "v"), put("taken", "v", if_absent=True)]
+    assert (await api.post("one/batch", json={"atomic": True, "writes": writes})).status == 412
+    assert (await api.get("one/keys/new")).status == 404
+
+
+async def test_a_small_request_cannot_ask_for_a_huge_response(api):
+    await api.db.put("large", bytes(1 << 20))
+    assert (await api.post("default/read", json={"keys": ["large"] * 1000})).problem == (413, "RequestTooLarge")
+    operations = [put("not-written", "v"), *[{"op": "get", "key": "large"}] * 20]
+    assert (await api.post("default/transaction", json={"then": operations})).problem == (413, "RequestTooLarge")
+    assert not await api.db.exists("not-written")
+    await api.db.delete("large")
+
+
+async def test_a_transaction_takes_one_branch_over_two_keyspaces(api):
+    version = str(await api.db.put("t", b"1"))
+    body = {
+        "if": [{"key": "t", "version": version, "value": "1"}, {"keyspace": "second", "key": "t", "exists": False}],
+        "then": [put("t", "2"), put("t", "3", keyspace="second"), {"op": "get", "key": "t"}],
+        "else": [{"op": "add", "key": "t:failures", "amount": 2}, {"op": "delete", "key": "t"}],
+    }
+    first = (await api.post("default/transaction", json=body)).json
+    assert first == {"succeeded": True, "records": [{"key": "t", "exists": True, "value": "2"}]}
+    assert await api.db.keyspace("second").get("t") == b"3"
+    for condition in ({"version": version}, {"value": "1"}, {"exists": False}):
+        assert not (await api.post("default/transaction", json={"if": [{"key": "t", **condition}]})).json["succeeded"]
+    assert (await api.post("default/transaction", json=body)).json == {"succeeded": False, "records": []}
+    assert (await api.db.get("t"), await api.db.counter("t:failures").value()) == (None, 2)
+    assert (await api.post("default/transaction", json={"if": [{"key": "t"}]})).problem == (422, "InvalidRequest")
+
+
+async def test_one_of_concurrent_transactions_finds_its_condition(api):
+    bodies = [
+        {"if": [{"key": "owner", "exists": False}], "then": [put("owner", "x"), put(f"o{i}", "x")]} for i in "123"
+    ]
+    answers = await asyncio.gather(*(api.post("default/transaction", json=body) for body in bodies))
+    assert sorted(answer.json["succeeded"] for answer in answers) == [False, False, True]
+
+
+# ── watch ──
+
+
+@pytest.mark.parametrize("keyspace", ["default", "leaderless", "multileader"])
+async def test_a_watch_continues_after_the_last_event_id(api, keyspace):
+    space = api.db.keyspace(keyspace)
+    async with api.watch(f"{keyspace}/watch?prefix=w:") as next_event:
+        assert (await next_event())["event"] == "progress"
+        await space.put("other", b"v")
+        await space.put("w:1", b"a\n\nevent: delete")
+        event = await next_event()
+        assert (event["event"], event["data"]["key"], event["data"]["value"]) == ("put", "w:1", "a\n\nevent: delete")
+    await space.delete("w:1")
+    async with api.watch(f"{keyspace}/watch?prefix=w:", headers={"Last-Event-ID": event["id"]}) as next_event:
+        assert [(await next_event())["event"] for _ in range(2)] == ["progress", "delete"]
+
+
+async def test_a_watch_has_a_snapshot_keeps_alive_and_ends_with_a_problem(api, monkeypatch):
+    monkeypatch.setattr(watch, "CHECK_S", 0.02)
+    monkeypatch.setattr(watch, "KEEP_ALIVE_S", 0.05)
+    await api.put("watched", json={"partitions": 1})
+    await api.db.keyspace("watched").put_many({"a": b"1", "b": b"2"})
+    async with api.watch("watched/watch?snapshot=true") as next_event:
+        events = [await next_event() for _ in range(4)]
+        assert [each["event"] for each in events] == ["progress", "snapshot", "snapshot", "progress"]
+        assert ["id" in each for each in events] == [True, False, True, True]
+        await api.delete("watched")
+        while (event := await next_event())["event"] != "problem":
+            pass
+        assert event["data"]["code"] == "UnknownKeyspace"
+        assert await next_event() is None
+
+
+async def test_a_watch_ends_when_its_client_disconnects(api):
+    connections = api.cluster.listeners["n1"]._http._connections
+    before = set(connections)
+    async with api.socket() as (reader, writer):
+        writer.write(b"GET /v1/keyspaces/default/watch?key=quiet HTTP/1.1\r\n\r\n")
+        await reader.readuntil(b"event: progress")
+        (task,) = (task for connection, task in connections.items() if connection not in before)
+    async with asyncio.timeout(watch.KEEP_ALIVE_S - 1):
+        await until(task.done, "the stream never ended")
+
+
+async def test_the_openapi_document_has_every_route_and_its_types(api):
+    document = (await api.get("/v1/openapi.json")).json
+    operations = [operation for methods in document["paths"].values() for operation in methods.values()]
+    assert len({operation["operationId"] for operation in operations}) == len(API_ROUTES)
+    assert all(operation["summary"] for operation in operations)
+    parameters = document["paths"]["/v1/keyspaces/{keyspace}/keys/{key}"]["put"]["parameters"]
+    assert {"key", "ttl", "context", "If-Match"} < {each["name"] for each in parameters}
+    assert "maybe_applied" in document["components"]["schemas"]["ApiProblem"]["required"]
