@@ -6,6 +6,7 @@ retries, transactions and watches from the client, and the node checks its right
     gateways.py  opens and closes the gateways of a node
     clients.py   the clients inside the node, one for each user
     http/        the HTTP API
+    grpc_services/  sessions, locks and transactions as unary calls
 """
 
 from typing import TYPE_CHECKING

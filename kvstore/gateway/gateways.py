@@ -3,6 +3,9 @@
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+import grpc
+
+from kvstore.gateway.grpc_services.dispatch import GrpcServices
 from kvstore.node.config import ListenConfig
 from kvstore.server.http_server import HttpServer
 from kvstore.server.runtime import NodeRuntime
@@ -30,6 +33,9 @@ class Gateways:
         from kvstore.gateway.http.api import HttpApi
 
         return HttpApi(self._runtime, self._http, self.clients)
+
+    def add_services(self, server: grpc.aio.Server) -> list[str]:
+        return GrpcServices(self._runtime, lambda: self.clients).add_to(server)
 
     async def open(self) -> None:
         """Open the gateways. Raises ConfigError naming the port that is taken."""

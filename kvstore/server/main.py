@@ -70,6 +70,10 @@ _SERVICES = (
 class Frontend(Protocol):
     """Further ways into a node, which a higher layer provides: `kvstore.gateway`."""
 
+    def add_services(self, server: grpc.aio.Server) -> list[str]:
+        """Add gRPC services, and return their names."""
+        ...
+
     async def open(self) -> None:
         """Open ports and add HTTP routes. Raises ConfigError naming the port that is taken."""
         ...
@@ -242,8 +246,9 @@ class Listeners:
         kv_pb2_grpc.add_KvServicer_to_server(KvService(runtime, self._open_session), self._grpc)
         admin_pb2_grpc.add_AdminServicer_to_server(AdminService(AdminApi(runtime)), self._grpc)
         sync_pb2_grpc.add_SyncServicer_to_server(SyncService(runtime), self._grpc)
-        health_pb2_grpc.add_HealthServicer_to_server(HealthService(runtime, _SERVICES), self._grpc)
-        reflection.enable_server_reflection(_SERVICES, self._grpc)
+        services = (*_SERVICES, *(self.frontend.add_services(self._grpc) if self.frontend is not None else ()))
+        health_pb2_grpc.add_HealthServicer_to_server(HealthService(runtime, services), self._grpc)
+        reflection.enable_server_reflection(services, self._grpc)
         try:
             await runtime.peer_connections.listen()
         except OSError as error:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from kvstore.client.keys import Key, Token, encode_key
 from kvstore.client.options import Acks, Options, Ttl, ttl_ms_of
-from kvstore.client.records import Record
+from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.core.errors import ClientClosed, InvalidRequest, KvError, LockHeld, LockLost, PreconditionFailed, WrongMode
 from kvstore.core.versions import Version
 
@@ -31,6 +31,26 @@ from the first value to this one.
 """
 
 log = logging.getLogger("kvstore.client")
+
+
+def check_mode(info: KeyspaceInfo) -> None:
+    """Raise WrongMode if the keyspace cannot have locks."""
+    if info.mode != "leader":
+        raise WrongMode(
+            f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so two clients could "
+            "hold the lock; use a keyspace with a leader"
+        )
+
+
+def held_error(holder: Record[bytes]) -> LockHeld:
+    held_by = f" by {holder.value.decode(errors='replace')}" if holder.value else ""
+    return LockHeld(f"{holder.key!r} is held{held_by}", key=holder.key)
+
+
+def lost_error(name: bytes) -> LockLost:
+    return LockLost(
+        f"{name!r} expired before it was renewed or released; another holder may have had it since", key=name
+    )
 
 
 class AsyncLock:
@@ -87,12 +107,7 @@ class AsyncLock:
                 f"{self._name!r} is already held by this lock object: create another one to wait for it"
             )
         deadline = self._keys._deadline(self._timeout)
-        info = (await self._keys._route(deadline)).info
-        if info.mode != "leader":
-            raise WrongMode(
-                f"keyspace {info.name!r} is {info.mode}: replicas accept writes independently, so two clients could "
-                "hold the lock; use a keyspace with a leader"
-            )
+        check_mode((await self._keys._route(deadline)).info)
         self._owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}".encode()
         while (holder := await self._try_acquire(deadline)) is not None:
             await self._wait_until_free(holder, deadline)
@@ -154,8 +169,7 @@ class AsyncLock:
             wait_s = self._rng.random() * bound_s
             left_s = deadline - self._clock() - wait_s
             if left_s <= 0:
-                held_by = f" by {holder.value.decode(errors='replace')}" if holder.value else ""
-                raise LockHeld(f"{self._name!r} is held{held_by}", key=self._name)
+                raise held_error(holder)
             await sleep(wait_s)
             holder = await self._keys.read(self._name, timeout=left_s)
             bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
@@ -191,10 +205,7 @@ class AsyncLock:
             if current.value == self._owner:  # an earlier renewal was executed, but its response was lost
                 return await change(current)
             self._version, self._expires_at = None, -inf
-            raise LockLost(
-                f"{self._name!r} expired before it was renewed or released; another holder may have had it since",
-                key=self._name,
-            ) from None
+            raise lost_error(self._name) from None
 
     async def __aenter__(self) -> Self:
         await self.acquire()

@@ -52,6 +52,8 @@ _STATUS: tuple[tuple[type[errors.KvError], grpc.StatusCode], ...] = (  # the fir
     (errors.InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT),
     (errors.PreconditionFailed, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.SiblingsExceeded, grpc.StatusCode.FAILED_PRECONDITION),
+    (errors.LockHeld, grpc.StatusCode.FAILED_PRECONDITION),
+    (errors.LockLost, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.DeadlineExceeded, grpc.StatusCode.DEADLINE_EXCEEDED),
     (errors.Unauthenticated, grpc.StatusCode.UNAUTHENTICATED),
     (errors.PermissionDenied, grpc.StatusCode.PERMISSION_DENIED),

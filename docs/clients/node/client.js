@@ -1,0 +1,117 @@
+// A small kvstore client for Node.js: routing, retries and operation ids. See docs/node-and-go.md.
+import { randomBytes } from "node:crypto";
+import { setTimeout as sleep } from "node:timers/promises";
+import grpc from "@grpc/grpc-js";
+import protoLoader from "@grpc/proto-loader";
+
+const RETRIED = [grpc.status.UNAVAILABLE, grpc.status.RESOURCE_EXHAUSTED];
+const ATTEMPT_MS = 3_000;
+
+export class Client {
+  #services;
+  #options;
+  #addresses;
+  #nodes = new Map(); // name of a node -> its address
+  #leaders = new Map(); // keyspace -> address of the node that served its last call
+  #stubs = new Map();
+  #id = ((randomBytes(8).readBigUInt64BE() >> 1n) | 1n).toString();
+  #sequence = 0;
+
+  // `options`: proto (the folder with kvstore/v1), credentials (for TLS), token, timeoutMs.
+  constructor(addresses, options) {
+    this.#addresses = [...addresses];
+    this.#options = { credentials: grpc.credentials.createInsecure(), timeoutMs: 20_000, ...options };
+    const files = ["kv", "admin", "coordination"].map((name) => `kvstore/v1/${name}.proto`);
+    // Without keepCase the loader expects ifAbsent, and drops if_absent silently: the put would have no condition.
+    const schema = protoLoader.loadSync(files, {
+      includeDirs: [options.proto],
+      keepCase: true,
+      longs: String, // 64-bit numbers do not fit into a Number
+      defaults: true,
+    });
+    this.#services = grpc.loadPackageDefinition(schema).kvstore.v1;
+  }
+
+  // Learns the other nodes from any of the given ones.
+  async connect() {
+    const ring = await this.call("Admin", "GetRing", { compact: true });
+    this.#nodes = new Map(ring.nodes.map((node) => [node.id, node.client_address]));
+    this.#addresses = [...new Set([...this.#nodes.values(), ...this.#addresses])];
+    return this;
+  }
+
+  async get(keyspace, key) {
+    return (await this.call("Kv", "Get", { keyspace, key: Buffer.from(key) })).record;
+  }
+
+  put(keyspace, key, value, more = {}) {
+    return this.write("Put", { keyspace, key: Buffer.from(key), value: Buffer.from(value), ...more });
+  }
+
+  // Every attempt has the same operation id, so the write is applied once.
+  write(method, request) {
+    return this.call("Kv", method, { ...request, operation: { client: this.#id, sequence: ++this.#sequence } });
+  }
+
+  // Makes a call that may be repeated, at one node after the other.
+  call(service, method, request) {
+    return this.#retry(request.keyspace ?? "", RETRIED, (address) => this.#attempt(address, service, method, request));
+  }
+
+  // Runs `work({ get, put })` in a transaction, and again after a conflict. All its calls go to one node.
+  transaction(keyspace, work) {
+    return this.#retry(keyspace, [...RETRIED, grpc.status.ABORTED], async (address) => {
+      const { transaction } = await this.#attempt(address, "Transactions", "Begin", {});
+      const call = (method, request) => this.#attempt(address, "Transactions", method, { transaction, ...request });
+      const puts = [];
+      try {
+        await work({
+          get: (key) => call("Get", { keyspace, key: Buffer.from(key) }),
+          put: (key, value) => puts.push({ keyspace, key: Buffer.from(key), value: Buffer.from(value) }),
+        });
+      } catch (error) {
+        await call("Rollback", {}).catch(() => {}); // it also ends with its time limit
+        throw error;
+      }
+      return call("Commit", { puts }).catch((error) => {
+        if (error.code === grpc.status.ABORTED) throw error;
+        throw new Error(`the commit failed, or its result is unknown: ${error.details}`, { cause: error });
+      });
+    });
+  }
+
+  close() {
+    for (const stub of this.#stubs.values()) stub.close();
+  }
+
+  async #retry(keyspace, codes, attempt) {
+    const deadline = Date.now() + this.#options.timeoutMs;
+    let address = this.#leaders.get(keyspace) ?? this.#addresses[0];
+    for (let boundMs = 20; ; boundMs = Math.min(2 * boundMs, 1_000)) {
+      try {
+        const reply = await attempt(address);
+        this.#leaders.set(keyspace, this.#nodes.get(reply.receipt?.node) ?? address);
+        return reply;
+      } catch (error) {
+        const isRetried = codes.includes(error.code) || error.code === grpc.status.DEADLINE_EXCEEDED;
+        if (!isRetried || Date.now() >= deadline) throw error;
+        address = this.#addresses[(this.#addresses.indexOf(address) + 1) % this.#addresses.length];
+        await sleep(Math.random() * boundMs);
+      }
+    }
+  }
+
+  #attempt(address, service, method, request) {
+    const name = `${service} at ${address}`;
+    if (!this.#stubs.has(name)) {
+      const channel = { "grpc.max_receive_message_length": 64 << 20 };
+      this.#stubs.set(name, new this.#services[service](address, this.#options.credentials, channel));
+    }
+    const metadata = new grpc.Metadata();
+    if (this.#options.token) metadata.set("authorization", `Bearer ${this.#options.token}`);
+    return new Promise((resolve, reject) => {
+      const done = (error, reply) => (error ? reject(error) : resolve(reply));
+      this.#stubs.get(name)[method](request, metadata, { deadline: Date.now() + ATTEMPT_MS }, done);
+    });
+  }
+}

@@ -1,0 +1,73 @@
+"""The service Locks. The key is the whole state, in the form that `kvstore.client.aio.lock` writes.
+
+A write is conditional on the version that was read just before, so a call can be repeated at any node.
+"""
+
+import asyncio
+import random
+from contextlib import suppress
+from time import monotonic
+from typing import Final
+
+from kvstore.client.aio.lock import POLL_DELAY_S_FIRST, POLL_DELAY_S_MAX, check_mode, held_error, lost_error
+from kvstore.client.aio.space import AsyncSpace
+from kvstore.core.errors import InvalidRequest, PreconditionFailed
+from kvstore.gateway.grpc_services.dispatch import Call
+from kvstore.v1 import coordination_pb2 as pb
+
+WAIT_SHARE: Final = 0.9
+"""Share of a call's time that it waits at most, so that it ends with LockHeld and not with its deadline."""
+
+
+async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockReply:
+    gives_up_at = monotonic() + min(request.wait_ms / 1_000, WAIT_SHARE * call.timeout_s)
+    keys, ttl, bound_s = await _keys(call, request), _ttl_s(request), POLL_DELAY_S_FIRST
+    while True:
+        holder = await keys.read(request.name)
+        if not holder.exists or holder.value == request.owner:  # the latter: the call is repeated
+            with suppress(PreconditionFailed):
+                version = await keys.put(
+                    request.name, request.owner, if_absent=not holder.exists, if_version=holder.version, ttl=ttl
+                )
+                return pb.AcquireLockReply(fence=version.stamp)
+            continue
+        left_s = gives_up_at - monotonic()
+        if left_s <= 0:
+            raise held_error(holder)
+        await asyncio.sleep(min(left_s, random.uniform(0, bound_s)))
+        bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
+
+
+async def renew(call: Call, request: pb.RenewLockRequest) -> pb.RenewLockReply:
+    keys, ttl = await _keys(call, request), _ttl_s(request)
+    while (holder := await keys.read(request.name)).value == request.owner:
+        with suppress(PreconditionFailed):
+            await keys.put(request.name, request.owner, if_version=holder, ttl=ttl)
+            return pb.RenewLockReply()
+    raise lost_error(request.name)
+
+
+async def release(call: Call, request: pb.ReleaseLockRequest) -> pb.ReleaseLockReply:
+    keys = await _keys(call, request)
+    while (holder := await keys.read(request.name)).value == request.owner:
+        with suppress(PreconditionFailed):
+            await keys.delete(request.name, if_version=holder)
+            return pb.ReleaseLockReply(was_held=True)
+    return pb.ReleaseLockReply()
+
+
+async def _keys(
+    call: Call, request: pb.AcquireLockRequest | pb.RenewLockRequest | pb.ReleaseLockRequest
+) -> AsyncSpace[bytes]:
+    """Return the keyspace of the lock. Raises InvalidRequest or WrongMode."""
+    if not request.owner:
+        raise InvalidRequest("owner is empty: draw a unique value, such as a UUID, for each acquisition")
+    keys = call.keyspace(request.keyspace)
+    check_mode(await keys.info())
+    return keys.with_options(consistency="linearizable", acks="majority")
+
+
+def _ttl_s(request: pb.AcquireLockRequest | pb.RenewLockRequest) -> float:
+    if not request.ttl_ms:
+        raise InvalidRequest("ttl_ms is 0: a lock needs a time limit, or a failed owner would keep it for ever")
+    return request.ttl_ms / 1_000
